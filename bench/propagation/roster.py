@@ -24,12 +24,13 @@ ADDRESS = "127.0.0.1"
 MIC = names.ServerName("master")
 MIC_ID = names.ServerId("id-master")
 _CENTRE = names.SiteName("centre")
+_Authority = authority.Authority  # from Python 3.14 on, a field hides the module of its name
 
 
 class Roster(msgspec.Struct, frozen=True):
     """The data that all processes of a run share."""
 
-    authority: authority.Authority
+    authority: _Authority
     seed: bootstrap.Seed
     sites: int
     agents: int

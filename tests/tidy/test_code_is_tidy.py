@@ -51,6 +51,20 @@ def test_no_module_has_a_name_that_could_hold_anything() -> None:
     assert not vague
 
 
+def test_no_field_of_a_struct_hides_a_name_in_its_annotations() -> None:
+    """Python 3.14 evaluates them when the struct is first decoded, and finds the field in place of the module."""
+    hidden = []
+    for path in tree.python_files(*tree.PRODUCT):
+        for node in tree.nodes(path):
+            if isinstance(node, ast.ClassDef) and {ast.unparse(base) for base in node.bases} - {"Protocol"}:
+                fields = [one for one in node.body if isinstance(one, ast.AnnAssign)]
+                own = {ast.unparse(one.target) for one in fields}
+                own |= {one.name for one in node.body if isinstance(one, ast.FunctionDef)}
+                used = {n.id for one in fields for n in ast.walk(one.annotation) if isinstance(n, ast.Name)}
+                hidden += [f"{tree.place(path, node.lineno)} {name}" for name in own & used]
+    assert not hidden
+
+
 def test_nothing_is_left_for_later_in_the_code() -> None:
     left = [
         f"{tree.place(path, number)}: {line.strip()}"

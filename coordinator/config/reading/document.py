@@ -20,6 +20,8 @@ _RULE_OF_MISSING = {"schema": "S01", "general": "S02", "master_domain": "S02"}
 _TYPOGRAPHIC = re.compile("'[\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb]")
 """A value in a message that begins with a quote of a text processor."""
 
+_Finding = findings.Finding  # from Python 3.14 on, a field hides the module of its name
+
 
 class Source(msgspec.Struct, frozen=True):
     """One file, as read."""
@@ -32,7 +34,7 @@ class Reading(msgspec.Struct, frozen=True):
     """The result of reading. The document may be set and still break static rules: see `valid`."""
 
     document: model.Document | None
-    findings: tuple[findings.Finding, ...]
+    findings: tuple[_Finding, ...]
     texts: dict[str, str]
     """Decoded texts by source name; comments kept."""
 

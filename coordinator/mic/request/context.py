@@ -45,6 +45,7 @@ from coordinator.trust import authority, passwords, signing
 _DETAIL_BYTES = 480  # with every other field at its longest an entry stays below limits.AUDIT_ENTRY_BYTES
 ASK_S = 10.0  # the caller's request times out after 30 s
 BODIES_SERVED = 4  # bases of deltas: the active one and those before it
+_Authority = authority.Authority  # from Python 3.14 on, a field hides the module of its name
 
 
 class Means(msgspec.Struct, frozen=True):
@@ -53,7 +54,7 @@ class Means(msgspec.Struct, frozen=True):
     cluster: names.ClusterId
     server_id: names.ServerId
     server: names.ServerName
-    authority: authority.Authority
+    authority: _Authority
     catalogues: Callable[[], role.Catalogue]
     """Importable by name, because a child process calls it too."""
     clock: effects.Clock

@@ -46,13 +46,14 @@ _ELSEWHERE = (
 """Temporary errors: another MIC is active, or no quorum; tried again after a while."""
 
 _LOG = logs.Log("mic")
+_Driver = driver.Driver  # from Python 3.14 on, a field hides the module of its name
 
 
 class _Running(msgspec.Struct, frozen=True):
     """The parts of an active MIC."""
 
     mic: service.Mic
-    driver: driver.Driver
+    driver: _Driver
 
 
 class MicRole:
