@@ -9,7 +9,7 @@ import socket
 import ssl
 
 from coordinator import errors, limits, redaction, tcp
-from coordinator.hop import link
+from coordinator.hop import link, tls_transport
 
 
 async def dial(
@@ -29,14 +29,8 @@ async def dial(
     client = own.client
     try:
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S):
-            await asyncio.get_running_loop().create_connection(
-                lambda: made,
-                sock=await tcp.connect(address, port, local_address),
-                ssl=client,
-                server_hostname="",  # the certificate names a server id, not a host
-                ssl_handshake_timeout=limits.DIAL_TIMEOUT_S,
-                ssl_shutdown_timeout=link.CLOSE_S,
-            )
+            connected = await tcp.connect(address, port, local_address)
+            await tls_transport.start(connected, client, made, server_side=False)
     except ssl.SSLCertVerificationError as wrong:
         raise errors.IdentityError(
             f"{address}:{port} is not of this cluster: {wrong.verify_message}"

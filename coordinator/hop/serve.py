@@ -14,7 +14,7 @@ import socket
 from typing import Protocol
 
 from coordinator import errors, limits, redaction
-from coordinator.hop import link
+from coordinator.hop import link, tls_transport
 from coordinator.host import logs, unix_socket
 from coordinator.trust import connection_limit
 
@@ -234,20 +234,15 @@ class Server:
         return first != TLS_HANDSHAKE
 
     async def _greet(self, connected: socket.socket, until: float) -> link.Link:
-        """A link after its handshake. It is created here, because uvloop returns a protocol of its own."""
+        """A link after its handshake."""
         if self.own is None:
             peer = link.unix_peer(connected)
             made = link.Link(self._events, lambda _: peer)
             await self._loop.connect_accepted_socket(lambda: made, connected)
             return made
         made = link.Link(self._events, self.own.peer)
-        await self._loop.connect_accepted_socket(
-            lambda: made,
-            connected,
-            ssl=self.own.server,
-            ssl_handshake_timeout=max(0.001, until - self._loop.time()),
-            ssl_shutdown_timeout=link.CLOSE_S,
-        )
+        async with asyncio.timeout_at(until):
+            await tls_transport.start(connected, self.own.server, made, server_side=True)
         return made
 
 
