@@ -6,6 +6,7 @@ keeps no ledger, and knows one parent. Law: every agent decodes and hashes for i
 
 import asyncio
 import hashlib
+import itertools
 import pathlib
 import ssl
 import sys
@@ -15,8 +16,8 @@ from typing import cast
 import msgspec
 
 from bench.propagation import drivers, plain, program, receipts, roster
-from coordinator import errors, limits, names
-from coordinator.hop import credentials, link
+from coordinator import errors, limits, names, tcp
+from coordinator.hop import credentials, link, tls_transport
 from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.propagation.transfer import encoding, prefix_digest
 from coordinator.trust import authority, signing
@@ -265,8 +266,8 @@ class _Joining:
             connected = await plain.connected(roster.ADDRESS, port, self._participants.agent(number))
             await loop.create_connection(lambda: made, sock=connected)
             return
-        context = self._contexts[number]
-        await loop.create_connection(lambda: made, roster.ADDRESS, port, ssl=context, server_hostname="")
+        connected = await tcp.connect(roster.ADDRESS, port)
+        await tls_transport.start(connected, self._contexts[number], made, server_side=False)
 
 
 def _context(participants: roster.Roster, number: int) -> ssl.SSLContext:
@@ -275,11 +276,15 @@ def _context(participants: roster.Roster, number: int) -> ssl.SSLContext:
 
 
 async def _beat(agents: list[Agent]) -> None:
-    while True:
-        for part in range(BEATS):
-            await asyncio.sleep(limits.HEARTBEAT_S / BEATS)
-            for agent in agents[part::BEATS]:
-                agent.beat()
+    """By the clock: while thousands of handshakes make each turn of the loop long, several parts are due at once."""
+    loop = asyncio.get_running_loop()
+    due = loop.time()
+    for part in itertools.cycle(range(BEATS)):
+        due = max(due, loop.time() - limits.HEARTBEAT_S / 2) + limits.HEARTBEAT_S / BEATS
+        if part == 0 or due > loop.time():
+            await asyncio.sleep(max(0.0, due - loop.time()))
+        for agent in agents[part::BEATS]:
+            agent.beat()
 
 
 async def work(line: program.Line) -> None:

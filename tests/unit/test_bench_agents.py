@@ -1,8 +1,10 @@
 """The minimal agents of the benchmark do what the protocol wants of a server, and no more."""
 
+import types
 from typing import Any
 
 import anyio
+import pytest
 
 from bench.propagation import lean_agents, receipts
 from coordinator import limits, names
@@ -66,3 +68,21 @@ def test_an_ack_is_the_frame_that_the_protocol_defines() -> None:
     target = objects.Target(3, 9, pointer, None, names.RolloutId("r"), 1)
     state: Any = lean_agents._state(target, 200)
     assert lean_agents._ack_frame(target, 200) == wire.encode(messages.Ack(state))
+
+
+def test_heartbeats_keep_their_pace_while_turns_of_the_loop_are_long(monkeypatch):
+    """As during thousands of handshakes: agents that fell silent would connect again, without an end."""
+    now, beats = [0.0], []
+
+    async def sleep(wait_s):
+        now[0] += max(wait_s, 0.5)
+        if now[0] > 60:
+            raise TimeoutError
+
+    loop = types.SimpleNamespace(time=lambda: now[0])
+    monkeypatch.setattr(
+        lean_agents, "asyncio", types.SimpleNamespace(sleep=sleep, get_running_loop=lambda: loop)
+    )
+    with pytest.raises(TimeoutError):
+        anyio.run(lean_agents._beat, [types.SimpleNamespace(beat=lambda: beats.append(now[0]))])
+    assert len(beats) == 60 / limits.HEARTBEAT_S
