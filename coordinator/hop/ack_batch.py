@@ -4,9 +4,13 @@ After every revision an IC gets an ack from each of its servers. They wait for o
 are awaited, at most `WAIT_S`: one pass over all of them costs a fraction of as many calls. Heartbeats wait for others up
 to `BEATS_WAIT_S`. Law: what a link sends is handled in its order, and every other input of the machine after the acks
 and heartbeats that had arrived before it.
+
+While acks arrive densely, the process sleeps for `PAUSE_S` between two turns of its loop, and then reads many of them:
+to be woken for each one costs more than to handle it. The pause of a timer would not do, because sockets end it.
 """
 
 import asyncio
+import time
 from collections.abc import Callable
 
 import msgspec
@@ -17,6 +21,9 @@ from coordinator.propagation.protocol import messages, wire
 
 WAIT_S = limits.ROLLUP_FLUSH_S
 BEATS_WAIT_S = limits.HEARTBEAT_S / 8  # little beside the time after which a child counts as silent
+PAUSE_S = 0.002  # about as long as the write of the ledger blocks the loop
+DENSE = 4  # acks within `PAUSE_S`; twice what one child may send for long (`limits.FRAMES_PER_S`)
+FEW = 8  # the last acks are read at once, so that a small site and the end of a rollout are not delayed
 
 Acks = list[tuple[names.LinkId, messages.AckState, float]]
 """Each with the second at which it arrived."""
@@ -42,6 +49,7 @@ class AckBatch:
         self._refuse = refuse
         self._now = now
         self._enough = 0
+        self._pausing = False
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
@@ -63,6 +71,15 @@ class AckBatch:
         waiting.append((link_id, data, self._now()))
         if len(waiting) >= self._enough:
             self.end()
+        elif not self._pausing and self._enough > FEW:
+            self._pausing = True
+            self._loop.call_soon(self._pause)
+
+    def _pause(self) -> None:
+        """Called after a turn of the loop that has read acks."""
+        self._pausing, waiting = False, self.waiting
+        if DENSE <= len(waiting) < self._enough - FEW and self._now() - waiting[-DENSE][2] < PAUSE_S:
+            time.sleep(PAUSE_S)
 
     def beat(self, link_id: names.LinkId, data: bytes) -> None:
         """As `link.Acks`."""

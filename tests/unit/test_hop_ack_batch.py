@@ -1,11 +1,13 @@
 """Acks that wait for one another lose neither their order nor their place among other inputs."""
 
+import types
+
 import anyio
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import names
+from coordinator import limits, names
 from coordinator.hop import ack_batch, driver, link
 from coordinator.host import clock
 from coordinator.propagation.protocol import events, messages, objects, wire
@@ -269,3 +271,33 @@ def test_in_every_history_each_link_keeps_its_order_and_nothing_overtakes_anothe
             ]
 
     anyio.run(main)
+
+
+@pytest.mark.parametrize(
+    ("awaited", "a_turn", "apart_s", "paused_after"),
+    [
+        (100, 25, 0.0, [25, 50, 75]),
+        (16, 1, 0.0001, [4, 5, 6, 7]),
+        (12, 1, 0.0, []),
+        (100, 1, 1 / limits.FRAMES_PER_S, []),
+    ],
+    ids=["once a turn", "not before the last ones", "not in a small site", "not at the pace of one child"],
+)
+def test_the_process_pauses_only_while_many_acks_arrive_densely(
+    monkeypatch, awaited, a_turn, apart_s, paused_after
+):
+    sent, taken, pauses = [], [], []
+    monkeypatch.setattr(ack_batch, "WAIT_S", 3600.0)
+    monkeypatch.setattr(ack_batch, "time", types.SimpleNamespace(sleep=lambda _s: pauses.append(len(sent))))
+
+    async def main():
+        batch = ack_batch.AckBatch(lambda: awaited, taken.extend, print, print, lambda: len(sent) * apart_s)
+        for number in range(awaited):
+            sent.append(number)
+            batch.add(names.LinkId(number), wire.encode(messages.Ack(ack(1))))
+            if len(sent) % a_turn == 0:
+                await anyio.lowlevel.checkpoint()
+
+    anyio.run(main)
+    assert pauses == paused_after
+    assert [number for number, _, _ in taken] == sent
