@@ -278,7 +278,7 @@ class Convergence:
 
     def _recount(self, now: float, *, keep_since: bool = False, anew: bool = False) -> None:
         """`anew`: every server has to do what is asked of it once more."""
-        counts, reachable = dict.fromkeys(Sync, 0), 0
+        counts, reachable = dict.fromkeys(WORST_FIRST, 0), 0
         version, applying, staged, excused = self.version, 0, bool(self.expected), self.excused
         for server, facts in self.facts.items():
             if anew:

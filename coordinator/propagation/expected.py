@@ -21,7 +21,7 @@ class Expected:
         self._target = target if staged else None
         self._ahead: dict[names.ServerId, tuple[sync_words.Sync, bool]] = {}
         """The servers that should run the next revision: their state, and whether they are reachable."""
-        self._counts: dict[sync_words.Sync, int] = dict.fromkeys(sync_words.Sync, 0)
+        self._counts: dict[sync_words.Sync, int] = dict.fromkeys(sync_words.WORST_FIRST, 0)
         self._reachable = 0
 
     def __bool__(self) -> bool:

@@ -124,5 +124,25 @@ def test_a_heartbeat_is_handled_alike_by_either_way(told: list[tuple[int, int, i
                 outputs += machine.take_beats([(names.LinkId(link), beat, now)]) or ()
             else:
                 outputs += machine.handle(events.Heard(names.LinkId(link), beat), now)
-        left.append((outputs, [msgspec.structs.astuple(c) for c in machine.publisher.children.values()]))
+        left.append((outputs, list(machine.publisher.children.values())))
+    assert left[0] == left[1]
+
+
+@given(st.lists(st.tuples(st.sampled_from(sorted(CHILDREN)), *[st.booleans()] * 3), max_size=12))
+def test_heartbeats_of_servers_that_have_acked_are_handled_alike_by_either_way(told):
+    made, left = signed(), []
+    for shortest in (True, False):
+        machine, outputs = made.ic(), []
+        for link, name in CHILDREN.items():
+            cluster.come(machine, link, f"id-{name}", made.hello(cluster.KINDS.SHELL, "", name))
+            machine.take_acks([(link, made.ack(epoch=names.Epoch(1, 1)), 2.0)], 2.0)
+        for link, behind, lost_ack, other_body in told:
+            child = machine.publisher.children[link]
+            child.holds = "other" if other_body else child.holds
+            beat = messages.Heartbeat(b"", objects.Numbers() if behind else child.sent, 1 + lost_ack)
+            if shortest:
+                outputs += machine.take_beats([(link, beat, 3.0)]) or ()
+            else:
+                outputs += machine.handle(events.Heard(link, beat), 3.0)
+        left.append((outputs, machine.publisher.children))
     assert left[0] == left[1]

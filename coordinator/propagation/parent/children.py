@@ -3,6 +3,7 @@
 Law: a child's rights are those of its `Admit`, never what the child itself claims.
 """
 
+import dataclasses
 from collections.abc import Callable
 
 import msgspec
@@ -34,8 +35,9 @@ class Refuse(msgspec.Struct, frozen=True):
 Authorize = Callable[[names.ServerId, messages.Hello, events.Proof], Admit | Refuse]
 
 
-class Child(msgspec.Struct):
-    """One linked child."""
+@dataclasses.dataclass(slots=True)
+class Child:
+    """One linked child. Every offer and ack changes it, which takes a `Struct` four times as long."""
 
     link: names.LinkId
     peer: names.ServerId

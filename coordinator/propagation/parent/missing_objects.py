@@ -15,7 +15,9 @@ from coordinator.propagation.protocol import messages, objects, permissions
 from coordinator.propagation.transfer import chunks
 
 Scope = permissions.Scope
-_SERVER = Scope.SERVER
+# Members under names of their own: every heartbeat needs them, and Python 3.11 looks up a member by a call.
+_EVERYTHING, _SERVER, _PARKED = Scope.EVERYTHING, Scope.SERVER, Scope.PARKED
+_NODE, _NO_SCOPE = Scope.NODE, Scope.NOTHING
 _NOTHING = names.Digest("")
 
 
@@ -106,17 +108,13 @@ def is_local(child: children.Child) -> bool:
 def due(content: mirror.Content, child: children.Child) -> objects.Numbers:
     """The numbers that this child should have, by its scope."""
     scope = child.admit.scope
-    if scope is Scope.EVERYTHING:
+    if scope is _EVERYTHING:
         return content.numbers
-    if scope is Scope.NOTHING:
+    if scope is _NO_SCOPE:
         return objects.Numbers()
-    own = None if scope is Scope.NODE else content.admissions.get(child.peer)
-    target = None if scope is Scope.PARKED else content.target
-    return objects.Numbers(
-        target=names.NO_SERIAL if target is None else target.content.serial,
-        trust=content.trust.content.serial,
-        admission=names.NO_SERIAL if own is None else own.content.serial,
-    )
+    own, numbers = None if scope is _NODE else content.admissions.get(child.peer), content.numbers
+    target = names.NO_SERIAL if scope is _PARKED else numbers.target
+    return objects.Numbers(target, numbers.trust, names.NO_SERIAL if own is None else own.content.serial)
 
 
 def lacking(content: mirror.Content, child: children.Child, wanted: objects.Numbers) -> tuple[bytes, ...]:

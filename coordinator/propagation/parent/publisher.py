@@ -373,10 +373,21 @@ class Publisher:
     def take_beats(self, beats: Beats) -> list[Output]:
         """Take heartbeats without a freshness object."""
         outputs: list[Output] = []
+        digest = self.content.digest
         for link, beat, now in beats:
             child = self.children.get(link)
-            if child is not None:
-                child.heard = now
+            if child is None:
+                continue
+            child.heard, ack = now, child.ack
+            if (  # a server that lacks nothing, with the result that `_beaten` has
+                ack is not None
+                and beat.told == ack.epoch.seq
+                and beat.numbers == child.sent
+                and child.holds == digest
+                and child.admit.scope is _SERVER
+            ):
+                child.missing = 0
+            else:
                 outputs += self._beaten(child, beat)
         return outputs
 

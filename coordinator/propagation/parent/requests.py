@@ -142,7 +142,7 @@ class Asks:
     @property
     def deadline(self) -> float | None:
         """When the first pending request expires; the oldest does, for all have the same time."""
-        return next((one.expires for one in self._pending.values()), None)
+        return next(iter(self._pending.values())).expires if self._pending else None
 
     def ask(
         self, owner: Owner, link: names.LinkId | None, verb: str, server: str, data: bytes, now: float
