@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from coordinator import errors, names
+from coordinator import errors, names, syscalls
 from coordinator.trust import authority, certificates, peers
 
 NO_CHECK_TIME = ssl.VerifyFlags(0x200000)  # X509_V_FLAG_NO_CHECK_TIME; Python has no name for it
@@ -119,7 +119,7 @@ def _hop_context(
 
 def use_certificate(context: ssl.SSLContext, cert_pem: bytes, key_pem: bytes) -> None:
     """Show it to the other end. `load_cert_chain` takes paths only: an anonymous file in memory keeps the key off the disk."""
-    descriptor = os.memfd_create("tiercast-identity", os.MFD_CLOEXEC)
+    descriptor = syscalls.memfd_create("tiercast-identity")
     try:
         os.write(descriptor, cert_pem + b"\n" + key_pem)
         context.load_cert_chain(f"/proc/self/fd/{descriptor}")

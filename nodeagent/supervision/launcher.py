@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator
 
 import anyio
 
-from coordinator import effects
+from coordinator import effects, syscalls
 from nodeagent.supervision import child_setup, output, procfs
 
 SWEEPS = 5  # rounds of killing a group that may fork meanwhile
@@ -92,7 +92,7 @@ class LinuxLauncher:
     def _reap(self, process: effects.ProcessId, descriptor: int) -> None:
         if process not in self._children:
             return
-        result = os.waitid(os.P_PIDFD, descriptor, os.WEXITED)
+        result = os.waitid(syscalls.P_PIDFD, descriptor, os.WEXITED)
         assert result is not None
         self._children.discard(process)
         output.catch_up(self._logs.pop(process))
@@ -113,7 +113,7 @@ def end_now(processes: Iterable[effects.ProcessId], within_s: float) -> None:
             descriptor = stack.enter_context(_descriptor(process))
             if descriptor is not None:
                 with contextlib.suppress(ProcessLookupError):
-                    signals.pidfd_send_signal(descriptor, signals.SIGKILL)
+                    syscalls.pidfd_send_signal(descriptor, signals.SIGKILL)
                 dying.register(descriptor, select.POLLIN)
                 waiting += 1
         while waiting and (gone := dying.poll(within_s * 1000)):
@@ -148,14 +148,14 @@ def send(process: effects.ProcessId, signal: int) -> None:
     with _descriptor(process) as descriptor:
         if descriptor is not None:
             with contextlib.suppress(ProcessLookupError):
-                signals.pidfd_send_signal(descriptor, signal)
+                syscalls.pidfd_send_signal(descriptor, signal)
 
 
 @contextlib.contextmanager
 def _descriptor(process: effects.ProcessId) -> Iterator[int | None]:
     """A pidfd of this process, or None if it has ended: once open, the descriptor never refers to another one."""
     try:
-        descriptor = os.pidfd_open(process.pid)
+        descriptor = syscalls.pidfd_open(process.pid)
     except ProcessLookupError:
         yield None
         return

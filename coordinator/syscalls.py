@@ -1,0 +1,47 @@
+"""Calls of Linux that a Python lacks where it was built for an old C library, as those of conda-forge are.
+
+Law: each behaves as its namesake in `os` or `signal`, which is used where it exists. All raise `OSError`.
+"""
+
+import ctypes
+import os
+import signal
+
+P_PIDFD = 3
+_MFD_CLOEXEC = 1
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = (
+    424,
+    434,
+)  # on all processors but Alpha and MIPS; glibc names them from 2.36 on
+_LIBC = ctypes.CDLL(None, use_errno=True)
+
+
+def memfd_create(name: str) -> int:
+    """A descriptor of a new file in memory, which no other program inherits."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name, _MFD_CLOEXEC)
+    return _checked(_LIBC.memfd_create(name.encode(), _MFD_CLOEXEC))
+
+
+def pidfd_open(pid: int) -> int:
+    """A descriptor of the process."""
+    return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else _call(_PIDFD_OPEN, pid, 0)
+
+
+def pidfd_send_signal(descriptor: int, number: int) -> None:
+    """Signal the process of this descriptor."""
+    if hasattr(signal, "pidfd_send_signal"):
+        signal.pidfd_send_signal(descriptor, number)
+    else:
+        _call(_PIDFD_SEND_SIGNAL, descriptor, number, 0, 0)
+
+
+def _call(*arguments: int) -> int:
+    return _checked(_LIBC.syscall(*map(ctypes.c_long, arguments)))
+
+
+def _checked(result: int) -> int:
+    if result < 0:
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
+    return result
