@@ -56,6 +56,7 @@ def _groups(rows: Sequence[results.Row], grown: Sequence[growth_series.Curve]) -
         size = results.size(size_bytes)
         yield f"## {size}, {change} change, to {agents:,} agents below {sites} sites, mode {mode}"
         yield _table(HEAD, (_cells(row, some) for row in some))
+        yield from floors.tls_sentences(some)
 
 
 def _place(group: tuple[tuple[str, int, int, int, str], object]) -> tuple[object, ...]:

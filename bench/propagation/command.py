@@ -73,6 +73,7 @@ class Size(click.ParamType[int]):
     "--peers", default="none", show_default=True, help=f"none, all, or of {', '.join(systems.PEERS)}."
 )
 @click.option("--tls", is_flag=True, help="Our own hops over mutual TLS; peers stay plain.")
+@click.option("--also-tls", is_flag=True, help="Our own hops plain and over mutual TLS, in each round.")
 @click.option(
     "--processes",
     type=click.IntRange(1, 64),
@@ -107,7 +108,8 @@ def propagation(
         changes=workload.CHANGES if change == "both" else (change,),
         revisions=_int(asked["revisions"]),
         mode=str(asked["mode"]),
-        tls=bool(asked["tls"]),
+        tls=bool(asked["tls"]) and not asked["also_tls"],
+        also_tls=bool(asked["also_tls"]),
         processes=processes or os.cpu_count() or 1,
         rounds_most=_int(asked["rounds"]),
         directory=asked["directory"] if isinstance(asked["directory"], pathlib.Path) else None,
@@ -121,7 +123,7 @@ def propagation(
         )
     report.check((page, picture))
     check(wish, chosen)
-    wanted = sum(not item.missing() for item in chosen) * len(wish.changes) * wish.revisions
+    wanted = len(run.entrants(wish, chosen)) * len(wish.changes) * wish.revisions
     shown = showing.Showing(form, wish.directory, wanted=wanted, pages=(page, picture))
     return showing.run(shown, run.run(wish, chosen, showing.progress))
 

@@ -36,6 +36,8 @@ class Wish(msgspec.Struct, frozen=True, kw_only=True):
     processes: int
     directory: pathlib.Path | None
     rounds_most: int = ROUNDS
+    also_tls: bool = False
+    """Tiercast runs a second time in each round, over mutual TLS."""
 
     @property
     def rounds(self) -> int:
@@ -51,6 +53,19 @@ Series = Mapping[str, Sequence[Sequence[workload.Published]]]
 """By change: the documents of each round."""
 
 
+def entrants(
+    wish: Wish, systems: Sequence[running_system.System]
+) -> Sequence[tuple[Wish, running_system.System]]:
+    """What runs in each round, with its parameters."""
+    result = []
+    for system in systems:
+        if not system.missing():
+            result.append((wish, system))
+        if wish.also_tls and system.name == tiercast_system.Tiercast.name:
+            result.append((msgspec.structs.replace(wish, tls=True), system))
+    return result
+
+
 async def run(
     wish: Wish, systems: Sequence[running_system.System], report: Tell
 ) -> AsyncGenerator[results.Result | results.Missing, None]:
@@ -60,7 +75,7 @@ async def run(
     Every process has ended when this does.
     """
     failed: set[str] = set()
-    present = [item for item in systems if not item.missing()]
+    present = entrants(wish, systems)
     for system in systems:
         if system.missing():
             yield results.Missing(system=system.name, missing=system.missing())
@@ -70,11 +85,11 @@ async def run(
         series = await asyncio.to_thread(_series, wish, root)
         for turn in range(wish.rounds):
             for position in range(len(present)):
-                system = present[(position + turn) % len(present)]
+                own, system = present[(position + turn) % len(present)]
                 if system.name in failed:
                     continue
                 try:
-                    async with contextlib.aclosing(_stood(wish, system, turn, series, report)) as matches:
+                    async with contextlib.aclosing(_stood(own, system, turn, series, report)) as matches:
                         async for result in matches:
                             yield result
                 except programs.FailedError as problem:

@@ -94,6 +94,12 @@ def test_minimal_agents_get_every_document_over_mutual_tls(tmp_path: pathlib.Pat
     assert all(one.hops["ic-agent"].messages_up >= AGENTS for one in found)
 
 
+def test_one_run_measures_both_transports_and_each_peer_once(tmp_path):
+    found, _ = read(tmp_path, "--also-tls", "--mode", "lean", "--peers", "tree-python", *ONCE)
+    ran = [(one.system, one.transport) for one in found if one.revision == 1]
+    assert ran == [("tiercast", "plain"), ("tiercast", "tls"), ("tree-python", "plain")]
+
+
 def test_agents_that_verify_and_keep_ack_every_document(kept: list[results.Result]) -> None:
     assert {(one.system, one.mode, one.acks) for one in kept} == {("tiercast", "full", AGENTS)}
     assert {one.transport for one in kept} == {"tls"}

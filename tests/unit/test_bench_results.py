@@ -215,6 +215,13 @@ def test_tables_say_how_far_a_system_is_from_the_bare_trees(tmp_path: pathlib.Pa
     assert "times tree-c" not in shown
 
 
+def test_tables_say_what_tls_costs_where_the_same_ran_without_it(tmp_path):
+    secured = result(transport="tls", convergence_ms=4.2), result(transport="tls", change="small")
+    shown = run("report", str(saved(tmp_path / "was", result(), *secured))).output
+    assert "mutual TLS, full change of 1 KiB: 1.40 times plain\n" in shown
+    assert shown.count("times plain") == 1
+
+
 def test_a_loop_that_stands_still_is_late_for_all_that_was_due_meanwhile() -> None:
     assert loop_delay.waits(-0.001) == [0.0]
     assert loop_delay.waits(0.004) == [0.004]

@@ -2,6 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 
+import msgspec
+
 from bench.propagation.report import results
 
 TREES: Mapping[str, str] = {"tree-c": "of the C tree", "tree-python": "of the Python tree"}
@@ -27,7 +29,19 @@ def sentences(rows: Sequence[results.Row]) -> Sequence[str]:
             if ratios:
                 size = results.size(row.kind.document_bytes)
                 lines.append(f"{row.name}, {row.kind.change} change of {size}: {', '.join(ratios)}")
-    return lines
+    return [*lines, *tls_sentences(rows)]
+
+
+def tls_sentences(rows: Sequence[results.Row]) -> Sequence[str]:
+    """How many times longer the same system takes with mutual TLS than without."""
+    return [
+        f"mutual TLS, {row.kind.change} change of {results.size(row.kind.document_bytes)}:"
+        f" {row.convergence_ms / plain.convergence_ms:.2f} times plain"
+        for row in rows
+        if row.kind.transport == "tls"
+        for plain in rows
+        if plain.kind == msgspec.structs.replace(row.kind, transport="plain")
+    ]
 
 
 def _same_work(one: results.Kind, other: results.Kind) -> bool:
