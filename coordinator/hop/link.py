@@ -131,14 +131,20 @@ class Counters:
 class Link(asyncio.Protocol):
     """One connection, from the end of the handshake on."""
 
+    __slots__ = (
+        "_abort_timer", "_buffer", "_bulk", "_bulk_bytes", "_bulk_limit_bytes", "_drained", "_events", "_frames", "_free",
+        "_known", "_limit_bytes", "_loop", "_lost", "_paced", "_reason", "_recognise", "_resting", "_taken", "_transport",
+        "acks", "counters", "id", "local", "open", "peer", "piling", "refused", "write",
+    )  # fmt: skip
+
     peer: Peer
     """Set when `opened` is called."""
-    local = False
-    """Both ends are on this machine; set when `opened` is called."""
 
     def __init__(self, events: LinkEvents, recognise: Callable[[asyncio.BaseTransport], Peer]) -> None:
         """`recognise` returns the peer's identity, or raises `IdentityError`."""
         self.id = names.LinkId(next(_IDS))
+        self.local = False
+        """Both ends are on this machine; set when `opened` is called."""
         self.counters = Counters()
         """Without acks that wait in `acks`, and frames of `send_to_all`."""
         self.refused: errors.IdentityError | None = None
@@ -264,7 +270,7 @@ class Link(asyncio.Protocol):
         if acks is not None:
             size, add = len(data), None
             if size < wire.SMALL_BYTES and self.open and not self._buffer and not self._resting:
-                if data.startswith(wire.ACK_STARTS[size]):
+                if data[: wire.ACK_START_BYTES] == wire.ACK_STARTS[size]:
                     add = acks.add
                 elif data.startswith(wire.BEAT_STARTS[size]):
                     add = acks.beat

@@ -53,9 +53,9 @@ class Summary(msgspec.Struct, frozen=True):
 def summary(counts: Mapping[Sync, int], reachable: int, asked: int) -> Summary:
     """The rollout in numbers; `counts` are those of the asked servers."""
     ready = counts[Sync.CONVERGED]
-    if any(counts[sync] for sync in MOVING):
+    if any(map(counts.__getitem__, MOVING)):
         state = RolloutState.RUNNING
-    elif any(counts[sync] for sync in BAD):
+    elif any(map(counts.__getitem__, BAD)):
         state = RolloutState.FAILED
     elif asked and ready == asked:
         state = RolloutState.CONVERGED

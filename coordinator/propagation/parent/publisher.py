@@ -349,7 +349,7 @@ class Publisher:
 
     def take_acks(self, acks: Acks) -> list[tuple[names.ServerId, messages.AckState]]:
         """Take acks of many children, as `acked` does with one; returns by server what counts."""
-        children, fitting = self.children, ack_bounds.fitting
+        children, fitting, digest = self.children, ack_bounds.fitting, self.content.digest
         counted: list[tuple[names.ServerId, messages.AckState]] = []
         for link, ack, now in acks:
             child = children.get(link)
@@ -361,10 +361,11 @@ class Publisher:
                 and ack.epoch > known.epoch
                 and ack.level >= _ACCEPTED
                 and ack.outcome is _OK
+                and ack.digest == digest
                 and child.admit.scope is _SERVER
                 and fitting(ack) is ack
             ):
-                child.heard, child.ack, child.holds = now, ack, ack.digest
+                child.heard, child.ack, child.holds = now, ack, digest
                 counted.append((child.peer, ack))
             elif (state := self.acked(child, ack, now)) is not None:
                 counted.append((child.peer, state))
