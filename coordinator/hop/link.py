@@ -25,7 +25,7 @@ from coordinator.host import logs
 from coordinator.propagation.protocol import messages, wire
 from coordinator.trust import peers
 
-# Python 3.11 gives every TLS connection a read buffer of 256 KiB, which 1,000 idle children would multiply.
+# asyncio gives each of its own TLS connections, as those of joining machines, a read buffer of 256 KiB.
 asyncio.sslproto.SSLProtocol.max_size = 32 * 1024
 
 CLOSE_S = 2.0  # how long written data may still be sent; then a peer that does not read is disconnected
@@ -274,6 +274,10 @@ class Link(asyncio.Protocol):
                     add = acks.add
                 elif data.startswith(wire.BEAT_STARTS[size]):
                     add = acks.beat
+                elif several := wire.acks_in(data):  # a server that gets from `accepted` to `ready` quickly
+                    for one in several:
+                        self.data_received(one)
+                    return
             if add is not None:
                 add(self.id, data)
                 self._taken += 1

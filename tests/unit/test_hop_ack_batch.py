@@ -222,6 +222,25 @@ def test_an_ack_that_arrives_in_two_parts_or_with_another_frame_is_handled_in_or
     anyio.run(main)
 
 
+def test_acks_of_a_link_that_arrive_at_once_wait_with_the_others():
+    async def main():
+        machine = Machine(awaited=4)
+        _, (a, b) = linked(machine, 2)
+        a.data_received(b"".join(wire.encode(messages.Ack(ack(seq))) for seq in (1, 2, 3)))
+        assert machine.told == []
+        received(b, 4)
+        assert machine.told == [[(a.id, 1), (a.id, 2), (a.id, 3), (b.id, 4)]]
+
+    anyio.run(main)
+
+
+def test_only_several_whole_acks_are_taken_apart():
+    one = wire.encode(messages.Ack(ack(1)))
+    found = {size: parts for size in range(3 * len(one)) if (parts := wire.acks_in((one * 3)[:size]))}
+    assert found == {2 * len(one): [one, one]}
+    assert wire.acks_in(one + wire.encode(BEAT)) == wire.acks_in(one + bytes(4) + one) == []
+
+
 def test_data_that_only_starts_like_an_ack_ends_its_link_and_no_other() -> None:
     async def main() -> None:
         machine = Machine(awaited=3)

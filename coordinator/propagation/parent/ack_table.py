@@ -22,7 +22,7 @@ class Table:
     def __init__(self) -> None:
         self.rows: dict[names.ServerId, messages.Row] = {}
         self.seq = 0
-        self._changed: dict[names.ServerId, None] = {}
+        self._changed: dict[names.ServerId, messages.Row] = {}
         self.deadline: float | None = None
         """When `flush` is due at the latest."""
         self._full = True
@@ -71,14 +71,15 @@ class Table:
             held = rows.get(server)
             calm = calm and _is_progress(held, ack)
             if held is None:
-                rows[server] = row(server, True, ack)
+                new = row(server, True, ack)
             elif held.ack is None or ack.epoch > held.ack.epoch:
-                rows[server] = row(server, True, ack, held.remark)
+                new = row(server, True, ack, held.remark)
             elif not held.linked:
-                rows[server] = row(server, True, held.ack, held.remark)
+                new = row(server, True, held.ack, held.remark)
             else:
                 continue
-            changed[server], any_changed = None, True
+            rows[server] = changed[server] = new
+            any_changed = True
         if any_changed:
             self._flush_by(since + (limits.ROLLUP_PROGRESS_S if calm else limits.ROLLUP_FLUSH_S))
 
@@ -87,8 +88,7 @@ class Table:
             self._replace(row, now)
 
     def _replace(self, row: messages.Row, now: float) -> None:
-        self.rows[row.server] = row
-        self._changed[row.server] = None
+        self.rows[row.server] = self._changed[row.server] = row
         self._flush_by(now + limits.ROLLUP_FLUSH_S)
 
     def _flush_by(self, due: float) -> None:
@@ -112,8 +112,7 @@ class Table:
         """The roll-ups that are due."""
         if not self.is_due(now, answered=answered):
             return ()
-        held = self.rows
-        rows = list(held.values()) if self._full else [held[s] for s in self._changed if s in held]
+        rows = list((self.rows if self._full else self._changed).values())
         if self._remark:
             rows = [self._remarked(row) for row in rows]
         rollups = []

@@ -71,6 +71,18 @@ def alone(data: bytes, limit_bytes: int) -> bytes | memoryview:
     return data[HEADER_BYTES:] if size <= _COPIED_BYTES else memoryview(data)[HEADER_BYTES:]
 
 
+def acks_in(data: bytes) -> list[bytes]:
+    """The frames, where `data` is several whole ones that all start like an ack; else none."""
+    frames, start = [], 0
+    while start < len(data):
+        end = start + HEADER_BYTES + int.from_bytes(data[start : start + HEADER_BYTES], "big")
+        if end > len(data) or not data.startswith(_ACK_TAG, start + HEADER_BYTES, end):
+            return []
+        frames.append(data[start:end])
+        start = end
+    return frames if len(frames) > 1 else []
+
+
 def decode(payload: bytes | memoryview) -> messages.AnyFrame:
     """One frame from the bytes after its length. Raises `errors.ProtocolError`, `UnknownFrameError`."""
     try:
