@@ -5,6 +5,8 @@ import errno
 import hashlib
 import os
 import random
+import sys
+import tracemalloc
 from collections.abc import Sequence
 
 import pytest
@@ -434,3 +436,17 @@ def test_what_is_stored_after_a_failed_write_is_there_after_a_restart(
     assert again.load().accepted == names.Version(1, 4)
     assert again.load().objects == book.load().objects
     assert again.body(body(4)[0]) == body(4)[1]
+
+
+def test_a_revision_copies_none_of_the_admissions():
+    book, admissions = ledger.Ledger(CrashingDisk()), {f"admission/{n}": b"a" for n in range(50_000)}
+    book.store(admissions)
+    store(book, 1)
+    tracemalloc.start()
+    try:
+        store(book, 2)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < sys.getsizeof(admissions) / 2
+    assert book.load().objects.items() >= admissions.items()

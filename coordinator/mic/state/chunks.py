@@ -13,7 +13,7 @@ _LEVEL = 1  # an apply waits for the compression
 
 def split(prefix: bytes, data: bytes) -> tuple[commands.Put, ...]:
     """Writes of all chunks; at least one."""
-    packed = zstd.uncompressed(data) if len(data) <= zstd.SMALL_BYTES else zstd.compress(data, level=_LEVEL)
+    packed = zstd.compress(data, level=_LEVEL)
     starts = range(0, len(packed), limits.CHUNK_BYTES)
     return tuple(
         commands.put(prefix + b"%06d" % number, packed[position : position + limits.CHUNK_BYTES])

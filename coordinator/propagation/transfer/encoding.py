@@ -18,6 +18,7 @@ from coordinator.propagation.transfer import prefix_digest
 
 _LEVEL = 1  # level 3 saves three percent of a document at best; a delta in vain takes twice as long, and all children wait for it
 _ENCODINGS_KEPT = 20  # full and delta of each of MIC's four bodies, so that none is encoded twice
+_PLAIN_BYTES = 2048  # bodies up to this size are sent uncompressed
 _WORTH_IT = (
     4  # how many times smaller than the body a delta must be; otherwise it costs both ends more than it saves
 )
@@ -40,7 +41,7 @@ def _window_log(size_bytes: int) -> int:
 
 def encode(body: bytes, base: bytes | None) -> bytes:
     """The body as one zstd frame, with `base` as prefix if given; or the body itself."""
-    if base is None and len(body) <= zstd.SMALL_BYTES:
+    if base is None and len(body) <= _PLAIN_BYTES:
         return body or zstd.compress(body)
     parameter = zstd.CompressionParameter
     options: dict[int, int] = {parameter.compression_level: _LEVEL}
