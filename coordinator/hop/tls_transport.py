@@ -22,7 +22,11 @@ async def start(
     # asyncio leaves this out for a socket that was created without the number of its protocol
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     made = _Transport(tls_session.Session(context, server_side=server_side), protocol)
-    await loop.connect_accepted_socket(lambda: made, connected)
+    try:
+        await loop.connect_accepted_socket(lambda: made, connected)
+    except BaseException:
+        made.connection_lost(None)  # uvloop closes without this call, also after a whole handshake
+        raise
     try:
         problem = await made.handshake
     except asyncio.CancelledError:
@@ -76,6 +80,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         self.abort()  # as above
 
     def connection_lost(self, exc: Exception | None) -> None:
+        """A second call has no effect."""
         self._closing = True
         problem, self._problem = self._problem or exc, None
         above, self._above = self._above, asyncio.Protocol()  # a cycle would keep the session in memory

@@ -11,7 +11,7 @@ import tempfile
 import pytest
 
 from coordinator import names
-from coordinator.hop import tls_transport
+from coordinator.hop import tls_session, tls_transport
 from coordinator.trust import authority, tls
 from tests.integration import linkends
 
@@ -146,3 +146,33 @@ async def test_a_failed_handshake_closes_the_socket_and_calls_no_protocol(serves
                 await tls_transport.start(near, CONTEXTS[serves], ours, server_side=serves)
         await linkends.eventually(lambda: near.fileno() < 0)
     assert (ours.calls, ours.lost.done()) == ([], False)
+
+
+@pytest.mark.parametrize("turns", range(1, 8))
+async def test_a_start_that_is_cancelled_in_any_turn_ends_what_it_has_opened(serves, turns, monkeypatch):
+    """A process that stands still finds the peer's answer and its own timeout in one turn of its loop."""
+    (far, near), ours, loop = sockets(), End(), asyncio.get_running_loop()
+    peer, made = (
+        tls_session.Session(CONTEXTS[not serves], server_side=not serves),
+        tls_transport._Transport.connection_made,
+    )
+
+    def answer():
+        with contextlib.suppress(BlockingIOError):
+            peer.receive(far.recv(1 << 16))
+            far.send(peer.unsent)
+
+    monkeypatch.setattr(tls_transport._Transport, "connection_made", lambda *both: (made(*both), answer()))
+    with far:
+        peer.receive(b"")
+        far.send(peer.unsent)
+        starting = loop.create_task(tls_transport.start(near, CONTEXTS[serves], ours, server_side=serves))
+        for _ in range(turns):
+            await asyncio.sleep(0)
+            answer()
+        starting.cancel()
+        await asyncio.wait([starting])
+        if not starting.cancelled():
+            ours.transport.abort()
+        await linkends.eventually(lambda: near.fileno() < 0)
+    assert ours.lost.done() == ("made" in ours.calls)

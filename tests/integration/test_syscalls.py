@@ -23,7 +23,7 @@ def build(request, monkeypatch):
 
 
 def test_a_key_is_loaded_from_a_file_in_memory_that_is_not_inherited(build):
-    with open(syscalls.memfd_create("key"), "rb") as file:
+    with os.fdopen(syscalls.memfd_create("key"), "rb") as file:
         assert not os.get_inheritable(file.fileno())
     keys = authority.create_authority(names.ClusterId("c1"), 1e9)
     assert tls.server_context(authority.enrolled(keys, names.ServerId("s1"), 1e9)).get_ca_certs()
