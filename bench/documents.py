@@ -171,7 +171,7 @@ def _run(*words: str) -> Mapping[str, float]:
     """The kernel's counters of the process; a small process starts it, because a child's peak memory starts with that
     of its parent.
     """
-    command = [sys.executable, "-c", _COUNTED, sys.executable, "-c", _TIERCAST, *words]
+    command = [sys.executable, "-P", "-c", _COUNTED, sys.executable, "-P", "-c", _TIERCAST, *words]
     used = subprocess.run(
         command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, check=True
     ).stdout.split()

@@ -25,7 +25,7 @@ from coordinator.cli.output import document_text
 CFG = "/api/admin/v1/cfg"
 YAML = {"Content-Type": "application/yaml"}
 JSON = {"Content-Type": "application/json"}
-VERSION = [sys.executable, "-c", "from coordinator.cli.main import main; main()", "version"]
+VERSION = [sys.executable, "-P", "-c", "from coordinator.cli.main import main; main()", "version"]
 WITHIN_S = 30.0  # of one event, on any machine
 Verb = base.Verb
 

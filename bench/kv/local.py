@@ -32,7 +32,7 @@ async def measure(watchers: int, changes: int) -> list[measures.Measure]:
     with tempfile.TemporaryDirectory(prefix="tiercast-bench-") as directory:
         path = str(pathlib.Path(directory) / "view.sock")
         served = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "bench.kv.local", path, stdin=asyncio.subprocess.PIPE
+            sys.executable, "-P", "-m", "bench.kv.local", path, stdin=asyncio.subprocess.PIPE
         )
         try:
             async with asyncio.timeout(TOLD_S):

@@ -149,7 +149,7 @@ class _Python(_Begin):
     """A process that runs a Python module of this package."""
 
     def __init__(self, module: str, order: running_system.Order, made: running_system.Stand) -> None:
-        super().__init__(order, made, sys.executable, "-m", f"bench.peers.{module}")
+        super().__init__(order, made, sys.executable, "-P", "-m", f"bench.peers.{module}")
 
 
 class Tree:

@@ -73,6 +73,6 @@ class Tiercast:
 
 
 async def _start(name: str, module: str, order: running_system.Order, *arguments: str) -> programs.Program:
-    argv = (sys.executable, "-m", f"bench.propagation.{module}", str(order.directory), *arguments)
+    argv = (sys.executable, "-P", "-m", f"bench.propagation.{module}", str(order.directory), *arguments)
     loop = {program.LOOP: order.loop} if order.loop else {}
     return await programs.start(name, argv, order.directory, loop)

@@ -83,7 +83,9 @@ class Group:
         given = inside or {}
         self.members = {
             name: Member(
-                base, name, (*given.get(name, ()), sys.executable, "-m", module, str(base.absolute()), name)
+                base,
+                name,
+                (*given.get(name, ()), sys.executable, "-P", "-m", module, str(base.absolute()), name),
             )
             for name in self.names
         }

@@ -70,7 +70,7 @@ class Ours:
         for name in members:
             await raft.create_member(self._base / name, raft.Identity(CLUSTER, name, members), Random())
         for name in members[1:]:
-            argv = (sys.executable, "-m", "bench.store.member", str(self._base), name)
+            argv = (sys.executable, "-P", "-m", "bench.store.member", str(self._base), name)
             self._processes.append(await asyncio.create_subprocess_exec(*argv))
         self._store = await opened(self._base, members[0])
         async with asyncio.timeout(20):

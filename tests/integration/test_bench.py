@@ -23,7 +23,7 @@ ONCE = ("--revisions", "1")  # one round: everything stands up once
 
 def argv(*more: str) -> list[str]:
     sizes = ("--sites", str(SITES), "--servers", str(AGENTS), "--processes", "2", "--document-size", "4KiB")
-    return [sys.executable, "-c", COMMAND, "propagation", *sizes, "--revisions", str(REVISIONS), *more]
+    return [sys.executable, "-P", "-c", COMMAND, "propagation", *sizes, "--revisions", str(REVISIONS), *more]
 
 
 def left(directory: pathlib.Path) -> list[str]:
@@ -98,6 +98,13 @@ def test_one_run_measures_both_transports_and_each_peer_once(tmp_path):
     found, _ = read(tmp_path, "--also-tls", "--mode", "lean", "--peers", "tree-python", *ONCE)
     ran = [(one.system, one.transport) for one in found if one.revision == 1]
     assert ran == [("tiercast", "plain"), ("tiercast", "tls"), ("tree-python", "plain")]
+
+
+def test_no_program_of_a_run_imports_from_the_current_directory(tmp_path, monkeypatch):
+    (tmp_path / "bench.py").write_text("raise SystemExit('a script of the user')")
+    monkeypatch.chdir(tmp_path)
+    found, missing = read(tmp_path, "--mode", "lean", "--peers", "tree-python", *ONCE)
+    assert ({one.system for one in found}, missing) == ({"tiercast", "tree-python"}, [])
 
 
 def test_agents_that_verify_and_keep_ack_every_document(kept: list[results.Result]) -> None:
