@@ -1,5 +1,5 @@
 #!/bin/bash
-# Everything that stands in a folder of results, in one run of under twelve minutes on two cores, unattended.
+# Everything that stands in a folder of results, in one run of twenty minutes on two cores, unattended.
 #   bench/results/measure.sh two-cores          from the checkout; the machine should have nothing else to do
 #   bench/results/measure.sh /tmp/try quick     the same with tiny sizes: whether it runs, its figures mean nothing
 #   MINUTES=60 bench/results/measure.sh ...     for a slower machine: what does not end in time is left out
@@ -11,7 +11,7 @@ case $folder in /*) into=$folder ;; *) into=bench/results/$folder ;; esac
 mkdir -p "$into" || exit 1
 bench=(.venv/bin/tiercast bench)
 [ -x "${bench[0]}" ] || { echo "no ${bench[0]}: \`make test\` or \`make demo\` makes it" >&2; exit 1; }
-last=$((${MINUTES:-15} * 60 - 10)) longest=240  # seconds: by the first all has ended, nothing lasts longer than the second
+last=$((${MINUTES:-30} * 60 - 10)) longest=360  # seconds: by the first all has ended, nothing lasts longer than the second
 failed=0
 
 run() {  # NAME COMMAND...: the data of a bench into a file of its own; one that did not end well leaves the older file
@@ -36,19 +36,19 @@ if [ "${2:-}" = quick ]; then
   herd="--servers 40 --rounds 1" idle="--servers 40 --sites 4 --seconds 2" documents="--servers 20,40 --rounds 1"
   convergence="--revisions 1" kv="--seconds 0.2 --events 50 --watchers 50 --changes 2" store="--rounds 1 --seconds 0.1"
 else
-  tree="--servers 1000 --sites 10" small=1KiB middle=64KiB large=1MiB revisions="10 6 3 8" many=10000
-  growth="--revisions 4"
+  tree="--servers 1000 --sites 10" small=1KiB middle=64KiB large=1MiB revisions="40 10 3 8" many=10000
+  growth="--revisions 8"
   herd="--servers 1000 --rounds 2" idle="--servers 1000 --sites 10 --seconds 15" documents="--rounds 2"
   convergence="--revisions 10" kv="--seconds 2" store="--rounds 1 --seconds 1"
 fi
 read -r of_small of_middle of_large of_ours <<< "$revisions"
 
-run propagation-1KiB      propagation $tree --document-size $small  --change full --revisions $of_small  --mode lean --peers all
-run propagation-64KiB     propagation $tree --document-size $middle --change both --revisions $of_middle --mode lean --peers all
-run propagation-1KiB-tls  propagation $tree --document-size $small  --change full --revisions $of_ours --mode lean --tls
-run propagation-64KiB-tls propagation $tree --document-size $middle --change both --revisions $of_ours --mode lean --tls --rounds 1
+run propagation-1KiB      propagation $tree --document-size $small  --change full --revisions $of_small  --mode lean --peers all \
+  --also-tls --rounds 4
+run propagation-64KiB     propagation $tree --document-size $middle --change both --revisions $of_middle --mode lean --peers all \
+  --also-tls
 run propagation-1MiB      propagation $tree --document-size $large  --change both --revisions $of_large --mode lean \
-  --peers tree-c,redis,etcd,zookeeper --rounds 1
+  --peers all --rounds 1
 run product-1KiB          propagation $tree --document-size $small  --change full --revisions $of_ours --rounds 1
 run product-64KiB         propagation $tree --document-size $middle --change both --revisions $of_large --rounds 1
 run growth      growth $growth
@@ -60,11 +60,11 @@ run documents   documents $documents
 run convergence convergence $convergence
 run kv          kv $kv
 run store       store $store
-run propagation-10000 propagation --servers $many --sites 10 --document-size $small --change full --revisions 2 --mode lean \
-  --peers tree-c,etcd --rounds 1
+run propagation-10000 propagation --servers $many --sites 10 --document-size $small --change full --revisions $of_ours --mode lean \
+  --peers tree-c,etcd --also-tls --rounds 1
 
 saved=()
-for name in propagation-1KiB propagation-1KiB-tls propagation-64KiB propagation-64KiB-tls propagation-1MiB product-1KiB \
+for name in propagation-1KiB propagation-64KiB propagation-1MiB product-1KiB \
   product-64KiB full-1KiB full-64KiB propagation-10000 growth herd idle documents convergence kv store; do
   if [ -e "$into/$name.jsonl" ]; then
     saved+=("$into/$name.jsonl")
