@@ -140,6 +140,15 @@ async def until(session: aiohttp.ClientSession, node: Node, holds: Callable[[dic
             await anyio.sleep(TICK_S)
 
 
+async def replicated(primary: Node) -> None:
+    """Replication is asynchronous: a primary that is killed earlier takes its last commits with it."""
+    written = await primary.ask("select pg_current_wal_lsn()")
+    question = f"select count(*) from pg_stat_replication where flush_lsn >= '{written}'"
+    with anyio.fail_after(shops.WAIT_S):
+        while await primary.ask(question) == "0":
+            await anyio.sleep(TICK_S)
+
+
 async def hurry(world: mic_world.World) -> None:
     while True:
         await anyio.sleep(TICK_S)
@@ -174,6 +183,7 @@ async def test_a_primary_is_elected_changed_and_replaced(tmp_path: pathlib.Path,
                 session, second, lambda seen: seen.get("second") == "leader" and seen.get("first") in follows
             )
             await second.ask("insert into kept values (2)")
+            await replicated(second)
             second.kill()
             await until(session, first, lambda seen: seen.get("first") == "leader")
             assert await first.ask("select sum(value) from kept") == "3"
