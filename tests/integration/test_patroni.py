@@ -141,7 +141,7 @@ async def until(session: aiohttp.ClientSession, node: Node, holds: Callable[[dic
 
 
 async def replicated(primary: Node) -> None:
-    """Replication is asynchronous: a primary that is killed earlier takes its last commits with it."""
+    """A replica is `running` before it streams. Promoted then, it lacks commits, and the former primary cannot follow it."""
     written = await primary.ask("select pg_current_wal_lsn()")
     question = f"select count(*) from pg_stat_replication where flush_lsn >= '{written}'"
     with anyio.fail_after(shops.WAIT_S):
@@ -176,6 +176,7 @@ async def test_a_primary_is_elected_changed_and_replaced(tmp_path: pathlib.Path,
             await first.ask("create table kept (value int); insert into kept values (1)")
             follows = {"streaming", "running"}
             await until(session, first, lambda seen: seen.get("second") in follows)
+            await replicated(first)
             change = {"leader": "first", "candidate": "second"}
             async with session.post(f"http://{first.rest}/switchover", json=change) as response:
                 assert response.status == 200, await response.text()
