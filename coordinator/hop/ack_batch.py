@@ -21,7 +21,7 @@ from coordinator.propagation.protocol import messages, wire
 
 WAIT_S = limits.ROLLUP_FLUSH_S
 BEATS_WAIT_S = limits.HEARTBEAT_S / 8  # little beside the time after which a child counts as silent
-PAUSE_S = 0.002  # about as long as the write of the ledger blocks the loop
+PAUSE_S = 0.002  # little beside `WAIT_S`; 1 and 3 ms save about the same
 DENSE = 4  # acks within `PAUSE_S`; twice what one child may send for long (`limits.FRAMES_PER_S`)
 FEW = 8  # the last acks are read at once, so that a small site and the end of a rollout are not delayed
 
