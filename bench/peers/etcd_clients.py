@@ -1,7 +1,7 @@
 """Minimal clients of etcd over its gRPC API: each agent watches and acks over one connection.
 
 The publisher puts `config` and watches the prefix `acks/`; an ack is a put of `acks/<agent>`. Every put is a durable
-commit of etcd's consensus.
+commit of etcd's consensus. With thousands of puts under way etcd answers `too many requests`; such a put is repeated.
 """
 
 import asyncio
@@ -25,6 +25,8 @@ class Watching(http2.Connection):
         self._key, self._end = key, end
         self.watching = asyncio.Event()
         self._watch = 0
+        self._unconfirmed: dict[int, tuple[bytes, bytes]] = {}
+        """Key and value of puts, by stream."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -32,10 +34,18 @@ class Watching(http2.Connection):
         self._watch = self.call(_WATCH, http2.field(1, wanted), last=False)
 
     def put(self, key: bytes, value: bytes) -> int:
-        return self.call(_PUT, http2.field(1, key) + http2.field(2, value), last=True)
+        stream = self.call(_PUT, http2.field(1, key) + http2.field(2, value), last=True)
+        self._unconfirmed[stream] = key, value
+        return stream
+
+    def ended(self, stream: int) -> None:
+        refused = self._unconfirmed.pop(stream, None)
+        if refused is not None:
+            asyncio.get_running_loop().call_later(crowd.RETRY_S, self.put, *refused)
 
     def message(self, stream: int, payload: bytes) -> None:
         if stream != self._watch:
+            self._unconfirmed.pop(stream, None)
             self.was_put()
             return
         for number, value in http2.fields(payload):
