@@ -7,11 +7,13 @@ cancelled; `Accepting` does not.
 
 import asyncio  # noqa: TID251 the sockets of hop, api and store are asyncio's
 import socket
+import struct
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 FIRST_S: Final = 1.0
 RETRY_S: Final = 0.1  # out of descriptors or memory, until a connection is closed
+_LAST_DATA_RECV: Final = struct.Struct("52xI")  # milliseconds, in `struct tcp_info` of Linux
 
 
 async def connect(host: str, port: int, local_address: str | None = None) -> socket.socket:
@@ -57,6 +59,12 @@ async def peeked(connected: socket.socket, size: int) -> bytes:
     finally:
         loop.remove_reader(connected.fileno())
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+
+
+def waited_s(connected: socket.socket) -> float:
+    """Seconds since the kernel received the last data of a connection, also before it was accepted. Raises `OSError`."""
+    known = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECV.size)
+    return int(_LAST_DATA_RECV.unpack(known)[0]) / 1000
 
 
 class Accepting:

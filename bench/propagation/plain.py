@@ -31,7 +31,7 @@ class PlainDriver(driver.Driver):
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind((_loopback(address), port))
         listener.setblocking(False)
-        listener.listen(limits.LISTEN_BACKLOG)
+        listener.listen(limits.LINKS)
         server = _PlainServer(listener, self.server_id, driver.Side(self, None))
         self._servers.append(server)
         return server

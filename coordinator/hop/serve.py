@@ -3,6 +3,9 @@
 It replaces asyncio's server, so that connections in their handshake count too. Laws: at most `LINKS` links at once,
 and at most `UNKNOWN` unauthenticated connections; none of these lasts longer than a handshake and `HELLO_S`, and any
 number of them cannot lock out a source with few connections. No input of a peer ends the listener.
+
+While more children connect than the process can serve, it closes the connections that have waited for half of a dial's
+time. Otherwise it would spend all its time on handshakes that the children give up before their end.
 """
 
 import asyncio
@@ -13,7 +16,7 @@ import os
 import socket
 from typing import Protocol
 
-from coordinator import errors, limits, redaction
+from coordinator import errors, limits, redaction, tcp
 from coordinator.hop import link, tls_transport
 from coordinator.host import logs, unix_socket
 from coordinator.trust import connection_limit
@@ -76,6 +79,8 @@ class Server:
         self._unknown = connection_limit.Crowd(min(limits.UNKNOWN, links_max))
         self._full = False
         self._crowded = False
+        self._behind = False
+        """The last `_accept` did not get to the end of the waiting connections."""
         self._closing: str | None = None
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(listener.fileno(), self._accept)
@@ -139,6 +144,7 @@ class Server:
 
     def _accept(self) -> None:
         """Accept a few waiting connections: a flood of them must not delay the open links."""
+        self._behind = False
         for _ in range(ACCEPT_BATCH):
             try:
                 connected, address = self._listener.accept()
@@ -150,6 +156,7 @@ class Server:
                 self._loop.call_later(ACCEPT_RETRY_S, self._accept_again)
                 return
             self._place(connected, str(address[0]) if isinstance(address, tuple) else "")
+        self._behind = True
 
     def _accept_again(self) -> None:
         if self._closing is None:
@@ -240,6 +247,8 @@ class Server:
             made = link.Link(self._events, lambda _: peer)
             await self._loop.connect_accepted_socket(lambda: made, connected)
             return made
+        if self._behind and tcp.waited_s(connected) > limits.DIAL_TIMEOUT_S / 2:
+            raise TimeoutError("too many connect at once")
         made = link.Link(self._events, self.own.peer)
         async with asyncio.timeout_at(until):
             await tls_transport.start(connected, self.own.server, made, server_side=True)
@@ -302,7 +311,7 @@ def _bound(path: str) -> socket.socket:
 
 def _listen(listener: socket.socket) -> None:
     listener.setblocking(False)
-    listener.listen(limits.LISTEN_BACKLOG)
+    listener.listen(limits.LINKS)  # beyond the backlog, a child waits for seconds that `tcp.waited_s` omits
 
 
 def _clear(path: str) -> None:

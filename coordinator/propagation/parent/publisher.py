@@ -74,6 +74,8 @@ class Publisher:
         authorize: Authorize,
     ) -> None:
         self.children: dict[names.LinkId, Child] = {}
+        self._same: dict[duplicate_identity.Key, Child] = {}
+        """The children by `_identity`."""
         self.content = content
         self._cluster = cluster
         self._server_id = server_id
@@ -224,14 +226,14 @@ class Publisher:
             child_refused = ChildRefused(peer, frame.kind, verdict.reason)
             return (note, child_refused, events.Send((link,), bye), *self._drop(link, verdict.reason))
         outputs: list[Output] = []
-        for older in [c for c in self.children.values() if _same_child(c, peer, frame)]:
+        if (older := self._same.get(_identity(peer, frame))) is not None:
             outputs += self._displaced(older, frame, now)
         del self._waiting[link]
         ack = None if frame.ack is None else _claimed(verdict.scope, frame.ack)
         child = Child(link, peer, frame, verdict, frame.numbers, now, ack, holds=frame.base, proof=proof)
         child.doubled = self._twins.doubled(_key(child), now)
         child.sent = missing_objects.sent_at_first(self.content, frame)
-        self.children[link] = child
+        self.children[link] = self._same[_identity(peer, frame)] = child
         self._correct(child)
         own = self.content.admissions.get(self._server_id)
         admission = b"" if own is None or verdict.scope is Scope.NODE else own.raw
@@ -445,6 +447,7 @@ class Publisher:
         child = self.children.pop(link, None)
         if child is None:
             return ()
+        del self._same[_identity(child.peer, child.hello)]
         if child.ack is not None and child.admit.scope is not _NODE:
             self.remember(child.peer, child.ack.epoch)
         return (ChildDown(child, reason),)
@@ -454,10 +457,9 @@ def _key(child: Child) -> duplicate_identity.Key:
     return child.peer, child.hello.kind, child.hello.name
 
 
-def _same_child(child: Child, peer: names.ServerId, hello: messages.Hello) -> bool:
+def _identity(peer: names.ServerId, hello: messages.Hello) -> duplicate_identity.Key:
     """A worker node is identified by its name: its peer is a local process, and two nodes cannot have one name."""
-    same = child.hello.kind is hello.kind and child.hello.name == hello.name
-    return same and (child.peer == peer or hello.kind is messages.ChildKind.NODE)
+    return names.ServerId("") if hello.kind is messages.ChildKind.NODE else peer, hello.kind, hello.name
 
 
 def _claimed(scope: Scope, ack: messages.AckState) -> messages.AckState | None:

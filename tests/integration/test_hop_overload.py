@@ -1,0 +1,65 @@
+"""A listener with more waiting children than it can serve spends its time on those that will still wait for the result."""
+
+import asyncio
+import contextlib
+import socket
+import time
+
+import pytest
+
+from coordinator import limits, names, tcp
+from coordinator.hop import credentials, serve, tls_session
+from coordinator.host import clock
+from coordinator.trust import authority
+from tests.security import cluster, test_crowds
+
+ADDRESS = "127.0.0.1"
+WAITED_S = 0.2
+MANY = 2 * serve.ACCEPT_BATCH + 3
+
+
+async def answered(children):
+    """How many of these children get an answer to their handshake, after all have waited for a busy listener."""
+    held = authority.create_authority(cluster.CLUSTER, test_crowds.WALL)
+    identity = authority.enrolled(held, names.ServerId("one"), test_crowds.WALL)
+    own = credentials.Credentials(identity, clock.SystemClock())
+    server = await serve.serve(ADDRESS, 0, own, test_crowds.Links())
+    session = tls_session.Session(own.client, server_side=False)
+    session.receive(b"")
+    count = 0
+    with contextlib.ExitStack() as stack:
+        made = [
+            stack.enter_context(socket.create_connection((ADDRESS, server.port))) for _ in range(children)
+        ]
+        for connected in made:
+            connected.sendall(session.unsent)
+            connected.setblocking(False)
+        time.sleep(WAITED_S)
+        for connected in made:
+            with contextlib.suppress(ConnectionResetError):
+                count += await asyncio.get_running_loop().sock_recv(connected, 1) == serve.TLS_HANDSHAKE
+    await server.close("the test ends")
+    return count
+
+
+@pytest.mark.parametrize(
+    ("children", "dial_s", "served"),
+    [(MANY, WAITED_S, 3), (MANY, 60.0, MANY), (3, WAITED_S, 3)],
+    ids=["many that are about to give up", "many with time left", "few, however late"],
+)
+def test_only_an_overloaded_listener_closes_late_connections(monkeypatch, children, dial_s, served):
+    monkeypatch.setattr(limits, "DIAL_TIMEOUT_S", dial_s)
+    assert asyncio.run(answered(children)) == served
+
+
+def test_the_kernel_reports_how_long_data_has_waited_before_the_accept():
+    with socket.create_server((ADDRESS, 0)) as listener:
+        with socket.create_connection(listener.getsockname()) as child:
+            time.sleep(WAITED_S)
+            began = time.monotonic()
+            child.sendall(b"x")
+            time.sleep(WAITED_S)
+            with listener.accept()[0] as accepted:
+                waited_s = tcp.waited_s(accepted)
+        tick_s = 0.05
+        assert WAITED_S - tick_s <= waited_s <= time.monotonic() - began + tick_s
