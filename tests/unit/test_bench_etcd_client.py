@@ -1,7 +1,7 @@
 """The benchmark's client of etcd under overload."""
 
 import asyncio  # noqa: TID251 the client is asyncio's
-from unittest import mock
+import types
 
 from bench.peers import crowd, etcd_clients, http2
 
@@ -14,7 +14,7 @@ def test_a_refused_put_is_repeated_and_a_confirmed_one_is_not(monkeypatch):
 
     async def main():
         client = etcd_clients.Watching(b"key")
-        client.connection_made(mock.Mock(write=written.extend))
+        client.connection_made(types.SimpleNamespace(write=written.extend))
         refused, confirmed = client.put(b"a", b"refused"), client.put(b"b", b"confirmed")
         client.data_received(http2.frame(HEADERS, LAST, refused))
         client.data_received(
