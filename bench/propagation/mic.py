@@ -14,9 +14,11 @@ import msgspec
 from bench.propagation import drivers, program, roster
 from coordinator import errors, names
 from coordinator.config import expansion, model
+from coordinator.config.changes import change_summary
 from coordinator.hop import driver
 from coordinator.host import disk, role_types
 from coordinator.mic import service, startup
+from coordinator.mic.config import revision_changes, revision_traces
 from coordinator.mic.request import context
 from coordinator.mic.servers import admissions as servers_admissions
 from coordinator.mic.state import chunks, high_water_mark, keys, records, state
@@ -30,6 +32,7 @@ RESTED_S = 10.0
 LOOK_S = 0.005
 _SEATS_AT_ONCE = 1000  # well below the limit of a transaction
 _CALLER = context.Caller("bench", "127.0.0.1", "cfg.apply", "")
+_CHANGES = change_summary.Summary("roles changed")  # an apply has this from its plan
 
 
 class RequestContext(context.RequestContext):
@@ -117,7 +120,7 @@ async def opened(participants: roster.Roster, directory: pathlib.Path) -> Reques
 
 
 def activation(ctx: context.RequestContext, body: bytes, document: expansion.Expanded) -> context.Change:
-    """The transaction of an apply: record, target, body, rollout and audit, conditional on the target."""
+    """The transaction of an apply: record, target, body, rollout, notes and audit, conditional on the target."""
     past, digest = ctx.past, model.digest(body)
     before = past.content.target
     assert before is not None
@@ -165,6 +168,8 @@ def activation(ctx: context.RequestContext, body: bytes, document: expansion.Exp
         commands.put(keys.TARGET, _raw(content.target)),
         commands.put(keys.rollout(rollout_id), records.encode(rollout)),
         *pruned,
+        *revision_changes.puts(version.revision, _CHANGES),
+        revision_traces.begun(version.revision, _CALLER, ctx.begun[rollout_id]),
     )
     guard = commands.compare_mod(keys.TARGET, past.target_mod)
     return context.Change(operations, after, compare=(guard,), caller=_CALLER, publish=True)
