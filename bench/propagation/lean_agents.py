@@ -18,6 +18,7 @@ import msgspec
 from bench.propagation import drivers, plain, program, receipts, roster
 from coordinator import errors, limits, names, tcp
 from coordinator.hop import credentials, link, tls_transport
+from coordinator.propagation.parent import missing_objects
 from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.propagation.transfer import encoding, prefix_digest
 from coordinator.trust import authority, signing
@@ -149,7 +150,7 @@ class Agent(asyncio.Protocol):
             case messages.Chunk():
                 self._piece(frame)
             case messages.Heartbeat(_, numbers) | messages.Welcome(numbers=numbers):
-                self._others = numbers
+                self._others = missing_objects.furthest(self._others, numbers)
                 if isinstance(frame, messages.Welcome):
                     self._received.linked += 1
                     self.welcomed.set_result(True)

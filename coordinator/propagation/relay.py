@@ -37,7 +37,6 @@ Output = (
 _Inner = subscriber.Output | publisher.Output | requests.Output
 
 
-_SERVER = publisher.Scope.SERVER  # the scope of children that send acks of their own
 _READY, _OK = messages.Level.READY, messages.Outcome.OK
 _OUTWARD = (
     events.Dial,
@@ -143,9 +142,7 @@ class Relay:
         """
         before = self.table.deadline
         counted = self.publisher.take_acks(acks)
-        if counted:
-            self.table.take_acks(counted, acks[0][2], len(self._unanswered))
-        unanswered = self._unanswered
+        unanswered, awaited = self._unanswered, len(self._unanswered)
         if self._expected:
             for server, ack in counted:
                 if self._settled(server, ack):
@@ -155,6 +152,8 @@ class Relay:
             for server, ack in counted:
                 if ack.version == version and (ack.level >= _READY or ack.outcome is not _OK):
                     unanswered.pop(server, None)
+        if counted:
+            self.table.take_acks(counted, acks[0][2], awaited if unanswered else 0)
         due = self.table.deadline
         if due is before and (due is None or (unanswered and now < due)) and not self._drain.deadline:
             return None
@@ -285,7 +284,7 @@ class Relay:
         """Another target: the servers that will run something else are expected to ack it."""
         staged = self._expected
         self._expected = expected.Expected(None if content.target is None else content.target.content)
-        peers = [child.peer for child in self.publisher.children.values() if child.admit.scope is _SERVER]
+        peers = [child.peer for child in self.publisher.children.values() if child.placed]
         if content.version != before.version:
             self._unanswered = dict.fromkeys(peers)
         elif staged or self._expected:

@@ -58,6 +58,18 @@ class Child:
     proof: events.Proof = events.NO_PROOF
     doubled: bool = False
     """Another machine with the same identity has recently replaced this link, or was replaced by it."""
+    placed: bool = dataclasses.field(init=False)
+    """Whether the scope of `admit` is that of a placed server."""
+    local: bool = dataclasses.field(init=False)
+    """As in `proof`. With these two copies, a pass over all children reads one object of each in place of three."""
+
+    def __post_init__(self) -> None:
+        self.local = self.proof.local
+        self.admit_as(self.admit)
+
+    def admit_as(self, admit: Admit) -> None:
+        """Replace its rights."""
+        self.admit, self.placed = admit, admit.scope is permissions.Scope.SERVER
 
     @property
     def remark(self) -> str:

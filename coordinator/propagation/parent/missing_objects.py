@@ -16,7 +16,7 @@ from coordinator.propagation.transfer import chunks
 
 Scope = permissions.Scope
 # Members under names of their own: every heartbeat needs them, and Python 3.11 looks up a member by a call.
-_EVERYTHING, _SERVER, _PARKED = Scope.EVERYTHING, Scope.SERVER, Scope.PARKED
+_EVERYTHING, _PARKED = Scope.EVERYTHING, Scope.PARKED
 _NODE, _NO_SCOPE = Scope.NODE, Scope.NOTHING
 _NOTHING = names.Digest("")
 
@@ -58,17 +58,17 @@ def grouped(
     groups: dict[Lack, list[names.LinkId]] = {}
     alike: dict[_Kind, tuple[objects.Numbers, Lack | None]] = {}
     kind: _Kind | None = None
-    wanted, lack = objects.Numbers(), None
+    wanted, lack, digest = objects.Numbers(), None, content.digest
     links: list[names.LinkId] = []
     for child in below:
         sent = child.sent
-        if child.admit.scope is not _SERVER or not (same_admissions or _has_admission(content, child)):
+        if not child.placed or not (same_admissions or _has_admission(content, child)):
             own, own_lack = _lack(content, child)
             if own_lack is not None:
                 child.sent = own
                 groups.setdefault(own_lack, []).append(child.link)
             continue
-        this = (sent.target, sent.trust, child.holds, child.pulled == content.digest, child.proof.local)
+        this = (sent.target, sent.trust, child.holds, child.pulled == digest, child.local)
         if this != kind:
             kind = this
             known = alike.get(kind)
@@ -102,7 +102,7 @@ def _lack(content: mirror.Content, child: children.Child) -> tuple[objects.Numbe
 
 def is_local(child: children.Child) -> bool:
     """Whether the child is on this machine; a relay gets the body as for a network, because it passes it on."""
-    return child.proof.local and child.admit.scope is not Scope.EVERYTHING
+    return child.local and child.admit.scope is not Scope.EVERYTHING
 
 
 def due(content: mirror.Content, child: children.Child) -> objects.Numbers:
@@ -115,6 +115,26 @@ def due(content: mirror.Content, child: children.Child) -> objects.Numbers:
     own, numbers = None if scope is _NODE else content.admissions.get(child.peer), content.numbers
     target = names.NO_SERIAL if scope is _PARKED else numbers.target
     return objects.Numbers(target, numbers.trust, names.NO_SERIAL if own is None else own.content.serial)
+
+
+def announced(
+    content: mirror.Content, below: Iterable[children.Child]
+) -> Mapping[objects.Numbers, Sequence[names.LinkId]]:
+    """Group the children by the numbers of their heartbeat.
+
+    Placed servers whose own last heartbeat showed nothing missing share one frame, which names no admission: the loss of
+    one shows in their next heartbeat.
+    """
+    groups: dict[objects.Numbers, list[names.LinkId]] = {}
+    most: list[names.LinkId] = []
+    for child in below:
+        if child.placed and not child.missing:
+            most.append(child.link)
+        else:
+            groups.setdefault(due(content, child), []).append(child.link)
+    if most:
+        groups.setdefault(objects.Numbers(content.numbers.target, content.numbers.trust), []).extend(most)
+    return groups
 
 
 def lacking(content: mirror.Content, child: children.Child, wanted: objects.Numbers) -> tuple[bytes, ...]:

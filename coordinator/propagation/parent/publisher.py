@@ -141,6 +141,8 @@ class Publisher:
 
     def by_peer(self, peer: names.ServerId, kind: messages.ChildKind) -> Child | None:
         """The newest link of that server and kind."""
+        if kind is messages.ChildKind.SHELL:  # it has no name, and thus one link
+            return self._same.get((peer, kind, ""))
         result = [c for c in self.children.values() if c.peer == peer and c.hello.kind is kind]
         return result[-1] if result else None
 
@@ -204,9 +206,7 @@ class Publisher:
         return (*outputs, *self._bodies.tick(now))
 
     def _beat(self) -> list[Output]:
-        groups: dict[objects.Numbers, list[names.LinkId]] = {}
-        for child in self.children.values():
-            groups.setdefault(missing_objects.due(self.content, child), []).append(child.link)
+        groups = missing_objects.announced(self.content, self.children.values())
         return [
             events.Send(tuple(links), messages.Heartbeat(self.fresh, numbers, 0))
             for numbers, links in groups.items()
@@ -275,7 +275,7 @@ class Publisher:
     def _authorize_again(self, child: Child) -> tuple[Output, ...]:
         verdict = self._judge(child.peer, child.hello, child.proof)
         if isinstance(verdict, Admit):
-            child.admit = verdict
+            child.admit_as(verdict)
             return ()
         bye = messages.Bye(verdict.reason, verdict.retry_after_s)
         return (events.Send((child.link,), bye), *self._drop(child.link, verdict.reason))
@@ -364,7 +364,7 @@ class Publisher:
                 and ack.level >= _ACCEPTED
                 and ack.outcome is _OK
                 and ack.digest == digest
-                and child.admit.scope is _SERVER
+                and child.placed
                 and fitting(ack) is ack
             ):
                 child.heard, child.ack, child.holds = now, ack, digest
@@ -387,7 +387,7 @@ class Publisher:
                 and beat.told == ack.epoch.seq
                 and beat.numbers == child.sent
                 and child.holds == digest
-                and child.admit.scope is _SERVER
+                and child.placed
             ):
                 child.missing = 0
             else:
