@@ -19,7 +19,7 @@ from bench.propagation import drivers, plain, program, receipts, roster
 from coordinator import errors, limits, names, tcp
 from coordinator.hop import credentials, link, tls_transport
 from coordinator.propagation.parent import missing_objects
-from coordinator.propagation.protocol import messages, objects, wire
+from coordinator.propagation.protocol import messages, objects, split_acks, wire
 from coordinator.propagation.transfer import encoding, prefix_digest
 from coordinator.trust import authority, signing
 
@@ -28,7 +28,7 @@ JOINED_S = 100.0
 CONNECTING = 64  # at once, below the length of a listener's backlog
 _TARGET = objects.Kind.TARGET.value
 _ENCODER = msgspec.msgpack.Encoder()
-_ACK_TAG = messages.Ack.__struct_config__.tag
+_ACK_TAG = messages.SplitAck.__struct_config__.tag
 _READY = (messages.Level.READY.value, messages.Outcome.OK.value)
 _DETAILS = ("", "", (), ((0, 0), (0, 0), (0, 0)), "", "", 1)
 """The fields of an ack behind its epoch, as the server of no real program has them."""
@@ -219,8 +219,8 @@ def _state(target: objects.Target, seq: int) -> messages.AckState:
 def _ack_frame(target: objects.Target, seq: int) -> bytes:
     """The frame of an ack with this `_state`; a struct for each of its parts would take twice the time."""
     active = target.active
-    version, epoch = (target.generation, active.revision), (1, seq)
-    payload = _ENCODER.encode((_ACK_TAG, (version, active.digest, *_READY, epoch, *_DETAILS)))
+    version, own = (target.generation, active.revision), split_acks.OWN.pack(1, seq, 0, 0)
+    payload = _ENCODER.encode((_ACK_TAG, (version, active.digest, *_READY, (0, 0), *_DETAILS), own))
     return len(payload).to_bytes(wire.HEADER_BYTES, "big") + payload
 
 

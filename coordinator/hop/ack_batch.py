@@ -3,7 +3,8 @@
 After every revision an IC gets an ack from each of its servers. They wait for one another until as many have arrived as
 are awaited, at most `WAIT_S`: one pass over all of them costs a fraction of as many calls. Heartbeats wait for others up
 to `BEATS_WAIT_S`. Law: what a link sends is handled in its order, and every other input of the machine after the acks
-and heartbeats that had arrived before it.
+and heartbeats that had arrived before it. The exception are the acks of one batch, which their epochs order: those with
+problems go first and ready servers last, so that no roll-up completes a rollout while a known failure still waits here.
 
 While acks arrive densely, the process sleeps for `PAUSE_S` between two turns of its loop, and then reads many of them:
 to be woken for each one costs more than to handle it. The pause of a timer would not do, because sockets end it.
@@ -27,8 +28,12 @@ FEW = 8  # the last acks are read at once, so that a small site and the end of a
 
 Acks = list[tuple[names.LinkId, messages.AckState, float]]
 """Each with the second at which it arrived."""
+Parts = list[tuple[names.LinkId, bytes, float]]
+"""As `Acks`: the own parts of split acks with one shared part."""
 Beats = list[tuple[names.LinkId, messages.Heartbeat, float]]
 """As `Acks`."""
+_Frames = list[tuple[names.LinkId, bytes, float]]
+_SHARED, _OWN = slice(-messages.OWN_BYTES), slice(-messages.OWN_BYTES, None)
 
 
 class AckBatch:
@@ -38,6 +43,7 @@ class AckBatch:
         self,
         awaited: Callable[[], int],
         take: Callable[[Acks], None],
+        take_group: Callable[[messages.AckState, Parts], None],
         take_beats: Callable[[Beats], None],
         refuse: Callable[[names.LinkId, bytes], None],
         now: Callable[[], float],
@@ -45,6 +51,7 @@ class AckBatch:
         """`refuse` handles data that starts like an ack or a heartbeat and is none."""
         self._awaited = awaited
         self._take = take
+        self._take_group = take_group
         self._take_beats = take_beats
         self._refuse = refuse
         self._now = now
@@ -53,7 +60,7 @@ class AckBatch:
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
-        self.waiting: list[tuple[names.LinkId, bytes, float]] = []
+        self.waiting: _Frames = []
         """Acks."""
         self._beats: dict[names.LinkId, tuple[bytes, float]] = {}
         """Heartbeats, one of each link."""
@@ -112,25 +119,31 @@ class AckBatch:
         if self.waiting:
             waiting, self.waiting = self.waiting, []
             self._count([data for _, data, _ in waiting])
-            start, decode = wire.ACK_START_BYTES, wire.decode_ack
-            try:
-                acks = [(link_id, decode(data[start:]), now) for link_id, data, now in waiting]
-            except (msgspec.DecodeError, ValueError, RecursionError):
-                self._one_by_one(waiting)
-            else:
-                self._take(acks)
+            whole, groups = _sorted(waiting)
+            if whole:
+                self._end_whole(whole)
+            for shared, parts in groups:
+                self._take_group(shared, parts)
         if self._beats:
             beats, self._beats = self._beats, {}
             self._end_beats(beats)
+
+    def _end_whole(self, waiting: _Frames) -> None:
+        try:
+            acks = [(link_id, wire.ack_of(data), now) for link_id, data, now in waiting]
+        except (msgspec.DecodeError, ValueError, RecursionError):
+            self._one_by_one(waiting)
+        else:
+            self._take(acks)
 
     def _count(self, received: list[bytes]) -> None:
         self.counters.frames_in += len(received)
         self.counters.bytes_in += sum(map(len, received))
 
-    def _one_by_one(self, waiting: list[tuple[names.LinkId, bytes, float]]) -> None:
+    def _one_by_one(self, waiting: _Frames) -> None:
         for link_id, data, now in waiting:
             try:
-                state = wire.decode_ack(data[wire.ACK_START_BYTES :])
+                state = wire.ack_of(data)
             except (msgspec.DecodeError, ValueError, RecursionError):
                 self._refuse(link_id, data)
             else:
@@ -145,3 +158,27 @@ class AckBatch:
             except (msgspec.DecodeError, ValueError, RecursionError):
                 self._refuse(link_id, data)
         self._take_beats(beats)
+
+
+def _sorted(waiting: _Frames) -> tuple[_Frames, list[tuple[messages.AckState, Parts]]]:
+    """The frames that are to be decoded one by one, and the other ones by their shared part, the lowest level first."""
+    by_start: dict[bytes, Parts] = {}
+    whole: _Frames = []
+    parts: Parts = []
+    start = b""
+    for link_id, data, now in waiting:
+        if not (start and data.startswith(start)):  # which includes the length
+            if not data.startswith(wire.SPLIT_STARTS[len(data)], 0, -messages.OWN_BYTES):
+                whole.append((link_id, data, now))
+                continue
+            start = data[_SHARED]
+            parts = by_start.setdefault(start, [])
+        parts.append((link_id, data[_OWN], now))
+    groups = []
+    for start, parts in by_start.items():
+        shared = wire.shared_of(start)
+        if shared is None:
+            whole += [(link_id, start + own, now) for link_id, own, now in parts]
+        else:
+            groups.append((shared, parts))
+    return whole, sorted(groups, key=lambda group: group[0].level)

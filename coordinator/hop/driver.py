@@ -15,7 +15,7 @@ import msgspec
 from coordinator import effects, errors, names, redaction
 from coordinator.hop import ack_batch, dial, ledger, link, serve
 from coordinator.host import logs
-from coordinator.propagation.protocol import events, messages, versions, wire
+from coordinator.propagation.protocol import events, messages, split_acks, versions, wire
 from coordinator.trust import peers
 
 WEED_S = 5.0  # a parent of 1,000 children then has 200 handshakes a second
@@ -51,6 +51,12 @@ class AckTable(Protocol):
         """As `handle` of each ack; None where there are no outputs and `deadline` is unchanged."""
         ...
 
+    def take_group(
+        self, shared: messages.AckState, parts: ack_batch.Parts, now: float
+    ) -> tuple[object, ...] | None:
+        """As `take_acks`, of split acks with one shared part. `handle` gets whole acks only."""
+        ...
+
     def take_beats(self, beats: ack_batch.Beats) -> tuple[object, ...] | None:
         """As `handle` of each heartbeat, none of which has a freshness object; None as in `take_acks`."""
         ...
@@ -78,6 +84,8 @@ class Side:
         self._driver.opened(made, self._dial)
 
     def received(self, made: link.Link, frame: messages.AnyFrame) -> None:
+        if type(frame) is messages.SplitAck:
+            frame = split_acks.whole(frame)
         self._driver.feed(events.Heard(made.id, frame))
 
     def closed(self, made: link.Link, reason: str) -> None:
@@ -99,7 +107,7 @@ class Driver:
         self._ground = ground
         self._now = ground.clock.monotonic
         self._acks = ack_batch.AckBatch(
-            self._awaited, self._take_acks, self._take_beats, self._refuse, self._now
+            self._awaited, self._take_acks, self._take_group, self._take_beats, self._refuse, self._now
         )
         self._perform = perform
         self._book = book
@@ -183,6 +191,10 @@ class Driver:
         """Pass acks to the state machine, by the shortest way that it has."""
         if self._table is not None:
             self._take(self._table.take_acks, acks, self._now())
+
+    def _take_group(self, shared: messages.AckState, parts: ack_batch.Parts) -> None:
+        if self._table is not None:
+            self._take(self._table.take_group, shared, parts, self._now())
 
     def _take_beats(self, beats: ack_batch.Beats) -> None:
         if self._table is not None:

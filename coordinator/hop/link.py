@@ -270,7 +270,8 @@ class Link(asyncio.Protocol):
         if acks is not None:
             size, add = len(data), None
             if size < wire.SMALL_BYTES and self.open and not self._buffer and not self._resting:
-                if data[: wire.ACK_START_BYTES] == wire.ACK_STARTS[size]:
+                start = data[: wire.ACK_START_BYTES]
+                if start == wire.SPLIT_STARTS[size] or start == wire.ACK_STARTS[size]:
                     add = acks.add
                 elif data.startswith(wire.BEAT_STARTS[size]):
                     add = acks.beat

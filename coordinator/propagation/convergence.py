@@ -18,7 +18,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from coordinator import limits, names
 from coordinator.propagation import expected, server_facts, sync_words
 from coordinator.propagation.parent import children
-from coordinator.propagation.protocol import messages, objects
+from coordinator.propagation.protocol import messages, objects, split_acks
 
 TWOFOLD_S = 3 * limits.SILENT_S
 """A child that changes its parent has two links until the former parent notices; after this time, they count as two
@@ -36,7 +36,7 @@ Facts = server_facts.Facts
 # Members of enumerations under names of their own: every row needs them, and Python 3.11 looks up a member by a call.
 _APPLYING, _CONVERGED = Sync.APPLYING, Sync.CONVERGED
 _READY, _OK = messages.Level.READY, messages.Outcome.OK
-_ON_THE_WAY = (messages.Level.ACCEPTED, messages.Level.APPLIED)
+_PROGRESS = (messages.Level.ACCEPTED, messages.Level.APPLIED, _READY)
 
 
 class Convergence:
@@ -171,58 +171,44 @@ class Convergence:
         facts.remark, facts.refused = (row.remark, "") if row.linked else ("", row.remark)
         self._judge(server, facts, now)
 
-    def rows(
-        self, link: names.LinkId, full: bool, rows: Iterable[messages.Row], now: float
-    ) -> Sequence[messages.Row]:
-        """Take a roll-up; a full one replaces every link that this relay reported.
-
-        Returns the rows without those of asked servers that are on their way to the revision, or run it since this very report.
-        """
+    def rows(self, link: names.LinkId, full: bool, rows: Iterable[messages.Row], now: float) -> None:
+        """Take the rows of a roll-up; a full one replaces every link that this relay reported."""
         listed = tuple(rows)
         if full:
             kept = {row.server for row in listed}
             for server in [s for s in self._by_link.get(link, {}) if s not in kept]:
                 self._unlink(link, server, now, now)
-        return self._take(link, listed, now)
+        for row in listed:
+            self.row(link, row, now)
 
-    def _take(self, link: names.LinkId, rows: Sequence[messages.Row], now: float) -> Sequence[messages.Row]:
-        """Take rows in order, and the usual ones, of servers that were applying the revision and still do or run it now,
-        with few steps.
-
-        Law: the picture is the one that `row` makes of them.
+    def group(self, link: names.LinkId, group: messages.Group, now: float) -> Sequence[messages.Row]:
+        """Take the acks of those servers that were applying the revision, and still do or run it now; returns the rows
+        of the others, for `rows`. Law: the picture is the one that `row` makes of them.
         """
-        version, digest, linked, ready = self.version, self.digest, self._by_link.setdefault(link, {}), 0
-        staged, others = bool(self.expected), list[messages.Row]()
-        for row in rows:
-            ack, facts = row.ack, linked.get(row.server)
+        shared, version, linked = group.shared, self.version, self._by_link.get(link, {})
+        right = (shared.version, shared.digest, shared.outcome) == (version, self.digest, _OK)
+        if self.expected or not right or shared.level not in _PROGRESS:
+            return split_acks.rows([group])
+        others, ready = list[messages.Row](), shared.level is _READY
+        acks = split_acks.states(shared, group.own)
+        for server, facts, ack in zip(group.servers, list(map(linked.get, group.servers)), acks, strict=True):
             if (
-                staged
-                or ack is None
-                or facts is None
+                facts is None
                 or facts.sync is not _APPLYING
-                or (known := facts.ack) is None
-                or ack.epoch <= known.epoch
-                or ((level := ack.level) is not _READY and level not in _ON_THE_WAY)
-                or ack.outcome is not _OK
-                or ack.digest != digest
-                or ack.version != version
-                or row.remark
-                or not row.linked
+                or facts.ack is None
+                or ack.epoch <= facts.ack.epoch
             ):
-                self._became_ready(ready, now)
-                ready = 0
-                self.row(link, row, now)
-                others.append(row)
+                others.append(messages.Row(server, True, ack))
                 continue
-            facts.ack, facts.oldest, facts.heard, facts.remark = ack, version, True, ""
+            facts.ack, facts.oldest, facts.heard, facts.remark, facts.refused = ack, version, True, "", ""
             facts.links[link] = ack.epoch
-            if level is _READY:
+            if ready:
                 facts.sync, facts.since, facts.done = _CONVERGED, now, True
-                ready += 1
             else:
                 facts.since = facts.since or now
                 self.index += 1
-        self._became_ready(ready, now)
+        if ready:
+            self._became_ready(len(acks) - len(others), now)
         return others
 
     def _became_ready(self, servers: int, now: float) -> None:

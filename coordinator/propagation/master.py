@@ -13,7 +13,7 @@ from coordinator import errors, limits, names
 from coordinator.config import core_params, expansion, topology
 from coordinator.propagation import convergence, mirror, store_signs
 from coordinator.propagation.parent import authorization, drain, parked_servers, publisher, requests
-from coordinator.propagation.protocol import events, messages, objects, versions
+from coordinator.propagation.protocol import events, messages, objects, split_acks, versions
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
 
@@ -88,6 +88,7 @@ class _Standing(msgspec.Struct, frozen=True):
     revoked: frozenset[names.ServerId]
     sites: Mapping[names.ServerId, names.SiteName]
     by_site: Mapping[names.SiteName, frozenset[names.ServerId]]
+    """Without parked servers."""
     parked: frozenset[names.ServerId]
 
     @classmethod
@@ -102,7 +103,7 @@ class _Standing(msgspec.Struct, frozen=True):
         for server, site in sites.items():
             by_site[site].add(server)
         waiting = frozenset(server for server, item in there.items() if item.state is parked)
-        grouped = {site: frozenset(servers) for site, servers in by_site.items()}
+        grouped = {site: frozenset(servers - waiting) for site, servers in by_site.items()}
         return cls(admissions, revoked, sites, grouped, waiting)
 
 
@@ -340,22 +341,38 @@ class Master:
         site = self._replaced.get((child.admit.server, child.hello.name), site)
         if site is None:
             return []
-        waiting = self._standing.parked
-        parked = [row for row in rollup.rows if row.server in waiting] if waiting else []
-        self.sightings.rows(link, parked, full=rollup.full)
-        rows = self._believed(rollup.rows, site)
-        others = self.convergence.rows(link, rollup.full, rows, now)
-        if self._deaf or self._replaced:
-            others = rows
-        outputs: list[Output] = []
-        for row in others:
-            outputs += self._noted(row)
+        if rollup.full or self._deaf or self._replaced:
+            return self._reported(
+                link, site, (*rollup.rows, *split_acks.rows(rollup.groups)), now, full=rollup.full
+            )
+        outputs, own = (
+            self._reported(link, site, rollup.rows, now),
+            self._standing.by_site.get(site, frozenset()),
+        )
+        for group in rollup.groups:
+            usual = own.issuperset(group.servers)
+            left = self.convergence.group(link, group, now) if usual else split_acks.rows([group])
+            outputs += self._reported(link, site, left, now)
         return outputs
+
+    def _reported(
+        self,
+        link: names.LinkId,
+        site: names.SiteName,
+        told: Sequence[messages.Row],
+        now: float,
+        *,
+        full: bool = False,
+    ) -> list[Output]:
+        if not (told or full):
+            return []
+        parked, rows = self._standing.parked, self._believed(told, site)
+        self.sightings.rows(link, [row for row in told if row.server in parked], full=full)
+        self.convergence.rows(link, full, rows, now)
+        return [output for row in rows for output in self._noted(row)]
 
     def _believed(self, rows: Sequence[messages.Row], site: names.SiteName) -> Sequence[messages.Row]:
         """Rows of the site's servers; of others only the end of a link (a server that was parked meanwhile)."""
-        if self._standing.by_site.get(site, frozenset()).issuperset([row.server for row in rows]):
-            return rows  # as nearly always
         believed: list[messages.Row] = []
         sites = self._standing.sites
         for row in rows:

@@ -13,7 +13,7 @@ from coordinator import limits, names
 from coordinator.propagation import expected, mirror
 from coordinator.propagation.child import intake, subscriber
 from coordinator.propagation.parent import ack_table, authorization, drain, publisher, requests
-from coordinator.propagation.protocol import events, messages
+from coordinator.propagation.protocol import events, messages, split_acks
 from coordinator.propagation.transfer import encoding
 
 
@@ -154,8 +154,27 @@ class Relay:
                     unanswered.pop(server, None)
         if counted:
             self.table.take_acks(counted, acks[0][2], awaited if unanswered else 0)
+        return self._taken(before, now)
+
+    def take_group(
+        self, shared: messages.AckState, parts: publisher.Parts, now: float
+    ) -> tuple[Output, ...] | None:
+        """Split acks with one shared part; as `take_acks` of the whole ones."""
+        before, unanswered, awaited = self.table.deadline, self._unanswered, len(self._unanswered)
+        counted, left = ({}, parts) if self._expected else self.publisher.take_group(shared, parts)
+        if counted:
+            if shared.version == self.content.version and shared.level >= _READY:
+                for server in counted:
+                    unanswered.pop(server, None)
+            self.table.take_group(shared, counted, parts[0][2], awaited if unanswered else 0)
+        acks = [(link, split_acks.joined(messages.SplitAck(shared, own)), at) for link, own, at in left]
+        outputs = self.take_acks(acks, now) if acks else None
+        return self._taken(before, now) if outputs is None else outputs
+
+    def _taken(self, before: float | None, now: float) -> tuple[Output, ...] | None:
+        """The outputs after acks; `before` was the table's deadline."""
         due = self.table.deadline
-        if due is before and (due is None or (unanswered and now < due)) and not self._drain.deadline:
+        if due is before and (due is None or (self._unanswered and now < due)) and not self._drain.deadline:
             return None
         return self._flush(now)
 
@@ -284,9 +303,9 @@ class Relay:
         """Another target: the servers that will run something else are expected to ack it."""
         staged = self._expected
         self._expected = expected.Expected(None if content.target is None else content.target.content)
-        peers = [child.peer for child in self.publisher.children.values() if child.placed]
+        peers = {child.peer: None for child in self.publisher.children.values() if child.placed}
         if content.version != before.version:
-            self._unanswered = dict.fromkeys(peers)
+            self._unanswered = peers
         elif staged or self._expected:
             placed = [(peer, self._site(peer)) for peer in peers]
             self._unanswered |= dict.fromkeys(self._expected.changed(staged, placed))

@@ -34,6 +34,18 @@ class TimedRelay(stopwatch.Timed):
                 times.setdefault(child.peer, at)
         return outputs
 
+    def take_group(
+        self, shared: messages.AckState, parts: publisher.Parts, now: float
+    ) -> tuple[object, ...] | None:
+        """As `Relay.take_group`."""
+        outputs, children = self._relay.take_group(shared, parts, now), self._children
+        if stopwatch.is_ready(shared):
+            times = self.watch.times(shared.version)
+            for link, _, at in parts:
+                if (child := children.get(link)) is not None:
+                    times.setdefault(child.peer, at)
+        return outputs
+
     def take_beats(self, beats: publisher.Beats) -> tuple[object, ...] | None:
         """As `Relay.take_beats`."""
         return self._relay.take_beats(beats)

@@ -1,6 +1,7 @@
 """Laws of what goes upwards: the table of an IC and MIC's copy of it, MIC's counts, and requests."""
 
 import dataclasses
+import itertools
 import random
 
 import msgspec
@@ -10,7 +11,7 @@ from hypothesis import strategies as st
 from coordinator import limits, names
 from coordinator.propagation import convergence
 from coordinator.propagation.parent import ack_table, requests
-from coordinator.propagation.protocol import events, messages
+from coordinator.propagation.protocol import events, messages, split_acks
 
 SERVERS = [names.ServerId(f"s{number}") for number in range(4)]
 SERVER = st.sampled_from(SERVERS)
@@ -237,16 +238,29 @@ ROLLUP_STEP = st.one_of(
 
 def check_taken(
     picture: convergence.Convergence, link: names.LinkId, rows: list[messages.Row], now: float
-) -> None:
-    """Take the rows; each is among the usual ones, whose acks are newer than all before, or among the others."""
-    before = {name: facts.ack for name, facts in picture.facts.items()}
-    others = {id(row) for row in picture.rows(link, False, rows, now)}
-    assert others <= {id(row) for row in rows}
-    for row in (row for row in rows if id(row) not in others):
-        known = before.get(row.server)
-        assert row.ack is not None
-        assert known is None or row.ack.epoch > known.epoch
-        assert not picture.asked[row.server].leaving
+) -> list[messages.Row]:
+    """Take the rows, in groups where they can be, and return their order. A group takes only newer acks."""
+    order = []
+    for shared, some in itertools.groupby(rows, shared_of):
+        alike = list(some)
+        if shared is None or len({row.server for row in alike}) < len(alike):
+            picture.rows(link, False, alike, now)
+            order += alike
+            continue
+        before = {name: facts.ack for name, facts in picture.facts.items()}
+        own = b"".join(split_acks.split(row.ack).own for row in alike)
+        others = picture.group(link, messages.Group(tuple(row.server for row in alike), shared, own), now)
+        assert set(others) <= set(alike)
+        for row in set(alike) - set(others):
+            assert row.ack.epoch > before[row.server].epoch
+            assert not picture.asked[row.server].leaving
+        picture.rows(link, False, others, now)
+        order += sorted(alike, key=others.count)
+    return order
+
+
+def shared_of(row):
+    return split_acks.split(row.ack).shared if row.linked and split_acks.is_healthy(row.ack) else None
 
 
 @given(st.lists(ROLLUP_STEP, max_size=20), st.booleans())
@@ -269,8 +283,7 @@ def test_the_rows_of_a_rollup_make_the_picture_that_they_make_one_by_one(
                     picture.excuse(picture.excused ^ {names.ServerId(step)}, now)
             case (int() as link, list() as told):
                 rows = [messages.Row(*row) for row in told]
-                check_taken(together, names.LinkId(link), rows, now)
-                for row in rows:
+                for row in check_taken(together, names.LinkId(link), rows, now):
                     single.row(names.LinkId(link), row, now)
         assert {name: vars_of(facts) for name, facts in together.facts.items()} == {
             name: vars_of(facts) for name, facts in single.facts.items()

@@ -34,6 +34,8 @@ ACK = st.builds(
     roles=st.lists(ROLE_ACK, max_size=3).map(tuple),
 )
 ROW = st.builds(messages.Row, WORD, st.booleans(), st.none() | ACK)
+OWN = st.binary(min_size=messages.OWN_BYTES, max_size=messages.OWN_BYTES)
+GROUP = st.builds(messages.Group, st.tuples(WORD), ACK, OWN)
 DATA = st.binary(max_size=100)
 CHUNK = st.builds(messages.Chunk, WORD, WORD, NUMBER, NUMBER, NUMBER, DATA)
 FRAME: st.SearchStrategy[messages.AnyFrame] = st.one_of(
@@ -55,6 +57,8 @@ FRAME: st.SearchStrategy[messages.AnyFrame] = st.one_of(
     st.builds(messages.Pull, WORD, WORD, NUMBER),
     st.builds(messages.Ack, ACK),
     st.builds(messages.Rollup, NUMBER, st.booleans(), st.lists(ROW, max_size=3).map(tuple)),
+    st.builds(messages.SplitAck, ACK, OWN),
+    st.builds(messages.Rollup, NUMBER, st.booleans(), st.tuples(ROW), st.tuples(GROUP)),
     st.builds(messages.Heartbeat, DATA, NUMBERS, NUMBER),
     st.builds(messages.Ask, NUMBER, WORD, WORD, st.booleans(), DATA),
     st.builds(messages.Answer, NUMBER, WORD, st.booleans(), DATA),

@@ -106,7 +106,7 @@ def test_in_whatever_order_they_come_the_newest_is_accepted_in_the_end(order: li
 def hello(number: int, known: int) -> messages.Hello:
     held = NOTHING if known == 0 else ISSUES[known - 1].content
     return messages.Hello(
-        messages.PROTOCOL,
+        messages.GREETING,
         CLUSTER,
         messages.ChildKind.SHELL,
         f"{number}",
@@ -192,7 +192,7 @@ class Parents:
     @staticmethod
     def _greeted(link: names.LinkId, mood: str) -> list[events.Input]:
         cluster = names.ClusterId("other") if mood == "is another cluster" else CLUSTER
-        welcome = messages.Welcome(messages.PROTOCOL, cluster, 0, NOTHING.numbers, b"")
+        welcome = messages.Welcome(messages.GREETING, cluster, 0, NOTHING.numbers, b"")
         match mood:
             case "is silent":
                 return []

@@ -146,3 +146,23 @@ def test_heartbeats_of_servers_that_have_acked_are_handled_alike_by_either_way(t
                 outputs += machine.handle(events.Heard(link, beat), 3.0)
         left.append((outputs, machine.publisher.children))
     assert left[0] == left[1]
+
+
+def test_placed_servers_share_a_heartbeat_and_still_get_a_lost_admission():
+    made = signed()
+    machine, admission = made.ic(), made.admissions[cluster.sid("n2")]
+    for link, name in CHILDREN.items():
+        cluster.come(machine, link, f"id-{name}", made.hello(cluster.KINDS.SHELL, "", name))
+
+    def beats(now):
+        sent = [one for one in machine.handle(events.Tick(), now) if isinstance(one, events.Send)]
+        return {one.links: one.frame.numbers for one in sent if isinstance(one.frame, messages.Heartbeat)}
+
+    without = objects.Numbers(made.content.numbers.target, made.content.numbers.trust)
+    assert beats(2.0)[1, 2] == without
+    assert machine.take_beats([(2, messages.Heartbeat(b"", without, 0), 3.0)]) is None
+    assert beats(4.0)[2,].admission == admission.content.serial
+    (offer,) = cluster.said(
+        machine.take_beats([(2, messages.Heartbeat(b"", without, 0), 5.0)]), messages.Offer
+    )
+    assert offer.objects == (admission.raw,)

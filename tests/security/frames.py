@@ -93,6 +93,11 @@ class Writer:
         ack = self.ack() if self._rng.random() < 0.7 else None
         return messages.Row(names.ServerId(self.text()), self._rng.random() < 0.5, ack)
 
+    def group(self) -> messages.Group:
+        servers = tuple(names.ServerId(self.text()) for _ in range(self._rng.choice([0, 1, 3])))
+        shared = self._rng.choice([self.ack(), self._made.ack()])
+        return messages.Group(servers, shared, self._rng.randbytes(len(servers) * messages.OWN_BYTES))
+
     def chunk(self) -> messages.Chunk:
         data = self._rng.choice([b"", b"x", b"\x28\xb5\x2f\xfd" + b"\0" * 40, b"x" * 3000])
         return messages.Chunk(
@@ -136,6 +141,7 @@ class Writer:
                 rng.choice([rng.randrange(1, 100), self.integer()]),
                 rng.random() < 0.5,
                 tuple(self.row() for _ in range(rng.choice([0, 1, 8]))),
+                tuple(self.group() for _ in range(rng.choice([0, 1, 2]))),
             ),
             lambda: messages.Heartbeat(self.raw(), self.numbers(), self.integer()),
             lambda: messages.Ask(self.integer(), self.text(), self.text(), last, data),

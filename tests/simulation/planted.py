@@ -52,13 +52,22 @@ def relay_acks_its_own_version(patch: pytest.MonkeyPatch) -> None:
         own = {"version": self.content.version, "digest": self.content.digest}
         return [(server, msgspec.structs.replace(ack, **own)) for server, ack in honest(self, acks)]
 
+    honest_group = publisher.Publisher.take_group
+
+    def take_group(self, shared, parts):
+        own = {"version": self.content.version, "digest": self.content.digest}
+        return honest_group(self, msgspec.structs.replace(shared, **own), parts)
+
     patch.setattr(publisher.Publisher, "take_acks", take_acks)
+    patch.setattr(publisher.Publisher, "take_group", take_group)
 
 
 def acks_lost_among_others(patch: pytest.MonkeyPatch) -> None:
     """Of acks that arrive together, an IC takes the first alone; heartbeats show it, and all is told again."""
     honest = publisher.Publisher.take_acks
     patch.setattr(publisher.Publisher, "take_acks", lambda self, acks: honest(self, acks[:1]))
+    of_group = publisher.Publisher.take_group
+    patch.setattr(publisher.Publisher, "take_group", lambda self, ack, parts: of_group(self, ack, parts[:1]))
 
 
 def absent_servers_stay_ready(patch: pytest.MonkeyPatch) -> None:

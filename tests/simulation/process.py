@@ -9,7 +9,7 @@ from typing import Protocol
 
 from coordinator import limits, names
 from coordinator.hop import ledger
-from coordinator.propagation.protocol import events, messages
+from coordinator.propagation.protocol import events, messages, split_acks
 from tests.simulation import checkers, disk, engine, network
 
 TICK_MIN_S = 0.001
@@ -84,6 +84,8 @@ class Process:
 
     def call(self, item: events.Input | Thunk) -> None:
         """One input, or another method of the machine, given the time."""
+        if isinstance(item, events.Heard) and isinstance(item.frame, messages.SplitAck):  # as the driver
+            item = events.Heard(item.link, split_acks.whole(item.frame))
         if self.alive:
             self._inbox.append(item)
             self._work()

@@ -35,7 +35,7 @@ def play_all(numbers: Iterable[int]) -> None:
         play(number)
 
 
-PUT_BACK = 90
+PUT_BACK = 325
 """A world in which a parked server gets a disk back whose document still names it."""
 
 

@@ -35,6 +35,7 @@ class RelayProcess(process.Process):
         self._node = node
         self._done: Callable[[], None] | None = None
         self._acks: list[tuple[names.LinkId, messages.AckState, float]] = []
+        self._groups: dict[messages.AckState, ack_batch.Parts] = {}
         self._beats: dict[names.LinkId, tuple[messages.Heartbeat, float]] = {}
         self._enough = 0
         book = ledger.Ledger(state)
@@ -51,23 +52,26 @@ class RelayProcess(process.Process):
     def call(self, item: events.Input | process.Thunk) -> None:
         """As its driver: acks and heartbeats wait for others, and come before everything that arrives after them."""
         heard = isinstance(item, events.Heard) and item.link in self.machine.publisher.children
-        if heard and isinstance(item.frame, messages.Ack):
-            self._acked(item.link, item.frame.state)
+        if heard and isinstance(item.frame, messages.Ack | messages.SplitAck):
+            self._acked(item.link, item.frame)
         elif heard and isinstance(item.frame, messages.Heartbeat) and not item.frame.fresh:
             self._beaten(item.link, item.frame)
         else:
             self._end_waiting()
             super().call(item)
 
-    def _acked(self, link: names.LinkId, ack: messages.AckState) -> None:
+    def _acked(self, link: names.LinkId, ack: messages.Ack | messages.SplitAck) -> None:
         if link in self._beats:
             self._end_waiting()
-        if not self._acks:
+        if not (self._acks or self._groups):
             self._enough = self.machine.awaited
             if self._enough > 1:
                 self.ground.engine.after(ack_batch.WAIT_S, self._end_waiting)
-        self._acks.append((link, ack, self.now))
-        if len(self._acks) >= self._enough:
+        if isinstance(ack, messages.Ack):
+            self._acks.append((link, ack.state, self.now))
+        else:
+            self._groups.setdefault(ack.shared, []).append((link, ack.own, self.now))
+        if len(self._acks) + sum(map(len, self._groups.values())) >= self._enough:
             self._end_waiting()
 
     def _beaten(self, link: names.LinkId, beat: messages.Heartbeat) -> None:
@@ -79,8 +83,11 @@ class RelayProcess(process.Process):
 
     def _end_waiting(self) -> None:
         acks, self._acks = self._acks, []
+        groups, self._groups = self._groups, {}
         if acks:
             super().call(lambda now: self.machine.take_acks(acks, now) or ())
+        for group in sorted(groups.items(), key=lambda group: group[0].level):
+            super().call(lambda now, group=group: self.machine.take_group(*group, now) or ())
         beats, self._beats = [(link, beat, at) for link, (beat, at) in self._beats.items()], {}
         if beats:
             super().call(lambda _now: self.machine.take_beats(beats) or ())

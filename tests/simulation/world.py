@@ -12,7 +12,7 @@ from coordinator import limits, names
 from coordinator.config import core_params, model
 from coordinator.propagation import convergence
 from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import messages, objects
+from coordinator.propagation.protocol import messages, objects, split_acks
 from nodeagent.basedrole import events as role_events
 from tests.simulation import (
     checkers,
@@ -269,7 +269,7 @@ class World:
             lost = f"{process_.host} is asked for its acks again, and no connection has lost anything"
             self.checks.expect(self.network.lossy, "acks", lost)
         if isinstance(frame, messages.Rollup):
-            for row in frame.rows:
+            for row in split_acks.whole(frame).rows:
                 if row.ack is not None:
                     self.checks.holds(f"a roll-up to {process_.host}", row.server, row.ack)
 

@@ -9,7 +9,7 @@ import pytest
 from bench.propagation import lean_agents, receipts
 from coordinator import limits, names
 from coordinator.hop import link
-from coordinator.propagation.protocol import messages, objects, wire
+from coordinator.propagation.protocol import messages, objects, split_acks, wire
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
 
@@ -58,16 +58,16 @@ def test_agents_that_share_the_memory_of_bodies_ack_deltas_too() -> None:
 
     for hello, *acks in anyio.run(play):
         assert isinstance(hello, messages.Hello)
-        assert [ack.state.version.revision for ack in acks if isinstance(ack, messages.Ack)] == list(
-            range(1, 8)
-        )
+        assert [
+            ack.state.version.revision for ack in map(split_acks.whole, acks) if isinstance(ack, messages.Ack)
+        ] == list(range(1, 8))
 
 
 def test_an_ack_is_the_frame_that_the_protocol_defines() -> None:
     pointer = objects.Pointer(70_000, names.Digest("d" * 64))
     target = objects.Target(3, 9, pointer, None, names.RolloutId("r"), 1)
     state: Any = lean_agents._state(target, 200)
-    assert lean_agents._ack_frame(target, 200) == wire.encode(messages.Ack(state))
+    assert lean_agents._ack_frame(target, 200) == wire.encode(split_acks.split(state))
 
 
 def test_heartbeats_keep_their_pace_while_turns_of_the_loop_are_long(monkeypatch):

@@ -3,6 +3,7 @@
 import types
 
 import anyio
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -10,7 +11,7 @@ from hypothesis import strategies as st
 from coordinator import limits, names
 from coordinator.hop import ack_batch, driver, link
 from coordinator.host import clock
-from coordinator.propagation.protocol import events, messages, objects, wire
+from coordinator.propagation.protocol import events, messages, objects, split_acks, wire
 from coordinator.trust import peers
 
 BEAT = messages.Heartbeat(b"", objects.Numbers(), 7)
@@ -51,6 +52,9 @@ class Machine:
     def take_acks(self, acks: ack_batch.Acks, _now: float) -> None:
         self.told.append([(number, state.epoch.seq) for number, state, _ in acks])
         self.taken.set()
+
+    def take_group(self, shared, parts, _now):
+        self.told.append((shared.level, [(number, split_acks.epoch_of(own).seq) for number, own, _ in parts]))
 
     def take_beats(self, beats: ack_batch.Beats) -> None:
         self.told.append([(number, beat) for number, beat, _ in beats])
@@ -256,6 +260,57 @@ def test_data_that_only_starts_like_an_ack_ends_its_link_and_no_other() -> None:
     anyio.run(main)
 
 
+def split(seq, level=messages.Level.READY):
+    return split_acks.split(msgspec.structs.replace(ack(seq), level=level))
+
+
+def test_split_acks_go_to_the_machine_by_their_shared_part_and_ready_servers_last():
+    async def main():
+        machine, applied = Machine(awaited=5), messages.Level.APPLIED
+        _, (a, b, c) = linked(machine, 3)
+        a.data_received(wire.encode(split(1)) + wire.encode(split(2, applied)))
+        received(c, 3)
+        b.data_received(wire.encode(split(4, applied)))
+        b.data_received(wire.encode(split(5)))
+        groups = [(applied, [(a.id, 2), (b.id, 4)]), (messages.Level.READY, [(a.id, 1), (b.id, 5)])]
+        assert machine.told == [[(c.id, 3)], *groups]
+
+    anyio.run(main)
+
+
+def framed(*items):
+    payload = msgspec.msgpack.encode(items)
+    return len(payload).to_bytes(wire.HEADER_BYTES, "big") + payload
+
+
+def test_a_split_ack_in_parts_or_with_a_field_of_a_newer_program_is_handled_whole():
+    async def main():
+        machine = Machine(awaited=1)
+        _, (a,) = linked(machine, 1)
+        a.data_received(framed(13, split(1).shared, split(1).own, split(99).own))
+        a.data_received(wire.encode(split(2))[:20])
+        a.data_received(wire.encode(split(2))[20:])
+        assert machine.told == [(a.id, messages.Ack(ack(seq))) for seq in (1, 2)]
+
+    anyio.run(main)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [(None, bytes(size)) for size in range(20)] + [(ack(0), bytes(size)) for size in (0, 15, 17, 32)],
+)
+def test_a_malformed_split_ack_ends_its_link_and_no_other(fields):
+    async def main():
+        machine = Machine(awaited=2)
+        _, (a, b) = linked(machine, 2)
+        a.data_received(framed(13, *fields))
+        b.data_received(wire.encode(split(1)))
+        assert machine.told == [(messages.Level.READY, [(b.id, 1)])]
+        assert (a.open, b.open) == (False, True)
+
+    anyio.run(main)
+
+
 def flat(told: list[object]) -> list[tuple[names.LinkId, int]]:
     """By link and number, in the order in which the machine was told."""
     entries = [one for some in told for one in (some if isinstance(some, list) else [some])]
@@ -310,7 +365,9 @@ def test_the_process_pauses_only_while_many_acks_arrive_densely(
     monkeypatch.setattr(ack_batch, "time", types.SimpleNamespace(sleep=lambda _s: pauses.append(len(sent))))
 
     async def main():
-        batch = ack_batch.AckBatch(lambda: awaited, taken.extend, print, print, lambda: len(sent) * apart_s)
+        batch = ack_batch.AckBatch(
+            lambda: awaited, taken.extend, print, print, print, lambda: len(sent) * apart_s
+        )
         for number in range(awaited):
             sent.append(number)
             batch.add(names.LinkId(number), wire.encode(messages.Ack(ack(1))))

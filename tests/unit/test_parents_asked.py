@@ -34,7 +34,7 @@ class Child:
             self.asked.setdefault(dial.parent.address, now)
             self.machine.handle(events.Opened(dial.dial, link, peer, events.NO_PROOF), now)
             numbers = objects.Numbers() if dial.parent == IC else self.numbers
-            welcome = messages.Welcome(messages.PROTOCOL, CLUSTER, 0, numbers, b"", b"")
+            welcome = messages.Welcome(messages.GREETING, CLUSTER, 0, numbers, b"", b"")
             self.machine.handle(events.Heard(link, welcome), now)
 
     def passes(self, until: float) -> None:

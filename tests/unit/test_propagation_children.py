@@ -39,7 +39,7 @@ class Parent:
     ) -> tuple[publisher.Output, ...]:
         self.links += 1
         link = names.LinkId(self.links)
-        hello = messages.Hello(messages.PROTOCOL, CLUSTER, kind, name, 1, objects.Numbers(), "", b"", None)
+        hello = messages.Hello(messages.GREETING, CLUSTER, kind, name, 1, objects.Numbers(), "", b"", None)
         self.publisher.handle(events.Arrived(link, names.ServerId(peer), proof), now)
         return self.publisher.handle(events.Heard(link, hello), now)
 

@@ -30,7 +30,7 @@ def linked(held: mirror.Content, speaks: int = messages.PROTOCOL) -> tuple[mic_c
     (dialled,) = [one for one in outputs if isinstance(one, events.Dial)]
     outputs += asker.handle(events.Opened(dialled.dial, LINK, mic_world.FIRST), 0.1)
     own = held.admissions[mic_world.FIRST].raw
-    welcome = messages.Welcome(messages.PROTOCOL, mic_world.CLUSTER, 5, objects.Numbers(), own, speaks=speaks)
+    welcome = messages.Welcome(messages.GREETING, mic_world.CLUSTER, 5, objects.Numbers(), own, speaks=speaks)
     outputs += asker.handle(events.Heard(LINK, welcome), 0.2)
     return asker, outputs
 

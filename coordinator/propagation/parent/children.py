@@ -9,7 +9,7 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import limits, names
-from coordinator.propagation.protocol import events, messages, objects, permissions
+from coordinator.propagation.protocol import events, messages, objects, permissions, split_acks
 
 EXPIRED = "certificate expired: it may only receive, ack and renew"
 TWINS = "two machines with one identity"
@@ -45,7 +45,8 @@ class Child:
     admit: Admit
     sent: objects.Numbers
     heard: float
-    ack: messages.AckState | None
+    told: messages.AckState | messages.SplitAck | None
+    """Its greatest ack, in the form in which it came."""
     rollup_seq: int = 0
     missing: int = 0
     """Successive heartbeats that showed missing objects."""
@@ -70,6 +71,20 @@ class Child:
     def admit_as(self, admit: Admit) -> None:
         """Replace its rights."""
         self.admit, self.placed = admit, admit.scope is permissions.Scope.SERVER
+
+    @property
+    def ack(self) -> messages.AckState | None:
+        """Its greatest ack."""
+        told = self.told
+        return split_acks.joined(told) if isinstance(told, messages.SplitAck) else told
+
+    @property
+    def epoch(self) -> names.Epoch | None:
+        """Of `ack`."""
+        told = self.told
+        if isinstance(told, messages.SplitAck):
+            return split_acks.epoch_of(told.own)
+        return None if told is None else told.epoch
 
     @property
     def remark(self) -> str:

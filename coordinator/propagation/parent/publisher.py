@@ -14,8 +14,15 @@ import msgspec
 
 from coordinator import limits, names, program
 from coordinator.propagation import mirror
-from coordinator.propagation.parent import children, duplicate_identity, missing_objects, requests
-from coordinator.propagation.protocol import ack_bounds, events, messages, objects, permissions, versions
+from coordinator.propagation.parent import child_acks, children, duplicate_identity, missing_objects, requests
+from coordinator.propagation.protocol import (
+    ack_bounds,
+    events,
+    messages,
+    objects,
+    permissions,
+    versions,
+)
 from coordinator.propagation.transfer import chunks, encoding
 
 Scope = permissions.Scope
@@ -49,14 +56,11 @@ Output = (
     | UpwardChunk
 )
 
-# Members of enumerations under names of their own: every ack needs them, and Python 3.11 looks up a member by a call.
-_SERVER, _NODE = Scope.SERVER, Scope.NODE
 Acks = Sequence[tuple[names.LinkId, messages.AckState, float]]
 """Acks of children, each with the second at which it arrived."""
+Parts = child_acks.Parts
 Beats = Sequence[tuple[names.LinkId, messages.Heartbeat, float]]
 """As `Acks`."""
-
-_ACCEPTED, _OK, _REFUSED = messages.Level.ACCEPTED, messages.Outcome.OK, messages.Outcome.REFUSED
 
 SILENT = "silent"
 """Why a link is given up whose child sends nothing any more."""
@@ -229,7 +233,7 @@ class Publisher:
         if (older := self._same.get(_identity(peer, frame))) is not None:
             outputs += self._displaced(older, frame, now)
         del self._waiting[link]
-        ack = None if frame.ack is None else _claimed(verdict.scope, frame.ack)
+        ack = None if frame.ack is None else child_acks.claimed(verdict.scope, frame.ack)
         child = Child(link, peer, frame, verdict, frame.numbers, now, ack, holds=frame.base, proof=proof)
         child.doubled = self._twins.doubled(_key(child), now)
         child.sent = missing_objects.sent_at_first(self.content, frame)
@@ -297,7 +301,7 @@ class Publisher:
     def _heard(self, child: Child, frame: messages.AnyFrame, now: float) -> tuple[Output, ...]:
         match frame:  # the most frequent ones first
             case messages.Ack():
-                state = self.acked(child, frame.state, now)
+                state = child_acks.take(child, frame.state, now)
                 return () if state is None else (ChildAck(child.link, state),)
             case _:
                 child.heard = now
@@ -337,41 +341,18 @@ class Publisher:
         """Everything written to that link has been sent: another chunk may follow."""
         return self._bodies.drained(link, now)
 
-    def acked(self, child: Child, ack: messages.AckState, now: float) -> messages.AckState | None:
-        """Take a child's ack; returns what counts of it, None where nothing does or it is known already."""
-        child.heard = now
-        scope, known = child.admit.scope, child.ack
-        state = ack_bounds.fitting(ack) if scope is _SERVER else _claimed(scope, ack)
-        if state is None or (known is not None and state.epoch <= known.epoch):
-            return None  # repeated or out of order
-        child.ack = state
-        if state.level >= _ACCEPTED and state.outcome is not _REFUSED:
-            child.holds = state.digest
-        return state
-
     def take_acks(self, acks: Acks) -> list[tuple[names.ServerId, messages.AckState]]:
-        """Take acks of many children, as `acked` does with one; returns by server what counts."""
-        children, fitting, digest = self.children, ack_bounds.fitting, self.content.digest
+        """Take acks of many children; returns by server what counts."""
         counted: list[tuple[names.ServerId, messages.AckState]] = []
         for link, ack, now in acks:
-            child = children.get(link)
-            if child is None:
-                continue
-            known = child.ack
-            if (  # as most acks of healthy servers
-                known is not None
-                and ack.epoch > known.epoch
-                and ack.level >= _ACCEPTED
-                and ack.outcome is _OK
-                and ack.digest == digest
-                and child.placed
-                and fitting(ack) is ack
-            ):
-                child.heard, child.ack, child.holds = now, ack, digest
-                counted.append((child.peer, ack))
-            elif (state := self.acked(child, ack, now)) is not None:
+            child = self.children.get(link)
+            if child is not None and (state := child_acks.take(child, ack, now)) is not None:
                 counted.append((child.peer, state))
         return counted
+
+    def take_group(self, shared: messages.AckState, parts: Parts) -> tuple[child_acks.Counted, Parts]:
+        """As `child_acks.take_group`; the parts that are left are for `take_acks`."""
+        return child_acks.take_group(self.children, self.content.digest, shared, parts)
 
     def take_beats(self, beats: Beats) -> list[Output]:
         """Take heartbeats without a freshness object."""
@@ -381,10 +362,10 @@ class Publisher:
             child = self.children.get(link)
             if child is None:
                 continue
-            child.heard, ack = now, child.ack
+            child.heard, epoch = now, child.epoch
             if (  # a server that lacks nothing, with the result that `_beaten` has
-                ack is not None
-                and beat.told == ack.epoch.seq
+                epoch is not None
+                and beat.told == epoch.seq
                 and beat.numbers == child.sent
                 and child.holds == digest
                 and child.placed
@@ -402,11 +383,11 @@ class Publisher:
         if not rollup.full and rollup.seq != child.rollup_seq + 1:
             return ()  # a gap: the next heartbeats show it, and the whole table is requested
         child.rollup_seq = rollup.seq
-        rows = ack_bounds.fitting_rows(rollup.rows)
-        digest = self.content.digest
-        if child.holds != digest and any(row.ack is not None and row.ack.digest == digest for row in rows):
+        rollup, digest = ack_bounds.fitting_rollup(rollup), self.content.digest
+        acks = [group.shared for group in rollup.groups] + [row.ack for row in rollup.rows if row.ack]
+        if child.holds != digest and any(ack.digest == digest for ack in acks):
             child.holds = digest  # its servers got it from this IC only; a wrong assumption costs a full pull
-        return (ChildRollup(child.link, messages.Rollup(rollup.seq, rollup.full, rows)),)
+        return (ChildRollup(child.link, rollup),)
 
     def _beaten(self, child: Child, beat: messages.Heartbeat) -> tuple[Output, ...]:
         """After two successive heartbeats that show something missing, offer or request it again."""
@@ -448,7 +429,7 @@ class Publisher:
         if child is None:
             return ()
         del self._same[_identity(child.peer, child.hello)]
-        if child.ack is not None and child.admit.scope is not _NODE:
+        if child.ack is not None and child.admit.scope is not Scope.NODE:
             self.remember(child.peer, child.ack.epoch)
         return (ChildDown(child, reason),)
 
@@ -460,13 +441,6 @@ def _key(child: Child) -> duplicate_identity.Key:
 def _identity(peer: names.ServerId, hello: messages.Hello) -> duplicate_identity.Key:
     """A worker node is identified by its name: its peer is a local process, and two nodes cannot have one name."""
     return names.ServerId("") if hello.kind is messages.ChildKind.NODE else peer, hello.kind, hello.name
-
-
-def _claimed(scope: Scope, ack: messages.AckState) -> messages.AckState | None:
-    """The part of an ack that counts for this scope; None where none does."""
-    if scope not in permissions.ACKS:
-        return None
-    return ack_bounds.fitting_of_node(ack) if scope is Scope.NODE else ack_bounds.fitting(ack)
 
 
 def _strays(child: Child, content: mirror.Content) -> bool:

@@ -36,22 +36,19 @@ def fitting_of_node(state: messages.AckState) -> messages.AckState:
 
 def fitting_rows(rows: tuple[messages.Row, ...]) -> tuple[messages.Row, ...]:
     """The rows of a roll-up; an invalid ack counts as missing."""
-    known, boots, largest = rows[: limits.SERVERS], limits.BOOTS, LARGEST
-    digest, word, version = DIGEST_CHARACTERS, CODE_CHARACTERS, program.VERSION_CHARACTERS
-    for row in known:  # without a call for each, because most have nothing to cut
-        ack = row.ack
-        if ack is None or row.remark or ack.code or ack.detail or ack.roles:
-            return tuple([_fitting_row(row) for row in known])
-        epoch = ack.epoch
-        if (
-            not 0 <= epoch.boot <= boots
-            or not 0 <= epoch.seq <= largest
-            or len(ack.digest) > digest
-            or len(ack.issuer) > word
-            or len(ack.program) > version
-        ):
-            return tuple([_fitting_row(row) for row in known])
-    return known
+    return tuple([_fitting_row(row) for row in rows[: limits.SERVERS]])
+
+
+def fitting_rollup(rollup: messages.Rollup) -> messages.Rollup:
+    """A roll-up of at most `limits.SERVERS` servers, without empty groups."""
+    rows, groups = fitting_rows(rollup.rows), []
+    room = limits.SERVERS - len(rows)
+    for group in rollup.groups:
+        if servers := group.servers[:room]:
+            own = group.own[: room * messages.OWN_BYTES]
+            groups.append(messages.Group(servers, _cut(group.shared, limits.ACK_ROLES), own))
+            room -= len(servers)
+    return messages.Rollup(rollup.seq, rollup.full, rows, tuple(groups))
 
 
 def _fitting_row(row: messages.Row) -> messages.Row:

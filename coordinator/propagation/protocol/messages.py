@@ -1,17 +1,18 @@
 """The frames of a hop, as values. Every frame is one msgpack array whose first item is its tag.
 
-Downwards: `Welcome Offer Chunk Heartbeat Ask Answer Bye`. Upwards: `Hello Pull Ack Rollup Heartbeat Ask Answer Newest
-Bye`, and `Offer`/`Chunk` where a child has newer objects than its parent.
+Downwards: `Welcome Offer Chunk Heartbeat Ask Answer Bye`. Upwards: `Hello Pull Ack SplitAck Rollup Heartbeat Ask Answer
+Newest Bye`, and `Offer`/`Chunk` where a child has newer objects than its parent.
 """
 
 import enum
+from typing import Annotated
 
 import msgspec
 
 from coordinator import names
 from coordinator.propagation.protocol import objects
 
-PROTOCOL = 2
+PROTOCOL = 3
 """The newest protocol of this program. A link uses the lower one of its two ends; `versions` describes the
 differences.
 """
@@ -134,6 +135,23 @@ class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The relay's own remark about this link; empty where there is none."""
 
 
+OWN_BYTES = 16
+"""Of a server's own part of an ack; see `split_acks`."""
+
+
+class Group(msgspec.Struct, frozen=True, array_like=True):
+    """Linked servers without a remark, whose acks differ only in their own parts."""
+
+    servers: tuple[names.ServerId, ...]
+    shared: AckState
+    own: bytes
+    """The own parts, in the order of `servers`."""
+
+    def __post_init__(self) -> None:
+        if len(self.own) != len(self.servers) * OWN_BYTES:
+            raise ValueError("not one part for each server")
+
+
 class Frame(msgspec.Struct, frozen=True, array_like=True):
     """Base of all frames."""
 
@@ -220,6 +238,8 @@ class Rollup(Frame, frozen=True, tag=7):
     """Rises by one with every roll-up of a link; after a gap the parent requests the whole table (`Newest`)."""
     full: bool
     rows: tuple[Row, ...]
+    groups: tuple[Group, ...] = ()
+    """More rows, from protocol 3 on."""
 
 
 class Heartbeat(Frame, frozen=True, tag=8):
@@ -267,4 +287,13 @@ class Bye(Frame, frozen=True, tag=12):
     retry_after_s: float
 
 
-AnyFrame = Hello | Welcome | Chunk | Offer | Pull | Ack | Rollup | Heartbeat | Ask | Answer | Newest | Bye
+class SplitAck(Frame, frozen=True, gc=False, tag=13):
+    """An `Ack` whose bytes are those of other servers, except for the last ones; see `split_acks`."""
+
+    shared: AckState
+    own: Annotated[bytes, msgspec.Meta(min_length=OWN_BYTES, max_length=OWN_BYTES)]
+
+
+AnyFrame = (
+    Hello | Welcome | Chunk | Offer | Pull | Ack | Rollup | Heartbeat | Ask | Answer | Newest | Bye | SplitAck
+)

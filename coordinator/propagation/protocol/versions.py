@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from coordinator import errors, limits, names
-from coordinator.propagation.protocol import messages, objects
+from coordinator.propagation.protocol import messages, objects, split_acks
 from coordinator.trust import signing
 
 OLDEST: Final = 1
@@ -32,6 +32,7 @@ SINCE: Final[Mapping[int, Mapping[str, tuple[str, ...]]]] = {
         "AdmissionState": ("placed", "parked", "expelled"),
     },
     2: {"ChildKind": ("unknown",)},
+    3: {"frame": ("SplitAck",)},
 }
 """Protocol 1 reads strictly: one unknown frame or word ends its link. From protocol 2 on, unknown frames are skipped,
 and `_missing_` of the enumeration replaces an unknown word.
@@ -67,6 +68,8 @@ def spoken(frame: messages.AnyFrame, protocol: int) -> messages.AnyFrame | None:
     """The frame for a peer of `protocol`; None where it must not be sent."""
     if protocol >= messages.PROTOCOL:
         return frame
+    if protocol < since("frame", "SplitAck"):
+        frame = split_acks.whole(frame)
     if since("frame", type(frame).__name__) > protocol:
         return None
     newer = _NEWER[protocol]
@@ -100,6 +103,8 @@ def addressed(
     links: tuple[names.LinkId, ...], frame: messages.AnyFrame, older: Mapping[names.LinkId, int]
 ) -> Iterator[tuple[tuple[names.LinkId, ...], messages.AnyFrame]]:
     """The frame in each form that these links need, with the links that get it; `older`: links of an older protocol."""
+    if isinstance(frame, messages.Ack):
+        frame = split_acks.split(frame.state)
     behind = [link for link in links if link in older] if older else []
     if not behind:
         yield links, frame

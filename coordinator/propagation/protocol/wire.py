@@ -1,8 +1,8 @@
 """Encodes and decodes frames: four bytes of length, big endian, then msgpack.
 
 Laws: `decode(encode(frame)[4:]) == frame`. All other input raises `errors.ProtocolError`; an unknown frame of a newer
-program raises its subclass `UnknownFrameError`, and the link stays open. An unreadable row of a roll-up affects only
-that row.
+program raises its subclass `UnknownFrameError`, and the link stays open. An unreadable row or group of a roll-up
+affects only its servers.
 """
 
 import struct
@@ -12,7 +12,7 @@ from typing import Final, get_args
 import msgspec
 
 from coordinator import errors, limits, names, redaction
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import messages, split_acks
 
 HEADER_BYTES = 4
 UNREADABLE: Final = "what this server reports cannot be read; its program may be newer"
@@ -26,11 +26,14 @@ _ENCODER = msgspec.msgpack.Encoder()
 _DECODER: msgspec.msgpack.Decoder[messages.AnyFrame] = msgspec.msgpack.Decoder(messages.AnyFrame)
 _PARTS = msgspec.msgpack.Decoder(tuple[msgspec.Raw, ...])
 _ROW = msgspec.msgpack.Decoder(messages.Row)
+_GROUP = msgspec.msgpack.Decoder(messages.Group)
 _NEWEST_TAG: Final = max(kind.__struct_config__.tag for kind in get_args(messages.AnyFrame))
 
 
 _ACK: msgspec.msgpack.Decoder[messages.AckState] = msgspec.msgpack.Decoder(messages.AckState)
 _ACK_TAG: Final = _ENCODER.encode((messages.Ack.__struct_config__.tag, None))[:2]
+_SPLIT_TAG: Final = _ENCODER.encode((messages.SplitAck.__struct_config__.tag, None, None))[:2]
+_SPLIT = msgspec.msgpack.Decoder(messages.SplitAck)
 ACK_START_BYTES = HEADER_BYTES + len(_ACK_TAG)
 SMALL_BYTES = 1024
 """No ack of a healthy server is longer."""
@@ -44,6 +47,7 @@ def _starts(payload: bytes) -> tuple[bytes, ...]:
 
 
 ACK_STARTS: Final = _starts(_ACK_TAG)
+SPLIT_STARTS: Final = _starts(_SPLIT_TAG)
 BEAT_STARTS: Final = _starts(_ENCODER.encode((messages.Heartbeat.__struct_config__.tag, b"", None, 0))[:4])
 """Of heartbeats without a freshness object, which are those of children."""
 decode_ack: Callable[[bytes], messages.AckState] = _ACK.decode
@@ -76,11 +80,30 @@ def acks_in(data: bytes) -> list[bytes]:
     frames, start = [], 0
     while start < len(data):
         end = start + HEADER_BYTES + int.from_bytes(data[start : start + HEADER_BYTES], "big")
-        if end > len(data) or not data.startswith(_ACK_TAG, start + HEADER_BYTES, end):
+        if end > len(data) or not data.startswith((_SPLIT_TAG, _ACK_TAG), start + HEADER_BYTES, end):
             return []
         frames.append(data[start:end])
         start = end
     return frames if len(frames) > 1 else []
+
+
+def ack_of(data: bytes) -> messages.AckState:
+    """The state in a frame that starts like an ack of either form. Raises as `decode_ack`."""
+    if data.startswith(_ACK_TAG, HEADER_BYTES):
+        return decode_ack(data[ACK_START_BYTES:])
+    return split_acks.joined(_SPLIT.decode(data[HEADER_BYTES:]))
+
+
+def shared_of(start: bytes) -> messages.AckState | None:
+    """The shared part of all frames that consist of `start` and `messages.OWN_BYTES` more; None unless these last bytes
+    are the own part of a `SplitAck`.
+    """
+    data = start + bytes(messages.OWN_BYTES)
+    try:
+        frame = _SPLIT.decode(data[HEADER_BYTES:])
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return None
+    return frame.shared if encode(frame) == data else None
 
 
 def decode(payload: bytes | memoryview) -> messages.AnyFrame:
@@ -105,8 +128,23 @@ def _newer(payload: bytes, wrong: errors.ProtocolError) -> messages.AnyFrame:
         raise wrong
     seq = msgspec.msgpack.decode(parts[1], type=int)
     full = msgspec.msgpack.decode(parts[2], type=bool)
-    rows = (_row(raw) for raw in _PARTS.decode(parts[3])[: limits.SERVERS])
-    return messages.Rollup(seq, full, tuple(row for row in rows if row is not None))
+    rows, groups = [_row(raw) for raw in _PARTS.decode(parts[3])[: limits.SERVERS]], []
+    for raw in _PARTS.decode(parts[4])[: limits.SERVERS] if len(parts) > _ROLLUP_PARTS else ():
+        try:
+            groups.append(_GROUP.decode(raw))
+        except (msgspec.DecodeError, ValueError, RecursionError):
+            rows += _unreadable(raw, limits.SERVERS - len(rows))
+    return messages.Rollup(seq, full, tuple(row for row in rows if row is not None), tuple(groups))
+
+
+def _unreadable(group: msgspec.Raw, most: int) -> list[messages.Row]:
+    """The servers of a group whose acks are unreadable; none where even they are."""
+    try:
+        first, *_ = _PARTS.decode(group)
+        servers = msgspec.msgpack.decode(first, type=list[names.ServerId])
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return []
+    return [messages.Row(server, True, None, UNREADABLE) for server in servers[:most]]
 
 
 def _row(raw: msgspec.Raw) -> messages.Row | None:

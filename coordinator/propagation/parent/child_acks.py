@@ -1,0 +1,66 @@
+"""Decides which acks of a child count, and keeps the greatest one in its `Child`. Pure.
+
+Law: a split ack leaves the same `Child.ack` and `Child.holds` as the whole one.
+"""
+
+from collections.abc import Mapping, Sequence
+
+from coordinator import names
+from coordinator.propagation.parent import children
+from coordinator.propagation.protocol import ack_bounds, messages, permissions, split_acks
+
+Parts = Sequence[tuple[names.LinkId, bytes, float]]
+"""The own parts of split acks with one shared part, each with the second at which it arrived."""
+Counted = dict[names.ServerId, messages.SplitAck]
+# Members of enumerations under names of their own: every ack needs them, and Python 3.11 looks up a member by a call.
+_ACCEPTED, _REFUSED = messages.Level.ACCEPTED, messages.Outcome.REFUSED
+
+
+def claimed(scope: permissions.Scope, ack: messages.AckState) -> messages.AckState | None:
+    """The part of an ack that counts for this scope; None where none does."""
+    if scope not in permissions.ACKS:
+        return None
+    return ack_bounds.fitting_of_node(ack) if scope is permissions.Scope.NODE else ack_bounds.fitting(ack)
+
+
+def take(child: children.Child, ack: messages.AckState, now: float) -> messages.AckState | None:
+    """Take a child's ack; returns what counts of it, None where nothing does or it is known already."""
+    child.heard = now
+    known = child.epoch
+    state = ack_bounds.fitting(ack) if child.placed else claimed(child.admit.scope, ack)
+    if state is None or (known is not None and state.epoch <= known):
+        return None  # repeated or out of order
+    child.told = state
+    if state.level >= _ACCEPTED and state.outcome is not _REFUSED:
+        child.holds = state.digest
+    return state
+
+
+def take_group(
+    linked: Mapping[names.LinkId, children.Child],
+    digest: names.Digest,
+    shared: messages.AckState,
+    parts: Parts,
+) -> tuple[Counted, Parts]:
+    """Take split acks of servers that have accepted the body `digest`.
+
+    Returns by server what counts, and the parts that are left for `take`.
+    """
+    usual = split_acks.is_healthy(shared) and shared.level >= _ACCEPTED and shared.digest == digest
+    if not usual or ack_bounds.fitting(shared) is not shared:
+        return {}, parts
+    counted, left, split, epoch = {}, [], messages.SplitAck, slice(split_acks.EPOCH_BYTES)
+    for link, own, now in parts:
+        child = linked.get(link)
+        if child is None or not child.placed:
+            left.append((link, own, now))
+            continue
+        child.heard, known = now, child.told
+        if isinstance(known, split):
+            if own[epoch] <= known.own:  # the same epoch too: a beginning sorts before the whole
+                continue
+        elif known is not None and split_acks.epoch_of(own) <= known.epoch:
+            continue
+        child.told = counted[child.peer] = split(shared, own)
+        child.holds = digest
+    return counted, left

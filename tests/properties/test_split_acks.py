@@ -1,0 +1,185 @@
+"""Split acks leave the same state as whole ones, in an IC and in MIC."""
+
+import dataclasses
+import functools
+
+import msgspec
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from coordinator import limits, names
+from coordinator.propagation import timed_relay
+from coordinator.propagation.parent import ack_table
+from coordinator.propagation.protocol import ack_bounds, events, messages, objects, split_acks, versions, wire
+from tests.security import cluster
+
+LEVEL = messages.Level
+NUMBER = st.sampled_from((0, 1, 255, 256, 2**32 - 1))
+EDGE = NUMBER | st.sampled_from((-1, 2**32, 2**63))
+CHILDREN = {1: "n1", 2: "n2", 3: "p1"}
+CHANGES = st.sampled_from(
+    [{}] * 4
+    + [{"level": level} for level in LEVEL]
+    + [{"version": names.Version(1, 0)}, {"digest": "other"}, {"issuer": "x" * 99}, {"code": "stale"}]
+    + [{"outcome": outcome} for outcome in messages.Outcome]
+)
+signed = functools.cache(cluster.Cluster)
+
+
+def own(seq):
+    return split_acks.OWN.pack(1, seq, 1, 9 - seq)
+
+
+def shared_with(changes):
+    return signed().ack(epoch=names.Epoch(0, 0), **changes)
+
+
+@given(CHANGES, st.builds(names.Epoch, EDGE, EDGE), st.builds(names.Serial, EDGE, EDGE))
+def test_an_ack_arrives_as_it_was_in_every_protocol(changes, epoch, admission):
+    holds = objects.Numbers(names.Serial(1, 7), names.Serial(1, 2), admission)
+    ack = signed().ack(
+        **{"epoch": epoch, "holds": holds, "issuer": "ca", "program": "9", "speaks": 2} | changes
+    )
+    frames = dict(versions.addressed((1, 2, 3), messages.Ack(ack), {1: 1, 2: 2}))
+    assert frames[1,] == frames[2,] == messages.Ack(ack)
+    assert wire.ack_of(wire.encode(frames[3,])) == ack
+
+
+@given(st.lists(st.tuples(NUMBER, NUMBER, NUMBER), min_size=2, max_size=2))
+def test_the_frames_of_healthy_servers_differ_in_their_last_bytes_alone(numbers):
+    starts, orders = set(), []
+    for boot, seq, admission in numbers:
+        holds = objects.Numbers(admission=names.Serial(1, admission))
+        ack = signed().ack(epoch=names.Epoch(boot, seq), holds=holds)
+        ((_, frame),) = versions.addressed((1,), messages.Ack(ack), {})
+        starts.add(wire.encode(frame)[: -messages.OWN_BYTES])
+        orders.append((ack.epoch, frame.own[: split_acks.EPOCH_BYTES]))
+        assert ack_bounds.fitting(ack) is ack
+    assert [wire.shared_of(start) for start in starts] == [shared_with({})]
+    assert sorted(orders) == sorted(orders, key=lambda pair: pair[1])
+
+
+PARTS = st.lists(st.tuples(st.integers(1, 4), st.integers(1, 6), st.integers(0, 1)), min_size=1, max_size=4)
+STEP = st.tuples(
+    st.sampled_from(["split"] * 5 + ["whole", "gone", "come", "expired", "again"]), CHANGES, PARTS
+)
+
+
+def ic_states(steps, *, split):
+    """After each step: what the IC knows, and what it has reported."""
+    made, now, reported = signed(), 2.0, {}
+    relay = made.ic()
+    machine, parent = timed_relay.TimedRelay(relay), cluster.linked_upwards(relay, made)
+    machine.watch.stored(names.Version(1, 1), now)
+    for word, changes, told in [*(("come", {}, [(link, 0, 0)]) for link in CHILDREN), *steps]:
+        now += 0.1
+        shared, link = shared_with(changes), told[0][0]
+        parts = [(to, split_acks.OWN.pack(1, seq, 1, admission), now) for to, seq, admission in told]
+        if word == "split" and split:
+            outputs = machine.take_group(shared, parts, now)
+        elif word in {"split", "whole"}:
+            acks = [(to, split_acks.joined(messages.SplitAck(shared, part)), at) for to, part, at in parts]
+            outputs = machine.take_acks(acks, now)
+        elif word == "again":
+            outputs = machine.handle(events.Heard(parent, messages.Newest(objects.Numbers())), now)
+        else:
+            outputs = machine.handle(events.Gone(link, "lost"), now)
+            if word != "gone" and (name := CHILDREN.get(link)):
+                hello, proof = (
+                    made.hello(cluster.KINDS.SHELL, "", name),
+                    cluster.proof(name, expired=word == "expired"),
+                )
+                outputs += cluster.come(machine, link, cluster.sid(name), hello, now, proof)
+        due = machine.deadline
+        for rollup in cluster.said(
+            (*(outputs or ()), *machine.handle(events.Tick(), now + 0.06)), messages.Rollup
+        ):
+            reported |= {row.server: row for row in versions.spoken(rollup, 1).rows}
+        assert reported == relay.table.rows
+        children = [dataclasses.replace(child, told=child.ack) for child in relay.publisher.children.values()]
+        yield dict(reported), children, machine.awaited, due, dict(machine.watch.times(names.Version(1, 1)))
+
+
+@given(st.lists(STEP, max_size=12))
+def test_an_ic_knows_and_reports_the_same(steps):
+    assert list(ic_states(steps, split=True)) == list(ic_states(steps, split=False))
+
+
+NAMED = st.dictionaries(
+    st.sampled_from(["n1", "n2"] * 6 + [*cluster.SEATS, "unknown"]), st.integers(1, 6), max_size=3
+)
+
+
+@given(st.lists(st.tuples(st.sampled_from([False] * 4 + [True]), CHANGES, NAMED), max_size=8))
+def test_mic_believes_the_same_of_a_group_as_of_its_rows(steps):
+    made, machines = signed(), [signed().mic(), signed().mic()]
+    for mic in machines:
+        cluster.come(mic, 1, cluster.sid("n1"), made.hello(cluster.KINDS.IC, "icn1", "n1"))
+    first = (True, {"level": LEVEL.HELD}, {"n1": 0, "n2": 0})
+    for seq, (full, changes, named) in enumerate([first, *steps], 1):
+        group = messages.Group(
+            tuple(map(cluster.sid, named)), shared_with(changes), b"".join(map(own, named.values()))
+        )
+        rollup, states = messages.Rollup(seq, full, (), (group,)), []
+        for mic, frame in zip(machines, (rollup, split_acks.whole(rollup)), strict=True):
+            outputs, picture = cluster.hear(mic, 1, frame), mic.convergence
+            known = (vars(mic.sightings), mic._deaf, mic.publisher.children)
+            states.append((outputs, picture.facts, picture.summary, picture.index, known))
+        assert states[0] == states[1]
+
+
+def table_of(servers, shared, awaited=0):
+    table = ack_table.Table()
+    acks = {
+        f"{number:064}": messages.SplitAck(shared, b"\x7f" * messages.OWN_BYTES) for number in range(servers)
+    }
+    table.take_group(shared, acks, 0.0, awaited)
+    return table
+
+
+@pytest.mark.parametrize("servers", [1, 600, 1300, limits.LINKS])
+@pytest.mark.parametrize("letter", ["", "\U0001f600"])
+@pytest.mark.parametrize("protocol", [1, 2])
+def test_groups_fit_a_frame_as_rows_for_an_older_mic(servers, letter, protocol):
+    table = table_of(
+        servers, ack_bounds.fitting(shared_with({"issuer": letter * 99, "program": letter * 99}))
+    )
+    rollups = table.flush(0.0, answered=True)
+    older = [wire.decode(wire.encode(versions.spoken(one, protocol))[wire.HEADER_BYTES :]) for one in rollups]
+    assert all(len(one.groups) == 1 and not one.rows for one in rollups)
+    assert [row for one in older for row in one.rows] == list(table.rows.values())
+
+
+@pytest.mark.parametrize(
+    ("before", "wait_s"), [(LEVEL.ACCEPTED, limits.ROLLUP_PROGRESS_S), (LEVEL.READY, limits.ROLLUP_FLUSH_S)]
+)
+def test_a_server_that_falls_back_does_not_wait_for_many_others(before, wait_s):
+    table, applied = table_of(1, shared_with({"level": before})), shared_with({"level": LEVEL.APPLIED})
+    table.flush(0.0, answered=True)
+    table.take_group(
+        applied, dict.fromkeys(table.rows, messages.SplitAck(applied, own(2))), 0.0, limits.ROLLUP_MANY
+    )
+    assert table.deadline == wait_s
+
+
+def test_a_server_that_falls_back_is_reported_before_the_ready_ones():
+    table, applied = table_of(1, shared_with({})), shared_with({"level": LEVEL.APPLIED})
+    table.take_group(applied, {"other": messages.SplitAck(applied, own(2))}, 0.0)
+    (rollup,) = table.flush(0.0, answered=True)
+    assert [group.shared.level for group in rollup.groups] == [LEVEL.APPLIED, LEVEL.READY]
+
+
+def test_an_unreadable_group_costs_its_own_servers():
+    good = messages.Group(("s1",), shared_with({}), own(1))
+    groups = [[["s2"], "never", own(1)], good, [["s3", "s4"], good.shared, own(1)], [], 7, [[7]]]
+    found = wire.decode(msgspec.msgpack.encode([7, 1, False, [], groups]))
+    assert found.groups == (good,)
+    assert found.rows == tuple(messages.Row(name, True, None, wire.UNREADABLE) for name in ("s2", "s3", "s4"))
+
+
+def test_groups_are_cut_to_the_number_of_servers_of_a_system():
+    many = limits.SERVERS - 5
+    group = messages.Group(("s",) * many, shared_with({}), own(1) * many)
+    cut = ack_bounds.fitting_rollup(messages.Rollup(1, False, (messages.Row("s", True, None),), (group,) * 3))
+    assert [len(one.servers) for one in cut.groups] == [many, 4]
