@@ -60,46 +60,59 @@ class AckBatch:
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
-        self.waiting: _Frames = []
-        """Acks."""
+        self._split: dict[bytes, Parts] = {}
+        """Split acks, by the bytes before their own part."""
+        self._whole: _Frames = []
+        self._arrivals: list[float] = []
+        """Of the acks of both forms."""
         self._beats: dict[names.LinkId, tuple[bytes, float]] = {}
         """Heartbeats, one of each link."""
         self.counters = link.Counters()
 
-    def add(self, link_id: names.LinkId, data: bytes) -> None:
+    def add(self, link_id: names.LinkId, data: bytes) -> bool:
         """As `link.Acks`."""
-        if self._beats and link_id in self._beats:
+        if link_id in self._beats:
             self.end()
-        waiting = self.waiting
-        if not waiting:
+        now, parts = self._now(), self._split.get(data[_SHARED])
+        if parts is not None:  # as most acks
+            parts.append((link_id, data[_OWN], now))
+        elif data.startswith(wire.BEAT_STARTS[len(data)]):
+            self._add_beat(link_id, data, now)
+            return True
+        elif data.startswith(wire.SPLIT_STARTS[len(data)], 0, -messages.OWN_BYTES):
+            self._split[data[_SHARED]] = [(link_id, data[_OWN], now)]
+        elif data.startswith(wire.ACK_STARTS[len(data)]):
+            self._whole.append((link_id, data, now))
+        else:
+            return False
+        arrivals = self._arrivals
+        if not arrivals:
             self._enough = self._awaited()
             if self._enough > 1:
                 self._wait(WAIT_S)
-        waiting.append((link_id, data, self._now()))
-        if len(waiting) >= self._enough:
+        arrivals.append(now)
+        if len(arrivals) >= self._enough:
             self.end()
         elif not self._pausing and self._enough > FEW:
             self._pausing = True
             self._loop.call_soon(self._pause)
+        return True
+
+    def _add_beat(self, link_id: names.LinkId, data: bytes, now: float) -> None:
+        if not self._beats:
+            self._wait(BEATS_WAIT_S)
+        self._beats[link_id] = (data, now)
 
     def _pause(self) -> None:
         """Called after a turn of the loop that has read acks."""
-        self._pausing, waiting = False, self.waiting
-        if DENSE <= len(waiting) < self._enough - FEW and self._now() - waiting[-DENSE][2] < PAUSE_S:
+        self._pausing, arrivals = False, self._arrivals
+        if DENSE <= len(arrivals) < self._enough - FEW and self._now() - arrivals[-DENSE] < PAUSE_S:
             time.sleep(PAUSE_S)
-
-    def beat(self, link_id: names.LinkId, data: bytes) -> None:
-        """As `link.Acks`."""
-        if link_id in self._beats:
-            self.end()
-        if not self._beats:
-            self._wait(BEATS_WAIT_S)
-        self._beats[link_id] = (data, self._now())
 
     @property
     def pending(self) -> bool:
         """Whether there is anything to handle before another input."""
-        return bool(self.waiting or self._beats)
+        return bool(self._arrivals or self._beats)
 
     def _wait(self, wait_s: float) -> None:
         due = self._now() + wait_s
@@ -116,19 +129,31 @@ class AckBatch:
 
     def end(self) -> None:
         """As `link.Acks`."""
-        if self.waiting:
-            waiting, self.waiting = self.waiting, []
-            self._count([data for _, data, _ in waiting])
-            whole, groups = _sorted(waiting)
-            if whole:
-                self._end_whole(whole)
-            for shared, parts in groups:
-                self._take_group(shared, parts)
+        if self._arrivals:
+            split, whole = self._split, self._whole
+            self._split, self._whole, self._arrivals = {}, [], []
+            self._end_acks(split, whole)
         if self._beats:
             beats, self._beats = self._beats, {}
             self._end_beats(beats)
 
+    def _end_acks(self, split: dict[bytes, Parts], whole: _Frames) -> None:
+        groups = []
+        for start, parts in split.items():
+            shared = wire.shared_of(start)
+            if shared is None:
+                whole += [(link_id, start + own, now) for link_id, own, now in parts]
+            else:
+                groups.append((shared, parts))
+                self.counters.frames_in += len(parts)
+                self.counters.bytes_in += len(parts) * (len(start) + messages.OWN_BYTES)
+        if whole:
+            self._end_whole(whole)
+        for shared, parts in sorted(groups, key=lambda group: group[0].level):
+            self._take_group(shared, parts)
+
     def _end_whole(self, waiting: _Frames) -> None:
+        self._count([data for _, data, _ in waiting])
         try:
             acks = [(link_id, wire.ack_of(data), now) for link_id, data, now in waiting]
         except (msgspec.DecodeError, ValueError, RecursionError):
@@ -158,27 +183,3 @@ class AckBatch:
             except (msgspec.DecodeError, ValueError, RecursionError):
                 self._refuse(link_id, data)
         self._take_beats(beats)
-
-
-def _sorted(waiting: _Frames) -> tuple[_Frames, list[tuple[messages.AckState, Parts]]]:
-    """The frames that are to be decoded one by one, and the other ones by their shared part, the lowest level first."""
-    by_start: dict[bytes, Parts] = {}
-    whole: _Frames = []
-    parts: Parts = []
-    start = b""
-    for link_id, data, now in waiting:
-        if not (start and data.startswith(start)):  # which includes the length
-            if not data.startswith(wire.SPLIT_STARTS[len(data)], 0, -messages.OWN_BYTES):
-                whole.append((link_id, data, now))
-                continue
-            start = data[_SHARED]
-            parts = by_start.setdefault(start, [])
-        parts.append((link_id, data[_OWN], now))
-    groups = []
-    for start, parts in by_start.items():
-        shared = wire.shared_of(start)
-        if shared is None:
-            whole += [(link_id, start + own, now) for link_id, own, now in parts]
-        else:
-            groups.append((shared, parts))
-    return whole, sorted(groups, key=lambda group: group[0].level)

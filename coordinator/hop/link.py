@@ -107,11 +107,12 @@ class LinkEvents(Protocol):
 class Acks(Protocol):
     """Acks and heartbeats of many links that are handled together."""
 
-    def add(self, link_id: names.LinkId, data: bytes) -> None:
-        """`data` of that link is one ack and nothing else."""
+    def add(self, link_id: names.LinkId, data: bytes) -> bool:
+        """Take `data` of that link if it is one ack, or one heartbeat without a freshness object, and nothing else.
 
-    def beat(self, link_id: names.LinkId, data: bytes) -> None:
-        """`data` of that link is one heartbeat without a freshness object."""
+        It is shorter than `wire.SMALL_BYTES`.
+        """
+        ...
 
     def end(self) -> None:
         """Handle all of them now, because something else comes after them."""
@@ -268,23 +269,16 @@ class Link(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         acks = self.acks
         if acks is not None:
-            size, add = len(data), None
-            if size < wire.SMALL_BYTES and self.open and not self._buffer and not self._resting:
-                start = data[: wire.ACK_START_BYTES]
-                if start == wire.SPLIT_STARTS[size] or start == wire.ACK_STARTS[size]:
-                    add = acks.add
-                elif data.startswith(wire.BEAT_STARTS[size]):
-                    add = acks.beat
-                elif several := wire.acks_in(data):  # a server that gets from `accepted` to `ready` quickly
+            if len(data) < wire.SMALL_BYTES and self.open and not self._buffer and not self._resting:
+                if acks.add(self.id, data):
+                    self._taken += 1
+                    if self._taken > self._free:
+                        self._pace()
+                    return
+                if several := wire.acks_in(data):  # a server that gets from `accepted` to `ready` quickly
                     for one in several:
                         self.data_received(one)
                     return
-            if add is not None:
-                add(self.id, data)
-                self._taken += 1
-                if self._taken > self._free:
-                    self._pace()
-                return
             acks.end()
         self.take(data)
 

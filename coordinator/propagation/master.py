@@ -345,10 +345,8 @@ class Master:
             return self._reported(
                 link, site, (*rollup.rows, *split_acks.rows(rollup.groups)), now, full=rollup.full
             )
-        outputs, own = (
-            self._reported(link, site, rollup.rows, now),
-            self._standing.by_site.get(site, frozenset()),
-        )
+        outputs = self._reported(link, site, rollup.rows, now)
+        own = self._standing.by_site.get(site, frozenset())
         for group in rollup.groups:
             usual = own.issuperset(group.servers)
             left = self.convergence.group(link, group, now) if usual else split_acks.rows([group])

@@ -69,7 +69,7 @@ class Relay:
         self.publisher = publisher.Publisher(me.cluster, me.server_id, content, shelf, self._authorize)
         self.asks = requests.Asks()
         self.table = ack_table.Table()
-        self._unanswered: dict[names.ServerId, None] = {}
+        self._unanswered: set[names.ServerId] = set()
         self._expected = expected.Expected()
         self._drain = drain.Drain()
         self._refusal = ""
@@ -146,12 +146,12 @@ class Relay:
         if self._expected:
             for server, ack in counted:
                 if self._settled(server, ack):
-                    unanswered.pop(server, None)
+                    unanswered.discard(server)
         elif unanswered:
             version = self.content.version
             for server, ack in counted:
                 if ack.version == version and (ack.level >= _READY or ack.outcome is not _OK):
-                    unanswered.pop(server, None)
+                    unanswered.discard(server)
         if counted:
             self.table.take_acks(counted, acks[0][2], awaited if unanswered else 0)
         return self._taken(before, now)
@@ -164,8 +164,7 @@ class Relay:
         counted, left = ({}, parts) if self._expected else self.publisher.take_group(shared, parts)
         if counted:
             if shared.version == self.content.version and shared.level >= _READY:
-                for server in counted:
-                    unanswered.pop(server, None)
+                unanswered.difference_update(counted)
             self.table.take_group(shared, counted, parts[0][2], awaited if unanswered else 0)
         acks = [(link, split_acks.joined(messages.SplitAck(shared, own)), at) for link, own, at in left]
         outputs = self.take_acks(acks, now) if acks else None
@@ -303,12 +302,12 @@ class Relay:
         """Another target: the servers that will run something else are expected to ack it."""
         staged = self._expected
         self._expected = expected.Expected(None if content.target is None else content.target.content)
-        peers = {child.peer: None for child in self.publisher.children.values() if child.placed}
+        peers = {child.peer for child in self.publisher.children.values() if child.placed}
         if content.version != before.version:
             self._unanswered = peers
         elif staged or self._expected:
             placed = [(peer, self._site(peer)) for peer in peers]
-            self._unanswered |= dict.fromkeys(self._expected.changed(staged, placed))
+            self._unanswered.update(self._expected.changed(staged, placed))
 
     def _site(self, server: names.ServerId) -> names.SiteName:
         """Of an admission that this relay knows; a child may have shown a newer one."""
@@ -336,13 +335,13 @@ class Relay:
                 self._child_up(self.publisher.children[link], now)
             case publisher.ChildDown(child):
                 self.intake.gone(child.link)  # it may have been sending newer objects
-                self._unanswered.pop(child.peer, None)
+                self._unanswered.discard(child.peer)
                 self.table.unlinked(child.peer, now)
 
     def _child_up(self, child: publisher.Child, now: float) -> None:
         self.table.linked(child.peer, child.ack, now, child.remark)
         if child.ack is None or not self._settled(child.peer, child.ack):
-            self._unanswered[child.peer] = None
+            self._unanswered.add(child.peer)
 
     def _flush(self, now: float) -> tuple[Output, ...]:
         if self._drain.deadline is None and not self.table.is_due(now, answered=not self._unanswered):

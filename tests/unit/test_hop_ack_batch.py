@@ -303,8 +303,8 @@ def test_a_malformed_split_ack_ends_its_link_and_no_other(fields):
     async def main():
         machine = Machine(awaited=2)
         _, (a, b) = linked(machine, 2)
-        a.data_received(framed(13, *fields))
         b.data_received(wire.encode(split(1)))
+        a.data_received(framed(13, *fields))
         assert machine.told == [(messages.Level.READY, [(b.id, 1)])]
         assert (a.open, b.open) == (False, True)
 
