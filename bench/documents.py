@@ -20,7 +20,7 @@ import click
 import msgspec
 
 from bench import measures, showing
-from bench.propagation import cpu_load, running_system, workload
+from bench.propagation import cpu_load, workload
 from coordinator import errors, names, role
 from coordinator.cli.output import document_text, printing
 from coordinator.config import expansion, model, validation
@@ -57,7 +57,7 @@ def _measured(sizes: Sequence[int], rounds: int) -> Iterator[measures.Measure]:
                 showing.progress(f"{size} servers: {name}")
                 watch = cpu_load.Watch()
                 rows = [act() for _ in range(rounds)]
-                foreign = round(watch.foreign(running_system.Stand()), 3)
+                foreign = round(watch.beside_children(), 3)
                 for figure in rows[0]:
                     value = round(statistics.median(row[figure] for row in rows), 3)
                     yield measures.Measure(

@@ -2,6 +2,7 @@
 
 import pathlib
 import re
+import time
 import xml.dom.minidom
 from typing import Any
 
@@ -10,7 +11,7 @@ from click import testing
 
 from bench import commands, machine, measures
 from bench import saved as saving
-from bench.propagation import loop_delay, running_system
+from bench.propagation import cpu_load, loop_delay, running_system
 from bench.propagation.report import growth_series, html_page, results, svg_plots
 from coordinator import errors
 
@@ -99,7 +100,8 @@ def test_a_saved_file_is_shown_again_with_its_page(tmp_path: pathlib.Path) -> No
     assert page.read_text().startswith("<!doctype html>")
 
 
-def test_documents_are_measured_by_what_is_done_to_them() -> None:
+def test_documents_are_measured_by_what_is_done_to_them(monkeypatch) -> None:
+    monkeypatch.setattr(cpu_load, "busy_s", lambda: time.process_time() + cpu_load._children_s())
     lines = run("documents", "--servers", "20", "--rounds", "1", "-o", "json").output.splitlines()
     found = {one.figure: one for one in saving.of(lines, "documents").figures}
     assert {"read_json_ms", "validate_ms", "difference_ms", "plan_ms"} <= set(found)
@@ -109,6 +111,8 @@ def test_documents_are_measured_by_what_is_done_to_them() -> None:
         for figure in ("cpu_us", "peak_bytes")
     } <= set(found)
     assert all(one.value > 0 for one in found.values())
+    commands_load = [one.foreign for name, one in found.items() if name.startswith("command_")]
+    assert max(commands_load) < results.LOADED, "its own commands are no load of others"
     assert isinstance(run("documents", "--servers", "many").exception, errors.UsageError)
 
 
