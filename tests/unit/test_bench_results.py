@@ -12,7 +12,7 @@ from click import testing
 from bench import commands, machine, measures
 from bench import saved as saving
 from bench.propagation import cpu_load, loop_delay, running_system
-from bench.propagation.report import growth_series, html_page, results, svg_plots
+from bench.propagation.report import growth_series, html_page, png_plots, results, svg_plots
 from coordinator import errors
 
 
@@ -98,6 +98,15 @@ def test_a_saved_file_is_shown_again_with_its_page(tmp_path: pathlib.Path) -> No
     assert "10 agents, 2 sites, mode propagation" in shown.output
     assert "nothing is durable" in shown.output
     assert page.read_text().startswith("<!doctype html>")
+
+
+def test_modes_and_transports_never_share_a_bar_of_the_picture():
+    kinds = [
+        result(mode=mode, transport=way)
+        for mode in ("lean", "propagation", "full")
+        for way in ("plain", "tls")
+    ]
+    assert len(set(png_plots._labels(results.rows(kinds)))) == len(kinds)
 
 
 def test_documents_are_measured_by_what_is_done_to_them(monkeypatch) -> None:

@@ -42,9 +42,10 @@ def save(rows: Sequence[results.Row], path: pathlib.Path, partial: Sequence[str]
 
 
 def _labels(rows: Sequence[results.Row]) -> Sequence[str]:
+    """Another one for each row: bars with the same label would be drawn over one another."""
     return [
         f"{row.name} {row.kind.change} {results.size(row.kind.document_bytes)}, {row.kind.agents}/{row.kind.sites}"
-        + (" (full)" if row.kind.mode == "full" else "")
+        + f" ({row.kind.mode})"
         + (" *" if row.loaded else "")
         for row in rows
     ]
@@ -88,5 +89,5 @@ def _curve(axes: Any, curve: growth_series.Curve) -> None:  # noqa: ANN401 as ab
     axes.set_xticks(position, [curve.label(row) + ("*" if row.loaded else "") for row in curve.rows])
     axes.minorticks_off()
     axes.set_ylabel("ms")
-    axes.set_title(curve.title, fontsize=9)
+    axes.set_title(curve.title, fontsize=8)
     axes.legend(fontsize=8)
