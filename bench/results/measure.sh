@@ -48,9 +48,9 @@ run propagation-1KiB      propagation $tree --document-size $small  --change ful
 run propagation-64KiB     propagation $tree --document-size $middle --change both --revisions $of_middle --mode lean --peers all \
   --also-tls
 run propagation-1MiB      propagation $tree --document-size $large  --change both --revisions $of_large --mode lean \
-  --peers all --rounds 1
-run product-1KiB          propagation $tree --document-size $small  --change full --revisions $of_ours --rounds 1
-run product-64KiB         propagation $tree --document-size $middle --change both --revisions $of_large --rounds 1
+  --peers all --also-tls --rounds 1
+run product-1KiB          propagation $tree --document-size $small  --change full --revisions $of_ours --peers tree-python --rounds 1
+run product-64KiB         propagation $tree --document-size $middle --change both --revisions $of_large --peers tree-python --rounds 1
 run growth      growth $growth
 run herd        herd $herd --loop both
 run full-1KiB   propagation $tree --document-size $small  --change full --revisions 4 --mode full --rounds 1
@@ -61,7 +61,7 @@ run convergence convergence $convergence
 run kv          kv $kv
 run store       store $store
 run propagation-10000 propagation --servers $many --sites 10 --document-size $small --change full --revisions $of_ours --mode lean \
-  --peers tree-c,etcd --also-tls --rounds 1
+  --peers tree-c,tree-python,etcd --also-tls --rounds 1
 
 saved=()
 for name in propagation-1KiB propagation-64KiB propagation-1MiB product-1KiB \
