@@ -45,8 +45,7 @@ def _labels(rows: Sequence[results.Row]) -> Sequence[str]:
     """Another one for each row: bars with the same label would be drawn over one another."""
     return [
         f"{row.name} {row.kind.change} {results.size(row.kind.document_bytes)}, {row.kind.agents}/{row.kind.sites}"
-        + f" ({row.kind.mode})"
-        + (" *" if row.loaded else "")
+        f" ({row.kind.mode})" + (" *" if row.loaded else "")
         for row in rows
     ]
 
