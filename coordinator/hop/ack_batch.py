@@ -3,7 +3,7 @@
 After every revision an IC gets an ack from each of its servers. They wait for one another until as many have arrived as
 are awaited, at most `WAIT_S`: one pass over all of them costs a fraction of as many calls. Heartbeats wait for others up
 to `BEATS_WAIT_S`. Law: what a link sends is handled in its order, and every other input of the machine after the acks
-and heartbeats that had arrived before it. The exception are the acks of one batch, which their epochs order: those with
+and heartbeats that had arrived before it. Within a batch, epochs order the acks instead: those with
 problems go first and ready servers last, so that no roll-up completes a rollout while a known failure still waits here.
 
 While acks arrive densely, the process sleeps for `PAUSE_S` between two turns of its loop, and then reads many of them:
