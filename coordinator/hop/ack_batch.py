@@ -3,8 +3,8 @@
 After every revision an IC gets an ack from each of its servers. They wait for one another until as many have arrived as
 are awaited, at most `WAIT_S`: one pass over all of them costs a fraction of as many calls. Heartbeats wait for others up
 to `BEATS_WAIT_S`. Law: what a link sends is handled in its order, and every other input of the machine after the acks
-and heartbeats that had arrived before it. Within a batch, epochs order the acks instead: those with
-problems go first and ready servers last, so that no roll-up completes a rollout while a known failure still waits here.
+and heartbeats that had arrived before it. Within a batch, epochs order the acks instead: those with problems go first
+and ready servers last, so that no roll-up completes a rollout while a known failure still waits here.
 
 While acks arrive densely, the process sleeps for `PAUSE_S` between two turns of its loop, and then reads many of them:
 to be woken for each one costs more than to handle it. The pause of a timer would not do, because sockets end it.

@@ -341,7 +341,7 @@ class Master:
         site = self._replaced.get((child.admit.server, child.hello.name), site)
         if site is None:
             return []
-        if rollup.full or self._deaf or self._replaced:
+        if rollup.full or self._deaf or self._replaced:  # these need a look at each server
             return self._reported(
                 link, site, (*rollup.rows, *split_acks.rows(rollup.groups)), now, full=rollup.full
             )

@@ -74,7 +74,7 @@ class Child:
 
     @property
     def ack(self) -> messages.AckState | None:
-        """Its greatest ack."""
+        """Its greatest ack; a split one is joined anew for every call."""
         told = self.told
         return split_acks.joined(told) if isinstance(told, messages.SplitAck) else told
 

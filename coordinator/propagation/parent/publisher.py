@@ -397,7 +397,7 @@ class Publisher:
             )  # an IC reports this in no ack; without it every delta would fail
         reported = child.rollup_seq
         if child.admit.scope is not Scope.EVERYTHING:
-            reported = 0 if child.ack is None else child.ack.epoch.seq
+            reported = 0 if (epoch := child.epoch) is None else epoch.seq
         lost = beat.numbers.trust < child.sent.trust or beat.numbers.admission < child.sent.admission
         behind = lost or (beat.numbers.target < child.sent.target and not _refuses(child, self.content))
         behind = behind or (child.admit.scope is Scope.NODE and _strays(child, self.content))
@@ -429,8 +429,8 @@ class Publisher:
         if child is None:
             return ()
         del self._same[_identity(child.peer, child.hello)]
-        if child.ack is not None and child.admit.scope is not Scope.NODE:
-            self.remember(child.peer, child.ack.epoch)
+        if (epoch := child.epoch) is not None and child.admit.scope is not Scope.NODE:
+            self.remember(child.peer, epoch)
         return (ChildDown(child, reason),)
 
 
