@@ -1,5 +1,6 @@
 """Members of a made-up etcd that answer, refuse, break off and lie: what is sent to whom, and how often."""
 
+import asyncio
 import contextlib
 import json
 from collections.abc import AsyncIterator, Callable
@@ -192,6 +193,24 @@ async def test_nobody_leads_is_told_within_two_seconds() -> None:
             with pytest.raises(errors.NoQuorumError, match="no leader"):
                 await txn(through, gateway.Sending.ONCE)
             assert through.doubtful
+
+
+class Distant(Member):
+    async def answer(self, request: web.Request) -> web.StreamResponse:
+        await asyncio.sleep(0.1)
+        return await super().answer(request)
+
+
+@PATIENT
+async def test_the_last_try_of_a_write_waits_for_the_refusal_of_a_distant_member(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with cluster(Distant(good(), refusal(14, "etcdserver: no leader"))) as through:
+        await txn(through, gateway.Sending.ONCE)
+        monkeypatch.setattr(gateway, "CALL_S", 0.0)
+        monkeypatch.setattr(gateway, "WRITE_S", 10.0)  # for a busy machine
+        with pytest.raises(errors.NoQuorumError, match="no leader"):
+            await txn(through, gateway.Sending.ONCE)
 
 
 async def test_a_command_waits_longer_for_a_leader_than_mic_may(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,6 +13,7 @@ from coordinator.store.backends.etcd import access, keys, members, messages, ref
 
 CALL_S: Final = 1.8  # for the whole call: a missing quorum must be reported within two seconds
 TURN_S: Final = 0.8  # for one member, if there are others
+WRITE_S: Final = 0.4  # at least, for the answer to a write; its last try may end half of that after `CALL_S`
 BYTES_A_SECOND: Final = 1024 * 1024  # a large request gets the time that a slow line and a slow disk need
 PAUSE_S: Final = 0.05
 _LEADER: Final = "Grpc-Metadata-hasleader"
@@ -214,8 +215,13 @@ class _Call:
 
     @property
     def turn_s(self) -> float:
-        left = max(0.05, self.left_s)
+        left = max(WRITE_S if self.sent and self._certain else 0.05, self.left_s)
         return left if len(self._gateway.members) == 1 else min(left, TURN_S + self._more_s)
+
+    @property
+    def _certain(self) -> bool:
+        """Whether this is a write that no member has executed; a try that is cut off would make its outcome unknown."""
+        return self._sending is not Sending.READ and not self.doubt
 
     @property
     def left_s(self) -> float:
@@ -257,7 +263,7 @@ class _Call:
         """Wait before the next try. Raises the last error if there is none."""
         if self.doubt and self._sending is Sending.ONCE:
             raise self._final_error(self.last)
-        if self.left_s <= PAUSE_S:
+        if self.left_s <= PAUSE_S + (WRITE_S / 2 if self._certain else 0.0):
             self._gateway.doubtful = True
             raise self._final_error(self.last)
         await asyncio.sleep(PAUSE_S)
