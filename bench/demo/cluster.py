@@ -223,6 +223,9 @@ class World:
             with contextlib.suppress(ProcessLookupError):
                 running.kill()
             running.wait()
+            for pipe in (running.stdout, running.stderr):
+                if pipe is not None:
+                    pipe.close()
         self._waiting.clear()
         self.shells.clear()
         cleanup.sweep(self.root)

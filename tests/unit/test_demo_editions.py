@@ -70,3 +70,10 @@ def test_a_machine_without_etcd_has_the_demo_all_the_same_and_is_told_what_else_
     with pytest.raises(errors.NotFoundError) as raised:
         engine.check(engine.Kind.ETCD)
     assert "etcd-server" in raised.value.hint
+
+
+def test_the_end_of_a_world_closes_the_pipes_of_a_command_that_was_not_waited_for() -> None:
+    with cluster.World() as at:
+        running = at.begin("--version")
+    assert running.stdout.closed
+    assert running.stderr.closed
