@@ -97,6 +97,9 @@ class Servers:
         identity = self.world.root / "c2.identity"
         self.run("server", "enroll", "c2", "-o", str(identity))
         self.world.start("c2", identity)
+        self.run(
+            "apply", str(self.document({})), "--yes", "--wait", "all"
+        )  # later ones wait for linked servers only
 
     def run(self, *words: str) -> cluster.Ran:
         ran = self.world.run(*words)
