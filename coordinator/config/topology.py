@@ -129,6 +129,11 @@ def coordinator_parents(expanded: expansion.Expanded) -> tuple[Parent, ...]:
     return services(expanded, core_params.MIC)
 
 
+def ics(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
+    """The ICs of this server's site, by order."""
+    return tuple(itertools.takewhile(lambda parent: parent.kind == "ic", _parents(expanded, server)))
+
+
 def services(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tuple[Parent, ...]:
     """The addresses where every mic, or every ic, of the document serves its children."""
     return tuple(_service(role) for role in instances(expanded, kind))

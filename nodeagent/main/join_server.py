@@ -5,13 +5,14 @@ sends the same key again and returns the same identity. Laws: the secret never l
 to servers whose root the line pins; the directory becomes a server's with the last file written, or not at all.
 """
 
+import contextlib
 from collections.abc import Callable
 
 import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from coordinator import effects, errors, names, redaction
+from coordinator import effects, errors, limits, names, redaction
 from coordinator.host import disk, settings, staging
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import join_messages, objects
@@ -88,6 +89,10 @@ class _PassingError(Exception):
     """A temporary error, with its reason for people."""
 
 
+class _StandbyError(_PassingError):
+    """A server of this system answers, and no active MIC does."""
+
+
 def join(layout: settings.Layout, wanted: Wanted, means: Means) -> Joined:
     """Raises `InUseError`, `IdentityError`, `NoCoordinatorError` after the timeout, and MIC's refusals of the line."""
     layout.check()
@@ -155,7 +160,7 @@ def _granted(
         fatal: errors.TiercastError | None = None
         for place in wanted.places:
             try:
-                cluster, grant = _request_grant(place, wanted, key_pem, means.clock)
+                cluster, grant = _request_on_machine(place, wanted, key_pem, means.clock)
             except _PassingError as reason:
                 if redaction.reason(reason) != passing:
                     passing = redaction.reason(reason)
@@ -172,6 +177,20 @@ def _granted(
             raise errors.NoCoordinatorError(f"{passing} (waited {wanted.timeout_s:g} s)", hint=hint)
         means.sleep(wait_s)
         pause_s = min(PAUSE_MAX_S, pause_s * 2)
+
+
+def _request_on_machine(
+    place: join_client.Place, wanted: Wanted, key_pem: bytes, clock: effects.Clock
+) -> tuple[names.ClusterId, join_messages.Grant]:
+    """A standby MIC carries no request, so ask the ServerShell of its machine then. Raises as `_request_grant`."""
+    try:
+        return _request_grant(place, wanted, key_pem, clock)
+    except _StandbyError:
+        shell = join_client.Place(place.address, limits.PORT_SHELL)
+        if shell not in wanted.places:
+            with contextlib.suppress(_PassingError, errors.IdentityError):
+                return _request_grant(shell, wanted, key_pem, clock)
+        raise
 
 
 def _request_grant(
@@ -213,7 +232,8 @@ def _refusal(place: join_client.Place, answer: join_messages.Answer) -> Exceptio
     except (msgspec.DecodeError, UnicodeDecodeError):
         problem = join_messages.Problem()
     if answer.code in PASSING:
-        return _PassingError(f"{place}: no coordinator" + (f" ({problem.detail})" if problem.detail else ""))
+        passing = _StandbyError if answer.code == errors.NoCoordinatorError.code else _PassingError
+        return passing(f"{place}: no coordinator" + (f" ({problem.detail})" if problem.detail else ""))
     kind = _BY_CODE.get(answer.code, errors.NotAllowedError)
     return kind(problem.detail or f"{place} answers {answer.code}", hint=problem.hint)
 

@@ -323,8 +323,9 @@ class Shell:
         self.crew.waits = bool(self.running.lost)
         self.crew.plan(placement.nodes(own, expanded))
         outputs += self._through(self.peers.publish(self.content), now)
+        outputs += self._through(self.peers.refer(placement.referrals(own, expanded)), now)
         parents = placement.parents(own, expanded, self._joined)
-        return outputs + self._through(self.subscriber.follow(parents, now), now)
+        return outputs + self._through(self.subscriber.follow(parents, now, unplaced=not self.placed), now)
 
     # --- nodes -----------------------------------------------------------------------------------------------------
 

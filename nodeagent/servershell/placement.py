@@ -3,6 +3,7 @@
 Law: a server that the document does not name runs no node, and still has parents to connect to.
 """
 
+from coordinator import limits
 from coordinator.config import expansion, topology
 from coordinator.propagation.protocol import events, objects
 
@@ -42,3 +43,13 @@ def parents(
     every = [*result, *joined]
     named = {(p.address, p.port): p for p in reversed(every)}
     return tuple(dict.fromkeys(named[p.address, p.port] for p in every))
+
+
+def referrals(
+    own: objects.Admission | None, expanded: expansion.Expanded | None
+) -> tuple[objects.ParentAddress, ...]:
+    """Where a server that dials this one can get its next admission: at MIC, or at an IC of this site."""
+    if own is None or expanded is None:
+        return ()
+    listed = (*topology.coordinator_parents(expanded), *topology.ics(expanded, own.name))
+    return tuple(objects.ParentAddress(p.server, p.address, p.port) for p in listed[: limits.REFERRALS])

@@ -24,6 +24,8 @@ PLACES = {
     name: addresses.Place(name, "central", f"127.0.61.{number}")
     for number, name in enumerate(("c1", "c2", "c3"), 1)
 }
+LATE = {name: addresses.Place(name, "central", f"127.0.61.{n}") for n, name in enumerate(("p1", "p2"), 4)}
+"""Invited while c1 has the only MIC, and started when there are three."""
 MEANINGS = {f"10.1.0.1{at.address[-1]}": at.address for at in PLACES.values()}
 TAKE_OVER_S = 10.0
 ETCD_PORT = 2379
@@ -77,6 +79,7 @@ class Trio:
     def __init__(self, running: cluster.World) -> None:
         self.world = running
         self.operator = store_page.Operator(running, MEANINGS)
+        self.join_line: list[str] = []
 
     def dir(self, name: str) -> str:
         return str(self.world.directory(name))
@@ -124,6 +127,8 @@ class Trio:
             identity = self.world.root / f"{name}.identity"
             self.run("server", "enroll", name, "-o", str(identity))
             self.world.start(name, identity)
+        self.run("server", "enroll", "p1", "-o", "p1.identity")
+        self.join_line = self.run("token", "create", "--server", "p2").out.split()[1:]
 
     def stop(self, name: str) -> None:
         self.run("server", "stop", "--dir", self.dir(name))
@@ -169,7 +174,7 @@ class Trio:
 
 @pytest.fixture(scope="module")
 def trio() -> Iterator[Trio]:
-    with loaded_commands.World(PLACES) as running:
+    with loaded_commands.World(PLACES | LATE) as running:
         made = Trio(running)
         made.begin()
         yield made
@@ -257,6 +262,22 @@ def test_a_frozen_mic_is_followed_by_another_while_a_rollout_goes_on(trio: Trio)
     assert mic_pid(old) == pid  # it did not end for that
     towns.until(trio.converged, lambda: f"converged: {trio.world.run('status')}")
     assert trio.said() == "third from greet revision 4"
+
+
+def test_servers_that_know_only_a_standby_find_the_active_mic(trio: Trio) -> None:
+    if trio.the_active() == "c1":
+        with conditions.frozen(mic_pid("c1")):
+            towns.until(lambda: set(trio.active()) - {"c1"}, lambda: f"another one: {trio.mics()}")
+    towns.until(lambda: trio.mics().get("c1") == "standby", lambda: f"c1 stands by: {trio.mics()}")
+    active = f"{PLACES[trio.the_active()].address}:{limits.PORT_MIC}"
+    assert trio.join_line[-2:] == ["--at", f"{PLACES['c1'].address}:{limits.PORT_MIC}"]
+    trio.run(*trio.join_line, "--dir", trio.dir("p2"), "--timeout", "30s")
+    trio.world.start("p1", trio.world.root / "p1.identity")
+    towns.until(
+        lambda: active in trio.world.run("server", "status", "--dir", trio.dir("p1")).out,
+        lambda: f"p1 is linked to {active}: {trio.world.run('server', 'status', '--dir', trio.dir('p1'))}",
+    )
+    trio.stop("p1")
 
 
 def test_a_machine_that_dies_with_its_mic_is_followed_by_another(trio: Trio) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from bench.demo import addresses, cluster
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.host import settings
 from coordinator.runtime.store import control_socket
 from tests.integration import town as towns
@@ -20,6 +20,7 @@ PLACES = {
     name: addresses.Place(name, "central", f"127.0.62.{number}")
     for number, name in enumerate(("c1", "c2", "c3"), 1)
 }
+LATE = addresses.Place("p1", "central", "127.0.62.4")
 
 DOCUMENT = """
 schema: tiercast/1
@@ -134,7 +135,7 @@ class Moving:
 
 @pytest.fixture(scope="module")
 def moving() -> Iterator[Moving]:
-    with loaded_commands.World(PLACES) as running:
+    with loaded_commands.World(PLACES | {LATE.name: LATE}) as running:
         made = Moving(running)
         made.begin()
         yield made
@@ -149,10 +150,21 @@ def logs_of_a_failure(moving: Moving) -> Iterator[None]:
 
 def test_mic_moves_to_another_server_with_everything(moving: Moving) -> None:
     assert moving.world.run("kv", "put", "before", "kept").code == 0
+    assert moving.world.run("server", "enroll", LATE.name, "-o", "late.identity").code == 0
     moving.move("one", "c2")
     assert moving.world.run("kv", "get", "before").out.strip().endswith("kept")
     towns.until(lambda: not moving.left("c1"), lambda: f"nothing is left on c1: {moving.left('c1')}")
     assert "identity/authority" in moving.left("c2")
+
+
+def test_a_server_that_was_enrolled_before_the_move_finds_mic(moving: Moving) -> None:
+    moving.world.start(LATE.name, moving.world.root / "late.identity")
+    status = ("server", "status", "--dir", str(moving.world.directory(LATE.name)))
+    towns.until(
+        lambda: f"{PLACES['c2'].address}:{limits.PORT_MIC}" in moving.world.run(*status).out,
+        lambda: f"it is linked to MIC: {moving.world.run(*status)}",
+    )
+    moving.world.cut_power([LATE.name])
 
 
 def test_one_becomes_three_though_a_new_member_dies_meanwhile_and_loses_its_copy(moving: Moving) -> None:

@@ -7,6 +7,9 @@ writes the answers anew; read the difference before you keep it.
     apply [SECONDS] | confirm    with SECONDS, it waits so long to be confirmed
     stage SERVERS|SITES|N% | withdraw | runs SERVERS
     prepare | activate | held SERVERS | enroll S | place S SITE | remove S | roles S COUNT MODE | mode S MODE | large
+    enroll S after T    MIC was on T at that time
+    join S at T         at the ServerShell of T
+    standby S           a standby MIC listens there
     full S ROLE | room S ROLE | said
     again S | replay S | starts S
     off S | on S | cut PLACE [PLACE] | heal | crash SERVER ROLE | restart S | wipe S
@@ -17,12 +20,13 @@ writes the answers anew; read the difference before you keep it.
 import collections
 from collections.abc import Callable
 
-from coordinator import names
+from coordinator import limits, names
+from coordinator.mic import standby
 from coordinator.propagation import convergence
 from coordinator.propagation.child import intake
 from coordinator.propagation.protocol import effective, events, messages, objects
 from nodeagent.servershell import events as shell_events
-from tests.simulation import documents, network, servers, world
+from tests.simulation import documents, network, process, servers, world
 
 ARROW = " -> "
 SETTLE_S = 60.0
@@ -75,13 +79,13 @@ class Story:
     def _watch(
         self, stage: world.World, before: Callable[[network.Peer, messages.AnyFrame], None]
     ) -> Callable[[network.Peer, messages.AnyFrame], None]:
-        def watch(process: network.Peer, frame: messages.AnyFrame) -> None:
-            before(process, frame)
-            if isinstance(process, servers.ShellProcess):
-                self._sent.update(_kinds(process.host, frame))
-                content = process.machine.content
+        def watch(peer: network.Peer, frame: messages.AnyFrame) -> None:
+            before(peer, frame)
+            if isinstance(peer, servers.ShellProcess):
+                self._sent.update(_kinds(peer.host, frame))
+                content = peer.machine.content
                 version = "nothing" if content.target is None else str(content.version)
-                known = self._accepted.setdefault(process.host, [])
+                known = self._accepted.setdefault(peer.host, [])
                 if known[-1:] != [version]:
                     known.append(version)
 
@@ -179,9 +183,20 @@ class Story:
             sum(one.starts for node in self._server(server).nodes.values() for one in node.hosted.values())
         )
 
-    def do_enroll(self, server: str) -> None:
-        self.stage.enroll(server)
+    def do_enroll(self, server: str, _after: str = "", former: str = "") -> None:
+        self.stage.enroll(server, _at(former, limits.PORT_MIC) if former else None)
         self._server(server).start()
+
+    def do_join(self, server: str, _word: str, door: str) -> None:
+        self.stage.enroll(server)
+        self._server(server).joined = (_at(door, limits.PORT_SHELL),)
+        self._server(server).start()
+
+    def do_standby(self, server: str) -> None:
+        own = _at(server, limits.PORT_MIC)
+        machine = standby.Standby(lambda: (own, _at(documents.MASTER, limits.PORT_MIC)))
+        listener = process.Process(self.stage.ground, server, self._server(server).id, machine, None)
+        self.stage.network.listen(own.address, own.port, listener)
 
     def do_place(self, server: str, site: str) -> None:
         self._design.add_server(site, server)
@@ -312,6 +327,10 @@ class Story:
         return (
             ", ".join(f"{key.removeprefix(server + ' ')} x{found[key]}" for key in sorted(found)) or "nothing"
         )
+
+
+def _at(server: str, port: int) -> objects.ParentAddress:
+    return objects.ParentAddress(names.ServerName(server), documents.address(server), port)
 
 
 def _kinds(host: str, frame: messages.AnyFrame) -> list[str]:

@@ -98,6 +98,12 @@ class Writer:
         shared = self._rng.choice([self.ack(), self._made.ack()])
         return messages.Group(servers, shared, self._rng.randbytes(len(servers) * messages.OWN_BYTES))
 
+    def referrals(self) -> tuple[objects.ParentAddress, ...]:
+        address = self._rng.choice(["10.1.0.12", self.text()])
+        return (
+            objects.ParentAddress(names.ServerName(self.text()), address, self.integer()),
+        ) * self._rng.choice([0, 1, 9])
+
     def chunk(self) -> messages.Chunk:
         data = self._rng.choice([b"", b"x", b"\x28\xb5\x2f\xfd" + b"\0" * 40, b"x" * 3000])
         return messages.Chunk(
@@ -147,6 +153,6 @@ class Writer:
             lambda: messages.Ask(self.integer(), self.text(), self.text(), last, data),
             lambda: messages.Answer(rng.choice([1, 2, 3, self.integer()]), self.text(), last, data),
             lambda: messages.Newest(self.numbers()),
-            lambda: messages.Bye(self.text(), rng.choice(FLOATS)),
+            lambda: messages.Bye(self.text(), rng.choice(FLOATS), self.referrals()),
         )
         return rng.choice(makers)()

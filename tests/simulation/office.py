@@ -91,11 +91,17 @@ class Office:
                 missing.append(one.content.name)
         return sorted(missing)
 
-    def enroll(self, name: names.ServerName) -> mirror.SignedAdmission:
-        """A server that no revision names yet."""
+    def enroll(
+        self, name: names.ServerName, former: objects.ParentAddress | None = None
+    ) -> mirror.SignedAdmission:
+        """A server that no revision names yet; `former` is where MIC was at that time."""
         server = names.ServerId(f"id-{name}")
         self._checks.names[server] = name
-        return self._admit(server, name, objects.AdmissionState.PARKED, names.SiteName(""))
+        parked = (server, name, objects.AdmissionState.PARKED, names.SiteName(""))
+        first = self._admit(*parked, former)
+        if former is not None:
+            self._admit(*parked)
+        return first
 
     def _admit(
         self,
@@ -103,9 +109,10 @@ class Office:
         name: names.ServerName,
         state: objects.AdmissionState,
         site: names.SiteName,
+        mic: objects.ParentAddress | None = None,
     ) -> mirror.SignedAdmission:
         self._admission_seq += 1
-        made = objects.Admission(1, self._admission_seq, server, "", state, name, site, (self._mic,))
+        made = objects.Admission(1, self._admission_seq, server, "", state, name, site, (mic or self._mic,))
         signed = mirror.SignedAdmission(self._sign(objects.Kind.ADMISSION, made), made)
         self.content = self.content.take(signed)
         return signed

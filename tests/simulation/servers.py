@@ -136,7 +136,7 @@ class Server:
         self._ground = ground
         self._admission = admission
         self._trust = trust
-        self._joined = admission.content.parents
+        self.joined = admission.content.parents
         self._services = services
         self._pids = 0
         self._spawned = 0
@@ -166,7 +166,7 @@ class Server:
         self._ground.checks.accepted(f"shell {self.name}", content.version)
         me = subscriber.Me(office.CLUSTER, messages.ChildKind.SHELL, "", self.id)
         boot = book.next_boot()
-        joined = tuple(hop.Parent(p.server, p.address, p.port) for p in self._joined)
+        joined = tuple(hop.Parent(p.server, p.address, p.port) for p in self.joined)
         made = core.Shell(me, content, shelf, boot, joined, floor)
         if (began := book.trial()) is not None:
             made.running.resume(began, self.machine)

@@ -82,9 +82,9 @@ class World:
         )
         self.engine.after(LOOK_S, self._look)
 
-    def enroll(self, name: str) -> None:
-        """A server with an identity; it is parked until a document names it."""
-        admission = self.office.enroll(names.ServerName(name))
+    def enroll(self, name: str, former: objects.ParentAddress | None = None) -> None:
+        """A server with an identity; it is parked until a document names it. `former`: where MIC was at that time."""
+        admission = self.office.enroll(names.ServerName(name), former)
         made = servers.Server(
             self.ground, admission, documents.address(name), self.office.content.trust.raw, self._service
         )

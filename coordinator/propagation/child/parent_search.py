@@ -14,6 +14,7 @@ from coordinator.propagation.protocol import events, messages
 DIALLING_S = limits.BACKOFF_CLAMP_MIN_S + limits.DIAL_TIMEOUT_S + limits.SILENT_S
 """The longest wait before a dial, the dial, and a margin: an attempt without a result by then never gets one."""
 _ROUNDS = 8  # after so many doublings the wait has reached its bound
+_ROUNDS_BEFORE_GUIDES = 3  # a parent that only restarts is often back by then
 
 
 class Phase(enum.Enum):
@@ -43,6 +44,8 @@ class Attempt(msgspec.Struct):
     """The ack in this child's hello."""
     newer_only: bool = False
     """It becomes the link only where its parent knows a newer target."""
+    guide: bool = False
+    """It only asks for referrals, and never becomes the link."""
     proof: events.Proof = events.NO_PROOF
 
 
@@ -68,6 +71,9 @@ class Search:
         self._next = 0
         self._round = 0
         self._not_before = 0.0
+        self._guides: tuple[events.Parent, ...] = ()
+        self._guide_at = 0.0
+        self._guides_asked = 0
 
     @property
     def attempts(self) -> tuple[Attempt, ...]:
@@ -80,13 +86,19 @@ class Search:
         main = self.main
         return main if main is not None and main.phase is Phase.LINKED else None
 
-    def follow(self, parents: tuple[events.Parent, ...], now: float) -> None:
-        """Set the list of parents, best first."""
-        self.parents = parents
+    def follow(
+        self, parents: tuple[events.Parent, ...], now: float, guides: tuple[events.Parent, ...] = ()
+    ) -> None:
+        """Set the list of parents, best first; `guides` are dialled in turn, at intervals, while none of them answers."""
+        self.parents, self._guides = parents, guides
         self._next, self._round, self._not_before, self._tried = 0, 0, now, 0
         self._strays, self._stale_links = 0, 0
         self._candidate_at = now
         self.hurry = True
+
+    def referred(self, parents: tuple[events.Parent, ...]) -> None:
+        """Referrals have changed the list. Unlike `follow` it keeps the wait before a dial, which no peer can take away."""
+        self.parents, self._round = parents, 0
 
     def seek(self, now: float, *, stale: bool, quiet: bool = False) -> tuple[events.Dial, ...]:
         """Dial for a first link, or for a better one; `stale`: the present parent forwards nothing new of MIC; `quiet`: it
@@ -101,7 +113,7 @@ class Search:
         if self.main is None:
             if now < self._not_before:
                 return ()
-            self.main = self._attempt(self.parents[self._next % len(self.parents)], now)
+            self.main = self._guide(now) or self._attempt(self.parents[self._next % len(self.parents)], now)
             return (self._dial(self.main),)
         if self.candidate is not None or self.main.phase is not Phase.LINKED or now < self._candidate_at:
             return ()
@@ -115,6 +127,14 @@ class Search:
         self.candidate.newer_only = asking
         self._tried += 1
         return (self._dial(self.candidate),)
+
+    def _guide(self, now: float) -> Attempt | None:
+        if not self._guides or self._round < _ROUNDS_BEFORE_GUIDES or now < self._guide_at:
+            return None
+        attempt = self._attempt(self._guides[self._guides_asked % len(self._guides)], now)
+        attempt.guide = True
+        self._guide_at, self._guides_asked = now + limits.REFERRAL_RETRY_S, self._guides_asked + 1
+        return attempt
 
     def _better(self, main: Attempt, now: float, *, stale: bool) -> tuple[events.Parent, ...]:
         """The parents before the present one; one of the others, each time another, where it is stale."""
@@ -167,7 +187,7 @@ class Search:
 
     def turned_away(self, attempt: Attempt, retry_after_s: float, now: float) -> None:
         """The parent refused and named a delay, which applies where there is no other parent."""
-        if attempt is not self.candidate:
+        if attempt is not self.candidate and not attempt.guide:
             wait = min(max(retry_after_s, 0.0), limits.BACKOFF_CLAMP_MAX_S)
             self._not_before = now + (wait if len(self.parents) == 1 else 0.0)
 
@@ -194,6 +214,8 @@ class Search:
             self.candidate = None
             return False
         self.main = None
+        if attempt.guide:
+            return False
         self._next += 1
         if self._next >= len(self.parents):
             self._next, self._round = 0, min(self._round + 1, _ROUNDS)

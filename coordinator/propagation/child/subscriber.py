@@ -13,7 +13,7 @@ import msgspec
 
 from coordinator import errors, limits, names, redaction
 from coordinator.propagation import store_signs
-from coordinator.propagation.child import freshness, handshake, intake, parent_search
+from coordinator.propagation.child import freshness, handshake, intake, parent_search, referrals
 from coordinator.propagation.protocol import events, messages, objects, versions
 
 UNGREETED = (
@@ -87,6 +87,8 @@ class Subscriber:
         """Signs of life that the parent is still to be shown."""
         people = me.kind in messages.PEOPLE
         self._search = parent_search.Search(limits.BACKOFF_PEOPLE_S if people else limits.BACKOFF_CLAMP_MIN_S)
+        self._referrals = referrals.Referrals(())
+        self._unplaced = False
         self._look_at = 0.0
         self._beat_at = 0.0
 
@@ -107,12 +109,18 @@ class Subscriber:
         """As `Freshness.stale_since`."""
         return self.freshness.stale_since(now)
 
-    def follow(self, parents: tuple[events.Parent, ...], now: float) -> tuple[Output, ...]:
-        """Set the list of parents, best first; the present link stays until a better one is open."""
-        if parents == self._search.parents:
+    def follow(
+        self, parents: tuple[events.Parent, ...], now: float, *, unplaced: bool = False
+    ) -> tuple[Output, ...]:
+        """Set the list of parents, best first; the present link stays until a better one is open.
+
+        `unplaced`: of a server that no document of its own places, so that it asks ServerShells for referrals.
+        """
+        if parents == self._referrals.given and unplaced == self._unplaced:
             return ()
         self.freshness.since = now if self.freshness.since is None else self.freshness.since
-        self._search.follow(parents, now)
+        self._referrals, self._unplaced = referrals.Referrals(parents), unplaced
+        self._search.follow(parents, now, self._referrals.guides if unplaced else ())
         return self._seek(now)
 
     def redial(self, now: float) -> tuple[Output, ...]:
@@ -242,7 +250,7 @@ class Subscriber:
         if attempt is None:
             self.intake.gone(link)
             return ()
-        if attempt.phase is _Phase.GREETING and attempt.proof.key and not self.turned_away:
+        if attempt.phase is _Phase.GREETING and attempt.proof.key and not (self.turned_away or attempt.guide):
             self.turned_away = f"{attempt.parent.address}:{attempt.parent.port}: {UNGREETED}"
         return (*self._lost(attempt, reason, now), *self._seek(now))
 
@@ -286,11 +294,17 @@ class Subscriber:
                 return self._drop(attempt, f"{type(frame).__name__.lower()} before welcome", now)
 
     def _bye(self, attempt: _Attempt, frame: messages.Bye, now: float) -> tuple[Output, ...]:
+        self._refer(attempt, frame.referrals)
         self._search.turned_away(attempt, frame.retry_after_s, now)
-        if attempt.phase is _Phase.GREETING:
+        if attempt.phase is _Phase.GREETING and not attempt.guide:
             place = f"{attempt.parent.address}:{attempt.parent.port}"
             self.turned_away = f"{place}: {frame.reason[:REASON_CHARACTERS]}"
         return (*self._drop(attempt, f"bye: {frame.reason}", now), *self._seek(now))
+
+    def _refer(self, attempt: _Attempt, addresses: tuple[objects.ParentAddress, ...]) -> None:
+        heeded = self.me.kind is messages.ChildKind.SHELL and attempt.peer not in self.intake.keyring.revoked
+        if heeded and self._referrals.take(attempt.parent, addresses):
+            self._search.referred(self._referrals.parents)
 
     def _welcomed(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
         dialled = handshake.Dialled(attempt.parent, attempt.peer, attempt.proof)
@@ -298,11 +312,18 @@ class Subscriber:
         if wrong:
             note = events.Note(events.Severity.WARNING, "parent refused", {"detail": wrong})
             return (note, *self._drop(attempt, wrong, now), *self._seek(now))
+        if self._unplaced:  # a placed server gets the document from this parent
+            self._refer(attempt, frame.referrals)
+        if attempt.guide:
+            return (*self._drop(attempt, "asked for referrals only", now), *self._seek(now))
         if attempt is self._search.candidate:
             if self._behind(frame.numbers):  # a better parent, but it has to receive the newest objects first
                 return self._drop(attempt, "behind us", now)
             if attempt.newer_only and frame.numbers.target <= self.intake.content.numbers.target:
                 return self._drop(attempt, "knows nothing newer", now)
+        return self._linked(attempt, frame, now)
+
+    def _linked(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
         outputs = self._left(self._search.welcomed(attempt, now))
         self.turned_away = ""
         self._signs = list(self.freshness.seen.raws)

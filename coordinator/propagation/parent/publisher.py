@@ -95,6 +95,7 @@ class Publisher:
         """When `Tick` is due."""
         self._beat_at = 0.0
         self.fresh = b""
+        self._referrals: tuple[objects.ParentAddress, ...] = ()
 
     # --- called by the owner ---------------------------------------------------------------------------------------
 
@@ -143,6 +144,14 @@ class Publisher:
         """A newer freshness object of MIC; the next heartbeat sends it."""
         self.fresh = raw
 
+    def refer(self, addresses: tuple[objects.ParentAddress, ...]) -> tuple[Output, ...]:
+        """Set the referrals for the welcome. Parked children get changed ones in a `Bye`, since no offer carries them."""
+        if addresses == self._referrals:
+            return ()
+        self._referrals = addresses
+        parked = tuple(link for link, child in self.children.items() if child.admit.scope is Scope.PARKED)
+        return self._dismiss(parked, messages.Bye("MIC or an IC has another address", 0.0, addresses))
+
     def by_peer(self, peer: names.ServerId, kind: messages.ChildKind) -> Child | None:
         """The newest link of that server and kind."""
         if kind is messages.ChildKind.SHELL:  # it has no name, and thus one link
@@ -152,13 +161,15 @@ class Publisher:
 
     def say_bye(self, reason: str, retry_after_s: float) -> tuple[Output, ...]:
         """Close every link with a `Bye`."""
-        links = tuple(self.children)
+        return self._dismiss(tuple(self.children), messages.Bye(reason, retry_after_s))
+
+    def _dismiss(self, links: tuple[names.LinkId, ...], bye: messages.Bye) -> tuple[Output, ...]:
         if not links:
             return ()
         closes: list[Output] = []
         for link in links:
-            closes += self._drop(link, reason)
-        return (events.Send(links, messages.Bye(reason, retry_after_s)), *closes)
+            closes += self._drop(link, bye.reason)
+        return (events.Send(links, bye), *closes)
 
     # --- inputs ----------------------------------------------------------------------------------------------------
 
@@ -248,7 +259,7 @@ class Publisher:
         newer = verdict.scope is not Scope.NODE and frame.numbers.trust < trust.content.serial
         shown = trust.raw if newer else b""
         items = (self._cluster, known, due, admission, shown, messages.PROTOCOL, program.VERSION)
-        welcome = messages.Welcome(messages.GREETING, *items)
+        welcome = messages.Welcome(messages.GREETING, *items, self._referrals)
         documents, protocol = frame.kind in messages.PEOPLE, versions.agreed(frame.speaks)
         known_as = events.Authenticated(link, documents, protocol)
         outputs += [known_as, events.Send((link,), welcome), ChildUp(link)]

@@ -190,6 +190,8 @@ class Welcome(Frame, frozen=True, tag=2):
     speaks: int = 1
     """The newest protocol of the parent."""
     program: str = ""
+    referrals: tuple[objects.ParentAddress, ...] = ()
+    """From a ServerShell, which holds no admission but its own: addresses of MIC, and of the ICs of its site."""
 
 
 class Chunk(Frame, frozen=True, tag=3):
@@ -285,6 +287,8 @@ class Bye(Frame, frozen=True, tag=12):
 
     reason: str
     retry_after_s: float
+    referrals: tuple[objects.ParentAddress, ...] = ()
+    """From a standby MIC: the addresses of all MICs. From a ServerShell: as in `Welcome`."""
 
 
 class SplitAck(Frame, frozen=True, gc=False, tag=13):

@@ -62,7 +62,10 @@ class UnknownFrameError(errors.ProtocolError):
 
 def encode(frame: messages.AnyFrame) -> bytes:
     """Length and payload; asserts the size limit of a frame."""
-    payload = _ENCODER.encode(frame)
+    if type(frame) is messages.Bye and not frame.referrals:  # keeps the bytes of 0.1.0
+        payload = _ENCODER.encode((frame.__struct_config__.tag, frame.reason, frame.retry_after_s))
+    else:
+        payload = _ENCODER.encode(frame)
     assert len(payload) <= limits.FRAME_BYTES, f"frame of {len(payload)} bytes: {type(frame).__name__}"
     return len(payload).to_bytes(HEADER_BYTES, "big") + payload
 

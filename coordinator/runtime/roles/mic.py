@@ -27,7 +27,7 @@ from coordinator.mic.state import bootstrap, high_water_mark, leadership
 from coordinator.propagation.protocol import join_messages
 from coordinator.runtime import credentials, local_rollback, office_seen, server_state
 from coordinator.runtime import former_addresses as runtime_former
-from coordinator.runtime.roles import etcd_listener, etcd_relay, store_move
+from coordinator.runtime.roles import etcd_listener, etcd_relay, mic_addresses, store_move
 from coordinator.runtime.store import control_socket, engine, shared_level, snapshots
 from coordinator.store import port
 from coordinator.trust import authority
@@ -77,6 +77,7 @@ class MicRole:
         self._met = False
         """Whether there was a quorum since the start."""
         self._move: store_move.StoreMove
+        self._mics = mic_addresses.MicAddresses()
         self._passing: passing_on.PassingOn | None = None
         """Serves the last document of a group that has ended, in place of a standby."""
         self._relays: frozenset[names.ServerId] = frozenset()
@@ -90,6 +91,7 @@ class MicRole:
     async def start(self, params: core_params.MicParams, context: role.Context) -> None:
         """Open the store; become active or standby. Raises `RoleRefusedError`."""
         self._context, self._params = context, params
+        self._mics.configured(context.view().body)
         noted = pathlib.Path(context.state_directory, office_seen.NAME)
         self._office = office_seen.OfficeSeen(noted, context.clock)
         place = f"{context.address}:{params.port}"
@@ -136,7 +138,8 @@ class MicRole:
         return role.AppliedHot() if old == new else role.RestartNeeded("the port is bound at the start")
 
     async def configured(self, view: role.View) -> None:
-        """MIC knows the configuration before its server does; only where it listens follows its server."""
+        """MIC knows the configuration before its server does; only addresses follow its server."""
+        self._mics.configured(view.body)
         if self._former is not None:
             await self._former.follow(runtime_former.of(self._context, view.body))
 
@@ -201,7 +204,7 @@ class MicRole:
 
     async def _stand_by(self, store: engine.MicStore) -> None:
         if self._driver is None:
-            made = driver.Driver(standby.Standby(), self._home.ground(self._context), _none)
+            made = driver.Driver(standby.Standby(self._mics.known), self._home.ground(self._context), _none)
             await self._listen(made, _elsewhere)
             made.start()
             self._etcd = self._relayed(store)
@@ -277,6 +280,8 @@ class MicRole:
             if other is not None and other != self._other[0]:
                 self._other = other, await leadership.name_of(store, other)
             identity = self._home.own.identity
+            if other is not None:
+                await self._mics.include(self._other[1], store)
             self._authority = await credentials.newest(store, self._home.root, identity, self._authority)
         except engine.REFUSALS as problem:
             return role.Report(role.Health.DEGRADED, problem.code, problem.message)

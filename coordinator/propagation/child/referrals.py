@@ -1,0 +1,55 @@
+"""The parents of a ServerShell: those that it was given, and those that they refer it to. Pure.
+
+A server that was away may know only a MIC that stands by now, or has moved. Only the active MIC and the ICs have its next
+admission. A referral is unsigned, so it is only an address to dial: the handshake checks that parent like any other.
+Laws: a given parent is never dropped; a referred one refers to no further ones.
+"""
+
+from collections.abc import Sequence
+
+from coordinator import endpoints, limits, names
+from coordinator.propagation.protocol import events, objects
+
+_PORTS = range(1, 2**16)  # port 0 would name a Unix socket
+
+
+class Referrals:
+    """The given parents, and what each has named last."""
+
+    def __init__(self, given: tuple[events.Parent, ...]) -> None:
+        self.given = given
+        self._places = frozenset((parent.address, parent.port) for parent in given)
+        addresses = dict.fromkeys(parent.address for parent in given)
+        self.guides = tuple(
+            events.Parent(names.ServerName(""), address, limits.PORT_SHELL)
+            for address in addresses
+            if (address, limits.PORT_SHELL) not in self._places
+        )
+        """The ServerShells on the machines of the given parents. They are asked for referrals, and never become the parent."""
+        self._named: dict[events.Parent, tuple[events.Parent, ...]] = dict.fromkeys(
+            (*given, *self.guides), ()
+        )
+
+    @property
+    def parents(self) -> tuple[events.Parent, ...]:
+        """Best first: a referred parent stands before the one that named it."""
+        listed: list[events.Parent] = []
+        for parent in self.given:
+            listed += (*self._named[parent], parent)
+        for guide in self.guides:
+            listed += self._named[guide]
+        return tuple(dict.fromkeys(listed))
+
+    def take(self, source: events.Parent, addresses: Sequence[objects.ParentAddress]) -> bool:
+        """Replace the referrals of `source`; returns whether they have changed."""
+        if source not in self._named or not addresses:
+            return False
+        named = tuple(
+            events.Parent(one.server, one.address, one.port)
+            for one in addresses[: limits.REFERRALS]
+            if endpoints.is_address(one.address)
+            and one.port in _PORTS
+            and (one.address, one.port) not in self._places
+        )
+        before, self._named[source] = self._named[source], named
+        return named != before
