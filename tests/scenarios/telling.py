@@ -14,7 +14,7 @@ writes the answers anew; read the difference before you keep it.
     again S | replay S | starts S
     off S | on S | cut PLACE [PLACE] | heal | crash SERVER ROLE | restart S | wipe S
     picky S | easy S | forget S | maintain S | done S
-    wait SECONDS | settle | status | accepted S | parent S | processes S | sent S
+    wait SECONDS | settle | status | accepted S | parent S | stale S | processes S | sent S
 """
 
 import collections
@@ -315,6 +315,11 @@ class Story:
         shell = self._server(server).shell
         parent: events.Parent | None = None if shell is None else shell.machine.subscriber.parent
         return "none" if parent is None else f"{parent.server}:{parent.port}"
+
+    def do_stale(self, server: str) -> str:
+        shell = self._server(server).shell
+        assert shell is not None
+        return "no" if shell.machine.status(self.stage.engine.now).stale_since_s is None else "yes"
 
     def do_processes(self, server: str) -> str:
         return str(self._server(server)._pids)

@@ -57,11 +57,11 @@ class Freshness(msgspec.Struct):
             return 0.0
         return wall - (self.wall + now - self.received)
 
-    def compare(self, mine: objects.Numbers, *, refusing: bool, now: float) -> None:
-        """Compare the numbers that MIC has issued with those received; `refusing`: the target was refused here, not
-        withheld.
+    def compare(self, mine: objects.Numbers, *, unserved: bool, now: float) -> None:
+        """Compare the numbers that MIC has issued with those received; `unserved`: the target is not withheld, but
+        was refused here, or this server is parked.
         """
-        served = mine.target > names.NO_SERIAL and not refusing  # a parked server gets no target
+        served = mine.target > names.NO_SERIAL and not unserved  # WS and DC never get a target
         behind = self.spoken.trust > mine.trust or (served and self.spoken.target > mine.target)
         if not behind:
             self.withheld = None

@@ -193,7 +193,9 @@ class Subscriber:
             elif attempt.phase is _Phase.DIALLING and now - attempt.since > parent_search.DIALLING_S:
                 self._search.forget(attempt, now)
         mine, spoken = self.intake.content.numbers, self.freshness.spoken
-        self.freshness.compare(mine, refusing=self.intake.refusing(spoken.target), now=now)
+        own = self.intake.content.admissions.get(self.me.server_id)
+        parked = own is not None and own.content.state is objects.AdmissionState.PARKED
+        self.freshness.compare(mine, unserved=parked or self.intake.refusing(spoken.target), now=now)
         if self.link is not None and now >= self._beat_at:
             self._beat_at = now + limits.HEARTBEAT_S
             sign = self._signs.pop() if self._signs else b""
