@@ -387,6 +387,16 @@ def test_a_large_body_that_came_uncompressed_is_compressed_where_it_is_worth_it(
     assert (len(disk.files[f"bodies/{digest}.zst"]) < 10_000) is repeats
 
 
+@pytest.mark.parametrize("size", [1, 2048, 2049])
+def test_a_tiny_body_is_stored_as_an_ordinary_zstd_frame(size: int) -> None:
+    data = random.Random(1).randbytes(size).hex().encode()[:size]
+    digest, disk = names.Digest(hashlib.sha256(data).hexdigest()), CrashingDisk()
+    ledger.Ledger(disk, small_bytes=0).store(state(1), (digest, data))
+    frame = disk.files[f"bodies/{digest}.zst"]
+    assert zstd.ZstdDecompressor().decompress(frame) == data
+    assert (len(frame) < 0.6 * size) is (size > 2048), "only a larger one is worth Huffman tables"
+
+
 def test_a_disk_that_is_full_in_between_gets_its_space_back_and_nothing_has_changed() -> None:
     class Full(CrashingDisk):
         full = False
