@@ -74,9 +74,7 @@ READY_TIMEOUT_S = 60.0
 DRAIN_S = 30.0
 PREFERRED_PARENT_RETRY_S = 2.0  # how often a child that is connected elsewhere tries its preferred parent
 REFERRALS = 8  # addresses that a child takes from one parent: five MICs and some ICs
-REFERRAL_RETRY_S = (
-    10.0  # while MIC is away, 1,000 parked servers cost its ServerShell 100 handshakes a second
-)
+REFERRAL_RETRY_S = 10.0  # while MIC is away, every parked server asks the ServerShell beside it this often
 
 # Supervision.
 CRASHES_UNTIL_LAST_GOOD = 3

@@ -131,7 +131,9 @@ def coordinator_parents(expanded: expansion.Expanded) -> tuple[Parent, ...]:
 
 def ics(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
     """The ICs of this server's site, by order."""
-    return tuple(itertools.takewhile(lambda parent: parent.kind == "ic", _parents(expanded, server)))
+    standing = place(expanded.document, server)
+    site = None if standing is None else standing.site
+    return tuple(_service(role) for role in instances(expanded, core_params.IC) if role.site == site)
 
 
 def services(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tuple[Parent, ...]:

@@ -1,6 +1,6 @@
 """A standby MIC as its children see it: it answers every connection with `bye`.
 
-Pure. The child then tries the next MIC of its document; a server without a document learns the others from the `bye`.
+Pure. The child then tries the next MIC; the `bye` names all of them, for a server that does not know them yet.
 Law: it closes every link, and sends nothing of the configuration but the addresses of MIC.
 """
 

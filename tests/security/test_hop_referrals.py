@@ -17,7 +17,7 @@ from tests.security.cluster import KINDS, sid
 from tests.support import mic_world
 
 MIC = events.Parent(names.ServerName("c1"), "10.1.0.11", limits.PORT_MIC)
-GUIDE = (MIC.address, limits.PORT_SHELL)
+REFERRER = (MIC.address, limits.PORT_SHELL)
 OTHER = objects.ParentAddress(names.ServerName("c2"), "10.1.0.12", limits.PORT_MIC)
 MINUTE_S = 60.0
 
@@ -70,7 +70,7 @@ def test_roles_follow_their_document_alone(made, kind):
 
 def test_a_revoked_server_refers_to_nothing(made):
     found, _ = dialled(made, standby(OTHER), peer="r1")
-    assert set(found) == {(MIC.address, MIC.port), GUIDE}
+    assert set(found) == {(MIC.address, MIC.port), REFERRER}
 
 
 @pytest.mark.parametrize(
@@ -86,7 +86,7 @@ def test_a_revoked_server_refers_to_nothing(made):
 )
 def test_only_an_ip_address_with_a_port_is_dialled(made, address, port):
     found, _ = dialled(made, standby(objects.ParentAddress(OTHER.server, address, port)))
-    assert set(found) == {(MIC.address, MIC.port), GUIDE}
+    assert set(found) == {(MIC.address, MIC.port), REFERRER}
 
 
 def test_referrals_are_bounded_and_lead_no_further(made):
@@ -113,22 +113,25 @@ def test_ever_new_referrals_do_not_end_the_pause_between_dials(made):
 
 def test_the_servershell_beside_an_absent_mic_is_asked_at_intervals_and_by_unplaced_servers_only(made):
     welcome = messages.Welcome(1, cluster.CLUSTER, 0, objects.Numbers(), made.admissions[sid("c1")].raw)
-    found, _ = dialled(made, {GUIDE: welcome}.get)
-    assert 2 <= found.count(GUIDE) <= MINUTE_S / limits.REFERRAL_RETRY_S + 1
-    found, _ = dialled(made, {GUIDE: welcome}.get, unplaced=False)
-    assert GUIDE not in found
+    found, _ = dialled(made, {REFERRER: welcome}.get)
+    assert 2 <= found.count(REFERRER) <= MINUTE_S / limits.REFERRAL_RETRY_S + 1
+    found, _ = dialled(made, {REFERRER: welcome}.get, unplaced=False)
+    assert REFERRER not in found
 
 
 def test_the_refusal_of_mic_stays_the_reason_that_is_shown(made):
-    byes = {(MIC.address, MIC.port): messages.Bye("unknown server", 0.0), GUIDE: messages.Bye("busy", 30.0)}
+    byes = {
+        (MIC.address, MIC.port): messages.Bye("unknown server", 0.0),
+        REFERRER: messages.Bye("busy", 30.0),
+    }
     seen = []
 
     def answer(place):
         seen.append(place)
-        return byes[place] if GUIDE not in seen[:-1] else None
+        return byes[place] if REFERRER not in seen[:-1] else None
 
     found, child = dialled(made, answer)
-    assert GUIDE in found
+    assert REFERRER in found
     assert child.turned_away == "10.1.0.11:7401: unknown server"
 
 
@@ -151,8 +154,8 @@ def test_a_standby_reads_the_store_where_its_server_does_not_know_the_active_mic
     async def act():
         mics, known = mic_world.World(), mic_addresses.MicAddresses()
         await mics.open()
-        known.configured(model.canonical(msgspec.convert(plain, model.Document)))
-        known.configured(b"no document")
+        for body in (model.canonical(msgspec.convert(plain, model.Document)), b"no document"):
+            known.configured(model.digest(body), body)
         await known.include("c2", mics.store)
         assert known.known() == (OTHER,)
         await known.include("c1", mics.store)

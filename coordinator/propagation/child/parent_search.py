@@ -14,7 +14,7 @@ from coordinator.propagation.protocol import events, messages
 DIALLING_S = limits.BACKOFF_CLAMP_MIN_S + limits.DIAL_TIMEOUT_S + limits.SILENT_S
 """The longest wait before a dial, the dial, and a margin: an attempt without a result by then never gets one."""
 _ROUNDS = 8  # after so many doublings the wait has reached its bound
-_ROUNDS_BEFORE_GUIDES = 3  # a parent that only restarts is often back by then
+_ROUNDS_BEFORE_REFERRERS = 3  # a parent that only restarts is often back by then
 
 
 class Phase(enum.Enum):
@@ -44,7 +44,7 @@ class Attempt(msgspec.Struct):
     """The ack in this child's hello."""
     newer_only: bool = False
     """It becomes the link only where its parent knows a newer target."""
-    guide: bool = False
+    referrals_only: bool = False
     """It only asks for referrals, and never becomes the link."""
     proof: events.Proof = events.NO_PROOF
 
@@ -71,9 +71,9 @@ class Search:
         self._next = 0
         self._round = 0
         self._not_before = 0.0
-        self._guides: tuple[events.Parent, ...] = ()
-        self._guide_at = 0.0
-        self._guides_asked = 0
+        self._referrers: tuple[events.Parent, ...] = ()
+        self._referrer_at = 0.0
+        self._referrers_asked = 0
 
     @property
     def attempts(self) -> tuple[Attempt, ...]:
@@ -87,10 +87,10 @@ class Search:
         return main if main is not None and main.phase is Phase.LINKED else None
 
     def follow(
-        self, parents: tuple[events.Parent, ...], now: float, guides: tuple[events.Parent, ...] = ()
+        self, parents: tuple[events.Parent, ...], now: float, referrers: tuple[events.Parent, ...] = ()
     ) -> None:
-        """Set the list of parents, best first; `guides` are dialled in turn, at intervals, while none of them answers."""
-        self.parents, self._guides = parents, guides
+        """Set the list of parents, best first; `referrers` are dialled in turn, at intervals, while none of them answers."""
+        self.parents, self._referrers = parents, referrers
         self._next, self._round, self._not_before, self._tried = 0, 0, now, 0
         self._strays, self._stale_links = 0, 0
         self._candidate_at = now
@@ -113,7 +113,9 @@ class Search:
         if self.main is None:
             if now < self._not_before:
                 return ()
-            self.main = self._guide(now) or self._attempt(self.parents[self._next % len(self.parents)], now)
+            self.main = self._referrer(now) or self._attempt(
+                self.parents[self._next % len(self.parents)], now
+            )
             return (self._dial(self.main),)
         if self.candidate is not None or self.main.phase is not Phase.LINKED or now < self._candidate_at:
             return ()
@@ -128,12 +130,12 @@ class Search:
         self._tried += 1
         return (self._dial(self.candidate),)
 
-    def _guide(self, now: float) -> Attempt | None:
-        if not self._guides or self._round < _ROUNDS_BEFORE_GUIDES or now < self._guide_at:
+    def _referrer(self, now: float) -> Attempt | None:
+        if not self._referrers or self._round < _ROUNDS_BEFORE_REFERRERS or now < self._referrer_at:
             return None
-        attempt = self._attempt(self._guides[self._guides_asked % len(self._guides)], now)
-        attempt.guide = True
-        self._guide_at, self._guides_asked = now + limits.REFERRAL_RETRY_S, self._guides_asked + 1
+        attempt = self._attempt(self._referrers[self._referrers_asked % len(self._referrers)], now)
+        attempt.referrals_only = True
+        self._referrer_at, self._referrers_asked = now + limits.REFERRAL_RETRY_S, self._referrers_asked + 1
         return attempt
 
     def _better(self, main: Attempt, now: float, *, stale: bool) -> tuple[events.Parent, ...]:
@@ -187,7 +189,7 @@ class Search:
 
     def turned_away(self, attempt: Attempt, retry_after_s: float, now: float) -> None:
         """The parent refused and named a delay, which applies where there is no other parent."""
-        if attempt is not self.candidate and not attempt.guide:
+        if attempt is not self.candidate and not attempt.referrals_only:
             wait = min(max(retry_after_s, 0.0), limits.BACKOFF_CLAMP_MAX_S)
             self._not_before = now + (wait if len(self.parents) == 1 else 0.0)
 
@@ -214,7 +216,7 @@ class Search:
             self.candidate = None
             return False
         self.main = None
-        if attempt.guide:
+        if attempt.referrals_only:
             return False
         self._next += 1
         if self._next >= len(self.parents):

@@ -20,14 +20,14 @@ class Referrals:
         self.given = given
         self._places = frozenset((parent.address, parent.port) for parent in given)
         addresses = dict.fromkeys(parent.address for parent in given)
-        self.guides = tuple(
+        self.referrers = tuple(
             events.Parent(names.ServerName(""), address, limits.PORT_SHELL)
             for address in addresses
             if (address, limits.PORT_SHELL) not in self._places
         )
         """The ServerShells on the machines of the given parents. They are asked for referrals, and never become the parent."""
         self._named: dict[events.Parent, tuple[events.Parent, ...]] = dict.fromkeys(
-            (*given, *self.guides), ()
+            (*given, *self.referrers), ()
         )
 
     @property
@@ -36,8 +36,8 @@ class Referrals:
         listed: list[events.Parent] = []
         for parent in self.given:
             listed += (*self._named[parent], parent)
-        for guide in self.guides:
-            listed += self._named[guide]
+        for referrer in self.referrers:
+            listed += self._named[referrer]
         return tuple(dict.fromkeys(listed))
 
     def take(self, source: events.Parent, addresses: Sequence[objects.ParentAddress]) -> bool:

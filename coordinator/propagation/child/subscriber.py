@@ -120,7 +120,7 @@ class Subscriber:
             return ()
         self.freshness.since = now if self.freshness.since is None else self.freshness.since
         self._referrals, self._unplaced = referrals.Referrals(parents), unplaced
-        self._search.follow(parents, now, self._referrals.guides if unplaced else ())
+        self._search.follow(parents, now, self._referrals.referrers if unplaced else ())
         return self._seek(now)
 
     def redial(self, now: float) -> tuple[Output, ...]:
@@ -252,7 +252,11 @@ class Subscriber:
         if attempt is None:
             self.intake.gone(link)
             return ()
-        if attempt.phase is _Phase.GREETING and attempt.proof.key and not (self.turned_away or attempt.guide):
+        if (
+            attempt.phase is _Phase.GREETING
+            and attempt.proof.key
+            and not (self.turned_away or attempt.referrals_only)
+        ):
             self.turned_away = f"{attempt.parent.address}:{attempt.parent.port}: {UNGREETED}"
         return (*self._lost(attempt, reason, now), *self._seek(now))
 
@@ -298,7 +302,7 @@ class Subscriber:
     def _bye(self, attempt: _Attempt, frame: messages.Bye, now: float) -> tuple[Output, ...]:
         self._refer(attempt, frame.referrals)
         self._search.turned_away(attempt, frame.retry_after_s, now)
-        if attempt.phase is _Phase.GREETING and not attempt.guide:
+        if attempt.phase is _Phase.GREETING and not attempt.referrals_only:
             place = f"{attempt.parent.address}:{attempt.parent.port}"
             self.turned_away = f"{place}: {frame.reason[:REASON_CHARACTERS]}"
         return (*self._drop(attempt, f"bye: {frame.reason}", now), *self._seek(now))
@@ -316,7 +320,7 @@ class Subscriber:
             return (note, *self._drop(attempt, wrong, now), *self._seek(now))
         if self._unplaced:  # a placed server gets the document from this parent
             self._refer(attempt, frame.referrals)
-        if attempt.guide:
+        if attempt.referrals_only:
             return (*self._drop(attempt, "asked for referrals only", now), *self._seek(now))
         if attempt is self._search.candidate:
             if self._behind(frame.numbers):  # a better parent, but it has to receive the newest objects first

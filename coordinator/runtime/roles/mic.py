@@ -91,7 +91,8 @@ class MicRole:
     async def start(self, params: core_params.MicParams, context: role.Context) -> None:
         """Open the store; become active or standby. Raises `RoleRefusedError`."""
         self._context, self._params = context, params
-        self._mics.configured(context.view().body)
+        view = context.view()
+        self._mics.configured(view.digest, view.body)
         noted = pathlib.Path(context.state_directory, office_seen.NAME)
         self._office = office_seen.OfficeSeen(noted, context.clock)
         place = f"{context.address}:{params.port}"
@@ -139,7 +140,7 @@ class MicRole:
 
     async def configured(self, view: role.View) -> None:
         """MIC knows the configuration before its server does; only addresses follow its server."""
-        self._mics.configured(view.body)
+        self._mics.configured(view.digest, view.body)
         if self._former is not None:
             await self._former.follow(runtime_former.of(self._context, view.body))
 

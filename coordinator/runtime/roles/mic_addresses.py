@@ -6,11 +6,10 @@ know no parent but this standby: then they are read from the store.
 
 import msgspec
 
-from coordinator import errors
+from coordinator import errors, names
 from coordinator.mic.state import bootstrap, keys, state
 from coordinator.propagation.parent import authorization
 from coordinator.propagation.protocol import objects
-from coordinator.propagation.transfer import encoding
 from coordinator.store import port
 from coordinator.trust import signing
 
@@ -26,10 +25,10 @@ class MicAddresses:
     def known(self) -> tuple[objects.ParentAddress, ...]:
         return self._known
 
-    def configured(self, body: bytes) -> None:
+    def configured(self, digest: names.Digest, body: bytes) -> None:
         """Take them from a document; one that this program cannot read changes nothing."""
         try:
-            expanded = authorization.Reader().read(encoding.digest_of(body), body or None)
+            expanded = authorization.Reader().read(digest, body or None)
         except (msgspec.MsgspecError, ValueError):
             return
         if expanded is not None:
@@ -43,8 +42,8 @@ class MicAddresses:
         if item is None or item.mod_revision == self._read:
             return
         try:
-            target = objects.decode_target(signing.opened(item.value).payload)
-            self.configured(await state.body(store, target.active.digest) or b"")
+            digest = objects.decode_target(signing.opened(item.value).payload).active.digest
+            self.configured(digest, await state.body(store, digest) or b"")
         except (errors.DamagedError, errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
             pass  # the MIC that takes office reports the damage
         self._read = item.mod_revision
