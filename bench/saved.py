@@ -11,7 +11,8 @@ import msgspec
 
 from bench import machine, measures
 from bench.propagation.report import results
-from coordinator import decoding, errors, redaction
+from coordinator import errors
+from coordinator.support import decoding, redaction
 
 
 class Saved(msgspec.Struct, frozen=True, kw_only=True):

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from coordinator import redaction
+from coordinator.support import redaction
 
 Path = tuple[str | int, ...]
 

@@ -54,7 +54,7 @@ def demo(keep: bool, store: str) -> int:
 def _closing_line(world: "cluster.World", shown: "output.Show", kind: "engine.Kind", *, keep: bool) -> str:
     """The closing line; empty where a check failed."""
     from bench.demo import documents, engine, figures, observe, steps, story, tree  # noqa: PLC0415 as above
-    from coordinator import redaction  # noqa: PLC0415
+    from coordinator.support import redaction  # noqa: PLC0415
 
     shown.say(
         f"two sites of three servers on this machine, below {world.root}; the store's engine is {engine.title(kind)}"

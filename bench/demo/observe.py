@@ -16,7 +16,8 @@ from typing import Self
 import msgspec
 
 from bench.demo import addresses, documents
-from coordinator import errors, redaction
+from coordinator import errors
+from coordinator.support import redaction
 from nodeagent.supervision import procfs
 
 TIMEOUT_S = 20.0  # for a program on a busy machine

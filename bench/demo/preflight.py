@@ -4,7 +4,8 @@ import pathlib
 import socket
 
 from bench.demo import addresses, documents, engine, observe
-from coordinator import errors, limits, redaction
+from coordinator import errors, limits
+from coordinator.support import redaction
 
 
 def check(kind: engine.Kind = engine.Kind.RAFT) -> None:

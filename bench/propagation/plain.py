@@ -10,9 +10,10 @@ import ipaddress
 import socket
 from typing import cast
 
-from coordinator import errors, limits, names, redaction
+from coordinator import errors, limits, names
 from coordinator.hop import driver, link, serve
 from coordinator.propagation.protocol import events
+from coordinator.support import redaction
 from coordinator.trust import peers
 
 ID_BYTES = 32

@@ -17,8 +17,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.host import event_loop, logs
+from coordinator.support import redaction
 
 PROFILE = "TIERCAST_BENCH_PROFILE"
 """A directory: every program writes its profile there when it ends."""

@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from coordinator import decoding
+from coordinator.support import decoding
 
 Encoding = Literal["", "base64"]
 

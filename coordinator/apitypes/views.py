@@ -8,8 +8,9 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import measurements, names
+from coordinator import names
 from coordinator.apitypes import base
+from coordinator.support import measurements
 
 Counts = Mapping[str, int]
 

@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, NoReturn
 import click
 import msgspec
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.cli import exits, session, streams
 from coordinator.cli.http import api_client
+from coordinator.support import redaction
 
 if TYPE_CHECKING:
     import importlib.metadata

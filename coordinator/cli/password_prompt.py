@@ -10,10 +10,11 @@ from collections.abc import Callable, Sequence
 
 import click
 
-from coordinator import decoding, errors, limits
+from coordinator import errors, limits
 from coordinator.cli import session
 from coordinator.cli.http import api_client
 from coordinator.host import secret_input
+from coordinator.support import decoding
 
 from_stdin = click.option(
     "--password-stdin", "from_stdin", is_flag=True, help="Read the password from the first line of stdin."

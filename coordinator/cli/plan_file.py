@@ -10,10 +10,11 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import decoding, errors, format_number, limits, names, redaction
+from coordinator import errors, limits, names
 from coordinator.apitypes import base as apitypes_base
 from coordinator.cli import sources
 from coordinator.host import disk
+from coordinator.support import decoding, format_number, redaction
 
 FORMAT = 1
 STEPS = "steps"

@@ -13,10 +13,11 @@ from typing import BinaryIO, TextIO
 
 import click
 
-from coordinator import effects, errors, redaction, role
+from coordinator import effects, errors, role
 from coordinator.cli.http import api_client
 from coordinator.host import clock as clocks
 from coordinator.host import contexts, durations, pem, settings
+from coordinator.support import redaction
 
 SERVER, CA, TOKEN = "TIERCAST_SERVER", "TIERCAST_CA", "TIERCAST_TOKEN"
 _SECONDS = re.compile(r"\d{1,12}(?:\.\d{1,6})?", re.ASCII)

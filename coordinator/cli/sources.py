@@ -7,10 +7,11 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import decoding, errors
+from coordinator import errors
 from coordinator.cli import session
 from coordinator.cli.output import findings as shown
 from coordinator.config import reading
+from coordinator.support import decoding
 
 _DRAFT = re.compile(r"d-[0-9a-z]+", re.ASCII)
 OBJECTS = 1_000_000

@@ -9,10 +9,11 @@ import subprocess
 import tempfile
 from collections.abc import Mapping, Sequence
 
-from coordinator import decoding, errors, redaction
+from coordinator import errors
 from coordinator.cli import session
 from coordinator.cli.sources import File
 from coordinator.config import findings as faults
+from coordinator.support import decoding, redaction
 
 REMARK = "# tiercast edit: "
 FALLBACK = "vi"

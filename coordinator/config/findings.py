@@ -10,7 +10,8 @@ from typing import Annotated
 
 import msgspec
 
-from coordinator import decoding, limits
+from coordinator import limits
+from coordinator.support import decoding
 
 Path = tuple[str | int, ...]
 Severity = Annotated[str, decoding.words("error", "warning")]

@@ -12,7 +12,8 @@ import ipaddress
 
 import msgspec
 
-from coordinator import limits, rate_limit
+from coordinator import limits
+from coordinator.support import rate_limit
 
 OF_SOURCE = rate_limit.Pace(limits.TRIES_OF_SOURCE, limits.TRY_OF_SOURCE_S)
 OF_ACCOUNT_HERE = rate_limit.Pace(limits.TRIES_AT_ACCOUNT, limits.TRY_AT_ACCOUNT_S)

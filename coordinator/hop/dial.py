@@ -8,8 +8,9 @@ import asyncio
 import socket
 import ssl
 
-from coordinator import errors, limits, redaction, tcp
+from coordinator import errors, limits
 from coordinator.hop import link, tls_transport
+from coordinator.support import redaction, tcp
 
 
 async def dial(

@@ -12,10 +12,11 @@ from typing import Any, Protocol
 
 import msgspec
 
-from coordinator import effects, errors, names, redaction
+from coordinator import effects, errors, names
 from coordinator.hop import ack_batch, dial, ledger, link, serve
 from coordinator.host import logs
 from coordinator.propagation.protocol import events, messages, split_acks, versions, wire
+from coordinator.support import redaction
 from coordinator.trust import peers
 
 WEED_S = 5.0  # a parent of 1,000 children then has 200 handshakes a second

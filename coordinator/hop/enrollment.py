@@ -16,10 +16,11 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from coordinator import effects, errors, limits, rate_limit, redaction
+from coordinator import effects, errors, limits
 from coordinator.host import logs
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages
+from coordinator.support import rate_limit, redaction
 from coordinator.trust import authority, connection_limit, tls
 
 ROOM = 16  # enough to set up a site at once; each costs a handshake and a request to MIC

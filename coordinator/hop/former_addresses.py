@@ -8,8 +8,9 @@ the next document.
 from collections.abc import Awaitable, Callable, Collection
 from typing import Protocol
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.host import logs
+from coordinator.support import redaction
 
 _LOG = logs.Log("hop")
 

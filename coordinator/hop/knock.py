@@ -7,8 +7,9 @@ but certificates is exchanged.
 import asyncio
 import contextlib
 
-from coordinator import errors, limits, names, redaction
+from coordinator import errors, limits, names
 from coordinator.hop import link
+from coordinator.support import redaction
 
 
 class Listener:

@@ -20,9 +20,10 @@ from typing import Protocol
 
 import msgspec
 
-from coordinator import errors, limits, names, rate_limit, redaction
+from coordinator import errors, limits, names
 from coordinator.host import logs
 from coordinator.propagation.protocol import messages, wire
+from coordinator.support import rate_limit, redaction
 from coordinator.trust import peers
 
 # asyncio gives each of its own TLS connections, as those of joining machines, a read buffer of 256 KiB.

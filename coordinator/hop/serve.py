@@ -16,9 +16,10 @@ import os
 import socket
 from typing import Protocol
 
-from coordinator import errors, limits, redaction, tcp
+from coordinator import errors, limits
 from coordinator.hop import link, tls_transport
 from coordinator.host import logs, unix_socket
+from coordinator.support import redaction, tcp
 from coordinator.trust import connection_limit
 
 ACCEPT_RETRY_S = 0.1

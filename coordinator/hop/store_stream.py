@@ -10,8 +10,9 @@ import contextlib
 import socket
 from typing import Final
 
-from coordinator import errors, limits, redaction
+from coordinator import errors, limits
 from coordinator.hop import link
+from coordinator.support import redaction
 from coordinator.trust import peers
 
 PREFACE: Final = b"store/1\n"

@@ -18,8 +18,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator import decoding, errors, redaction
+from coordinator import errors
 from coordinator.host import disk, settings
+from coordinator.support import decoding, redaction
 
 VARIABLE = "TIERCAST_CONTEXT_FILE"
 WAIT_S = 10.0

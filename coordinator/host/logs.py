@@ -15,7 +15,7 @@ from typing import TextIO
 
 import msgspec
 
-from coordinator import redaction
+from coordinator.support import redaction
 
 ROOT = "tiercast"
 VALUE_CHARACTERS = 1_000

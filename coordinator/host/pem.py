@@ -8,7 +8,8 @@ import base64
 import re
 import textwrap
 
-from coordinator import decoding, errors
+from coordinator import errors
+from coordinator.support import decoding
 
 _CERTIFICATES = re.compile(
     r"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----.*?-----END [A-Z0-9 ]*CERTIFICATE-----\n?", re.DOTALL

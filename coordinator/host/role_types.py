@@ -4,8 +4,9 @@ import importlib.metadata
 from collections.abc import Callable
 from typing import Any
 
-from coordinator import names, redaction, role
+from coordinator import names, role
 from coordinator.host import logs
+from coordinator.support import redaction
 
 _LOG = logs.Log("catalogue")
 

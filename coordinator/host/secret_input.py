@@ -10,7 +10,8 @@ import pathlib
 import unicodedata
 from typing import BinaryIO
 
-from coordinator import decoding, errors, redaction
+from coordinator import errors
+from coordinator.support import decoding, redaction
 
 LINE_BYTES = 64 * 1024
 PIPED = "what came by standard input"

@@ -11,7 +11,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from coordinator import errors, limits, redaction
+from coordinator import errors, limits
+from coordinator.support import redaction
 
 PREFIX = "TIERCAST_"
 

@@ -14,8 +14,9 @@ from collections.abc import Awaitable, Callable
 import anyio
 import anyio.abc
 
-from coordinator import limits, redaction
+from coordinator import limits
 from coordinator.host import lock, logs
+from coordinator.support import redaction
 
 LOOK_S = 1.0
 BACK_S = 5.0  # on a busy machine

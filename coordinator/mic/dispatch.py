@@ -5,10 +5,11 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 
 import msgspec
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.apitypes import base, routes
 from coordinator.mic.request import context, permissions
 from coordinator.mic.servers import expel, join, renew_certificate
+from coordinator.support import redaction
 
 MOST = 2**63  # the largest number that store and links can encode
 

@@ -15,7 +15,7 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import errors, limits, names, redaction
+from coordinator import errors, limits, names
 from coordinator.apitypes import base, people
 from coordinator.config import document_pair
 from coordinator.host import logs
@@ -36,6 +36,7 @@ from coordinator.mic.views import last_seen
 from coordinator.propagation import master
 from coordinator.propagation.parent import children, requests
 from coordinator.propagation.protocol import events, join_messages, messages, objects
+from coordinator.support import redaction
 
 RETIRE_LOOK_S = 5.0  # not urgent, and it reads memory only
 BY_LINK = frozenset({ws_certificate.CERTIFICATE, people.ROSTER})

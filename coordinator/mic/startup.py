@@ -6,7 +6,7 @@ import math
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.config import expansion, model
 from coordinator.host import logs
 from coordinator.mic import service
@@ -25,6 +25,7 @@ from coordinator.mic.state import (
 )
 from coordinator.propagation import mirror
 from coordinator.store import commands, port
+from coordinator.support import redaction
 
 _LOG = logs.Log("mic")
 

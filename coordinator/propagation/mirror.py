@@ -11,8 +11,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors, names, redaction
+from coordinator import errors, names
 from coordinator.propagation.protocol import effective, objects
+from coordinator.support import redaction
 from coordinator.trust import signing
 
 TARGET_KEY = "target"

@@ -11,7 +11,8 @@ from collections.abc import Sequence
 import msgspec
 from cryptography.hazmat.primitives.asymmetric import ed25519
 
-from coordinator import decoding, effects, errors, format_number, names, redaction
+from coordinator import effects, errors, names
+from coordinator.support import decoding, format_number, redaction
 from coordinator.trust import certificates, peers, signing
 
 DIRECTORY = "identity/"

@@ -18,7 +18,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509 import oid
 
-from coordinator import errors, names, redaction
+from coordinator import errors, names
+from coordinator.support import redaction
 from coordinator.trust import peers
 
 SCHEME = "tiercast"

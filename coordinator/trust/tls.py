@@ -11,7 +11,8 @@ from collections.abc import Iterable
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from coordinator import errors, names, syscalls
+from coordinator import errors, names
+from coordinator.support import syscalls
 from coordinator.trust import authority, certificates, peers
 
 NO_CHECK_TIME = ssl.VerifyFlags(0x200000)  # X509_V_FLAG_NO_CHECK_TIME; Python has no name for it

@@ -12,8 +12,9 @@ import anyio.abc
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, limits, names, redaction, role
+from coordinator import effects, limits, names, role
 from coordinator.host import logs
+from coordinator.support import redaction
 from nodeagent.basedrole import events
 from nodeagent.supervision import machine_errors
 

@@ -16,8 +16,9 @@ import time
 
 import msgspec
 
-from coordinator import effects, endpoints, errors, limits, redaction
+from coordinator import effects, errors, limits
 from coordinator.host import settings
+from coordinator.support import endpoints, redaction
 from nodeagent.main import join_client
 
 OK, WARN, FAIL = "ok", "warn", "fail"

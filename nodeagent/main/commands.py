@@ -120,8 +120,8 @@ def metrics(directory: str | None) -> None:
     """
     import msgspec  # noqa: PLC0415 as above
 
-    from coordinator import measurements  # noqa: PLC0415 as above
     from coordinator.host import metrics as host_metrics  # noqa: PLC0415 as above
+    from coordinator.support import measurements  # noqa: PLC0415 as above
 
     answer = ask_server(directory, "metrics")
     families = msgspec.json.decode(answer, type=tuple[measurements.Family, ...])

@@ -5,9 +5,10 @@ Blocking, for commands.
 import socket
 import threading
 
-from coordinator import errors, limits, names, redaction
+from coordinator import errors, limits, names
 from coordinator.host import clock, lock, settings, unix_socket
 from coordinator.propagation.protocol import messages, objects, wire
+from coordinator.support import redaction
 from nodeagent.servershell import shell
 
 TIMEOUT_S = 35.0  # longer than a relayed request may take

@@ -14,8 +14,9 @@ from typing import Self, TypeVar
 
 import msgspec
 
-from coordinator import endpoints, errors, limits, names, redaction
+from coordinator import errors, limits, names
 from coordinator.propagation.protocol import join_messages
+from coordinator.support import endpoints, redaction
 from coordinator.trust import join_lines, tls
 
 _Outcome = TypeVar("_Outcome")

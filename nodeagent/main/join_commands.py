@@ -10,8 +10,9 @@ import time
 
 import click
 
-from coordinator import endpoints, errors
+from coordinator import errors
 from coordinator.host import secret_input, settings
+from coordinator.support import endpoints
 
 _DIR = click.option(
     "--dir",

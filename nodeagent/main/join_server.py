@@ -12,10 +12,11 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from coordinator import effects, errors, limits, names, redaction
+from coordinator import effects, errors, limits, names
 from coordinator.host import disk, settings, staging
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import join_messages, objects
+from coordinator.support import redaction
 from coordinator.trust import authority, certificates, join_lines, signing
 from nodeagent.main import join_client, leave_system, run_server
 

@@ -14,10 +14,11 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import errors, limits, names, redaction
+from coordinator import errors, limits, names
 from coordinator.host import clock, disk, lock, settings, staging
 from coordinator.propagation.parent import authorization, requests
 from coordinator.propagation.protocol import join_messages
+from coordinator.support import redaction
 from coordinator.trust import authority, join_lines
 from nodeagent.main import control_client
 

@@ -6,10 +6,11 @@ the loss of one file never waits unnoticed for the loss of the other. Law: nothi
 
 import msgspec
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.hop import ledger
 from coordinator.host import disk, logs, settings
 from coordinator.propagation import mirror
+from coordinator.support import redaction
 from coordinator.trust import authority, signing
 
 JOINED = msgspec.json.Decoder(tuple[tuple[str, int], ...])

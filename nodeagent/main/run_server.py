@@ -14,10 +14,11 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import effects, errors, names, redaction
+from coordinator import effects, errors, names
 from coordinator.hop import credentials, driver
 from coordinator.host import clock, disk, event_loop, lock, logs, settings
 from coordinator.propagation.protocol import events as hop
+from coordinator.support import redaction
 from coordinator.trust import authority, certificates, signing
 from nodeagent.main import disk_space, join_client, leave_system, mend_identity, service_manager
 from nodeagent.servershell import shell, status

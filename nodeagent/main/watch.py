@@ -8,8 +8,9 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.host import settings, unix_socket
+from coordinator.support import redaction
 from nodeagent.servershell import view_socket
 
 AGAIN_S = 0.5

@@ -4,7 +4,8 @@ import posixpath
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
-from coordinator import redaction, role
+from coordinator import role
+from coordinator.support import redaction
 
 Place = tuple[str | int, ...]
 

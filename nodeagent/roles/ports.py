@@ -4,7 +4,8 @@ import errno
 import socket
 import struct
 
-from coordinator import redaction, role
+from coordinator import role
+from coordinator.support import redaction
 from nodeagent.supervision import procfs
 
 CODES = {errno.EADDRINUSE: "port_taken", errno.EADDRNOTAVAIL: "address_missing"}

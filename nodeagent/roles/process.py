@@ -13,8 +13,9 @@ import pathlib
 import anyio
 import anyio.to_thread
 
-from coordinator import effects, limits, redaction, role
+from coordinator import effects, limits, role
 from coordinator.host import logs
+from coordinator.support import redaction
 from nodeagent.roles import durations, process_params
 from nodeagent.roles.programs import (
     activity,

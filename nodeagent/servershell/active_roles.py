@@ -10,10 +10,11 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from coordinator import names, redaction
+from coordinator import names
 from coordinator.config import standby
 from coordinator.host import logs, settings
 from coordinator.propagation.protocol import activity
+from coordinator.support import redaction
 from nodeagent.servershell import node
 from nodeagent.supervision import active_state, machine, procfs
 from nodeagent.supervision.active_state import Mode

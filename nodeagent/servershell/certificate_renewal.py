@@ -11,11 +11,12 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.hop import credentials, driver
 from coordinator.host import disk, logs, settings
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages
+from coordinator.support import redaction
 from coordinator.trust import authority, certificate_renewal, certificates, signing
 from nodeagent.servershell import core, status
 

@@ -10,10 +10,11 @@ from collections.abc import Awaitable, Callable
 import anyio
 import anyio.abc
 
-from coordinator import errors, limits, names, redaction
+from coordinator import errors, limits, names
 from coordinator.config import expansion, topology
 from coordinator.hop import former_addresses
 from coordinator.host import logs
+from coordinator.support import redaction
 
 RETRY_S = 5.0
 _LOG = logs.Log("servershell")

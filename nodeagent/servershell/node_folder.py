@@ -14,8 +14,8 @@ from collections.abc import Collection
 
 import msgspec
 
-from coordinator import redaction
 from coordinator.host import logs
+from coordinator.support import redaction
 from nodeagent.supervision import control_group, orphans, ready_marks, spec
 
 OWN = (

@@ -7,9 +7,10 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from coordinator import measurements, role
+from coordinator import role
 from coordinator.host import settings
 from coordinator.propagation.protocol import messages
+from coordinator.support import measurements
 from nodeagent.servershell import status
 from nodeagent.supervision import exits, procfs
 

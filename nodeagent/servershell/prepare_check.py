@@ -10,11 +10,12 @@ from collections.abc import Iterator
 
 import msgspec
 
-from coordinator import names, redaction, role
+from coordinator import names, role
 from coordinator.config import expansion
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.parent import authorization
 from coordinator.propagation.transfer import encoding
+from coordinator.support import redaction
 
 FINDINGS = 50  # of one server; more would not be read
 SENTENCE = 400  # characters of a role type's message

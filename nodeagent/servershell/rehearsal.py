@@ -6,12 +6,13 @@ Law: the checks run beside the current programs, and have ended before their res
 import anyio
 import msgspec
 
-from coordinator import effects, names, redaction, role
+from coordinator import effects, names, role
 from coordinator.config import expansion
 from coordinator.host import clock, settings
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.parent import authorization
 from coordinator.propagation.transfer import encoding
+from coordinator.support import redaction
 from nodeagent.servershell import prepare_check
 
 AT_ONCE = 4

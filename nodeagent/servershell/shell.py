@@ -16,7 +16,7 @@ import anyio.abc
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors, limits, names, redaction, role
+from coordinator import effects, errors, limits, names, role
 from coordinator.hop import credentials, driver, enrollment, former_addresses, ledger, parent_requests
 from coordinator.host import disk, logs, role_types, settings
 from coordinator.propagation import mirror
@@ -25,6 +25,7 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, join_messages, messages
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.transfer import encoding
+from coordinator.support import redaction
 from coordinator.trust import authority, signing
 from nodeagent.servershell import (
     active_roles,

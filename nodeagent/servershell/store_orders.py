@@ -14,11 +14,12 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors, redaction
+from coordinator import effects, errors
 from coordinator.config import core_params
 from coordinator.host import logs, settings
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import orders
+from coordinator.support import redaction
 from nodeagent.servershell import core
 from nodeagent.supervision import machine
 

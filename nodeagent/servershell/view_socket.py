@@ -14,9 +14,10 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import errors, limits, redaction
+from coordinator import errors, limits
 from coordinator.hop import link
 from coordinator.host import logs, unix_socket
+from coordinator.support import redaction
 from nodeagent.servershell import local_view
 
 _LOG = logs.Log("window")

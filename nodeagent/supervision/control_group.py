@@ -12,7 +12,7 @@ import os
 import pathlib
 from collections.abc import Iterator
 
-from coordinator import redaction
+from coordinator.support import redaction
 
 PROC = pathlib.Path("/proc/self")
 SYSTEMD = pathlib.Path("/run/systemd/system")

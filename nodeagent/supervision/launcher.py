@@ -19,7 +19,8 @@ from collections.abc import Iterable, Iterator
 
 import anyio
 
-from coordinator import effects, syscalls
+from coordinator import effects
+from coordinator.support import syscalls
 from nodeagent.supervision import child_setup, output, procfs
 
 SWEEPS = 5  # rounds of killing a group that may fork meanwhile

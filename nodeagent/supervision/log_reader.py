@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from coordinator import redaction
+from coordinator.support import redaction
 from nodeagent.supervision import log_index, log_writer
 
 PAGE_BYTES = 128 * 1024  # each may take six in JSON, and an answer has room for 1 MiB

@@ -10,7 +10,8 @@ from collections.abc import Awaitable, Callable
 import anyio
 import anyio.abc
 
-from coordinator import effects, redaction
+from coordinator import effects
+from coordinator.support import redaction
 from nodeagent.supervision import machine
 
 Notice = machine.ReportUp | machine.ReportDown | machine.CrashLooping | machine.Finished

@@ -5,8 +5,9 @@ import anyio.abc
 import pytest
 
 from bench import ports
-from coordinator import endpoints, errors, names
+from coordinator import errors, names
 from coordinator.runtime.roles import etcd_relay
+from coordinator.support import endpoints
 from tests.integration import test_etcd_api as shops
 from tests.support import mic_world
 

@@ -7,9 +7,10 @@ import time
 
 import pytest
 
-from coordinator import limits, names, tcp
+from coordinator import limits, names
 from coordinator.hop import credentials, serve, tls_session
 from coordinator.host import clock
+from coordinator.support import tcp
 from coordinator.trust import authority
 from tests.security import cluster, test_crowds
 

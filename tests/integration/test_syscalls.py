@@ -7,7 +7,8 @@ import subprocess
 
 import pytest
 
-from coordinator import names, syscalls
+from coordinator import names
+from coordinator.support import syscalls
 from coordinator.trust import authority, tls
 from tests.tidy import tree
 

@@ -9,7 +9,7 @@ import typing
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from coordinator import effects, format_number, measurements
+from coordinator import effects
 from coordinator.api.http import answer_cache as kept_answers
 from coordinator.api.http import forwarding
 from coordinator.api.requests import parameters
@@ -56,6 +56,7 @@ from coordinator.store.backends.etcd import messages as etcd_messages
 from coordinator.store.backends.raft import log, transport
 from coordinator.store.backends.raft import messages as raft
 from coordinator.store.backends.raft.disk import journal, snapshot
+from coordinator.support import format_number, measurements
 from coordinator.trust import authority, certificate_renewal, passphrases, sealing, signing
 from nodeagent.basedrole import events as node_events
 from nodeagent.main import clean, leave_system

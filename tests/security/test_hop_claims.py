@@ -7,12 +7,13 @@ import tracemalloc
 import msgspec
 import pytest
 
-from coordinator import errors, limits, names, zstd
+from coordinator import errors, limits, names
 from coordinator.host import logs
 from coordinator.propagation import convergence, mirror
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import ack_bounds, events, messages, objects, wire
 from coordinator.propagation.transfer import chunks, encoding
+from coordinator.support import zstd
 from nodeagent.servershell import events as shell_events
 from tests.security import cluster
 

@@ -4,8 +4,9 @@ from typing import Any
 
 import msgspec
 
-from coordinator import measurements, names
+from coordinator import names
 from coordinator.apitypes import base, traces, views
+from coordinator.support import measurements
 
 ACTIVE = names.Version(1, 42)
 N1 = base.ServerView("n1", "north", "converged", "ready", "r42", True, "", None, roles=("web1", "web2"))

@@ -102,7 +102,7 @@ def test_one_module_alone_knows_which_zstd_this_python_has() -> None:
         for node in tree.nodes(path)
         if any(name.partition(".")[0] in {"backports", "compression"} for name in imported(node))
     }
-    assert found == {"coordinator/zstd.py"}
+    assert found == {"coordinator/support/zstd.py"}
 
 
 def test_a_test_that_stops_a_program_waits_until_it_has_stopped() -> None:

@@ -1,4 +1,4 @@
-"""What a caught exception says reaches people through `coordinator.redaction` alone: its own text may quote a secret."""
+"""What a caught exception says reaches people through `coordinator.support.redaction` alone: its own text may quote a secret."""
 
 import ast
 import re
@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from tests.tidy import tree
 
 QUOTED_ON_PURPOSE = {
-    "coordinator/redaction.py": "it decides",
-    "coordinator/decoding.py": "it tells where the text ends, and nothing of it",
+    "coordinator/support/redaction.py": "it decides",
+    "coordinator/support/decoding.py": "it tells where the text ends, and nothing of it",
     "coordinator/config/": "findings quote the document, which every server may read and which holds no secrets",
     "coordinator/api/etcd/json_messages.py": "the client that sent the field is told what is wrong with it",
     "nodeagent/basedrole/role_runner.py": "a role says to its operators what it wants",

@@ -5,7 +5,8 @@ import unicodedata
 
 import pytest
 
-from coordinator import decoding, errors
+from coordinator import errors
+from coordinator.support import decoding
 
 SAID = "schema: tiercast/1\nname: Gärtnerei 木 🔧\n"
 

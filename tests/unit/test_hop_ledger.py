@@ -13,10 +13,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import errors, limits, names, zstd
+from coordinator import errors, limits, names
 from coordinator.hop import ledger
 from coordinator.propagation.protocol import objects
 from coordinator.propagation.transfer import encoding
+from coordinator.support import zstd
 from coordinator.trust import signing
 
 SIGNER = signing.Signer(names.ClusterId("c1"), b"\1" * 32)

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import measurements, names
+from coordinator import names
 from coordinator.apitypes import base, views
 from coordinator.host import metrics, settings
 from coordinator.mic.monitoring import metrics as monitoring_metrics
@@ -13,6 +13,7 @@ from coordinator.mic.state import server_counts
 from coordinator.propagation import convergence, sync_words
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import messages
+from coordinator.support import measurements
 from nodeagent.servershell import own_metrics, status
 from nodeagent.supervision import exits
 from tests.support import builders, mic_world

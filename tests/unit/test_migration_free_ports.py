@@ -4,11 +4,12 @@ import socket
 
 import msgspec
 
-from coordinator import endpoints, names
+from coordinator import names
 from coordinator.config import expansion
 from coordinator.config.migration import free_ports, steps
 from coordinator.host import role_types
 from coordinator.propagation.protocol import port_messages
+from coordinator.support import endpoints
 from nodeagent.servershell import port_check
 from tests.unit import test_config_dynamic_rules as world
 from tests.unit import test_migration_steps as common

@@ -9,12 +9,13 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator import names, new_file
+from coordinator import names
 from coordinator.runtime.store import control_socket
 from coordinator.store import mvcc
 from coordinator.store.backends.etcd import administration
 from coordinator.store.backends.raft import log, store
 from coordinator.store.backends.raft.disk import snapshot
+from coordinator.support import new_file
 
 HEADER = snapshot.Header(snapshot.FORMAT, names.ClusterId("c"), log.NOTHING, ("m",))
 

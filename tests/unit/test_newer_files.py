@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import errors, format_number
+from coordinator import errors
 from coordinator.cli import plan_file
 from coordinator.hop import ledger
 from coordinator.host import disk
@@ -15,6 +15,7 @@ from coordinator.mic.state import bootstrap, high_water_mark
 from coordinator.runtime.server_commands import key_backup
 from coordinator.runtime.store import engine, handover
 from coordinator.store.backends.raft.disk import files, journal, records, snapshot
+from coordinator.support import format_number
 from coordinator.trust import authority, passphrases
 
 SAID = "was written by a newer program: start that one; nothing was changed"

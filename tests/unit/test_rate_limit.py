@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordinator import rate_limit
+from coordinator.support import rate_limit
 
 PACE = rate_limit.Pace(20, 0.1)
 

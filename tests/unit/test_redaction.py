@@ -13,9 +13,10 @@ import msgspec
 import pytest
 import yaml
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.host import logs
+from coordinator.support import redaction
 from tests.support import terminal
 
 SECRET = "geheim-tca_1"

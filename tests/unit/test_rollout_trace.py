@@ -5,13 +5,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import names, trace_context
+from coordinator import names
 from coordinator.apitypes import base, traces, views
 from coordinator.cli.output import rollouts, trace_text
 from coordinator.mic import service
 from coordinator.mic.monitoring import rollout_trace
 from coordinator.propagation import stopwatch
 from coordinator.propagation.parent import requests
+from coordinator.support import trace_context
 from tests.support import builders, mic_world
 
 Verb = base.Verb

@@ -9,7 +9,7 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-from coordinator import tcp
+from coordinator.support import tcp
 
 pytestmark = pytest.mark.anyio
 

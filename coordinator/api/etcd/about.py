@@ -7,11 +7,12 @@ from typing import Any, Final
 import grpc
 from aetcd.rpc import rpc_pb2
 
-from coordinator import endpoints, errors, limits
+from coordinator import errors, limits
 from coordinator.api.etcd import refusals, service
 from coordinator.config import core_params, topology
 from coordinator.domains import accounts
 from coordinator.mic.state import membership
+from coordinator.support import endpoints
 
 VERSION: Final = "3.4.0"
 """The version of the API that is implemented here; clients choose the features they use by it."""

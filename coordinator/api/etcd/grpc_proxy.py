@@ -18,9 +18,10 @@ import typing
 import urllib.parse
 from collections.abc import Callable
 
-from coordinator import limits, tcp
+from coordinator import limits
 from coordinator.api.etcd import client_hello
 from coordinator.api.http import connections
+from coordinator.support import tcp
 
 _PREFIX = "tiercast-etcd"
 _PEER = "unix-abstract:"

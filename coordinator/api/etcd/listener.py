@@ -14,12 +14,13 @@ import msgspec
 from aetcd.rpc import rpc_pb2
 from aiohttp import web
 
-from coordinator import errors, limits, redaction
+from coordinator import errors, limits
 from coordinator.api.etcd import about, grpc_proxy, json_gateway, kv, leases, service, transactions, watches
 from coordinator.api.http import connections
 from coordinator.api.http import server as http_server
 from coordinator.apitypes import base
 from coordinator.mic import service as mic_service
+from coordinator.support import redaction
 from coordinator.trust import tls
 
 _V = base.Verb

@@ -18,8 +18,9 @@ from collections.abc import Iterator
 
 from aiohttp import web
 
-from coordinator import limits, tcp
+from coordinator import limits
 from coordinator.host import logs
+from coordinator.support import tcp
 from coordinator.trust import connection_limit
 
 HEAD_S = 10.0

@@ -8,12 +8,13 @@ from typing import TypeVar
 import msgspec
 from aiohttp import hdrs, web
 
-from coordinator import errors, measurements
+from coordinator import errors
 from coordinator.api.http import forwarding, session
 from coordinator.api.requests import parameters
 from coordinator.api.responses import problems
 from coordinator.apitypes import base, routes, views
 from coordinator.host import metrics
+from coordinator.support import measurements
 
 _ROUTE = routes.BY_VERB[base.Verb.METRICS]
 _LIST = routes.BY_VERB[base.Verb.SERVERS]

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 from aiohttp import hdrs, web
 
-from coordinator import effects, errors, limits, trace_context
+from coordinator import effects, errors, limits
 from coordinator.api import openapi
 from coordinator.api.http import (
     answer_cache,
@@ -32,6 +32,7 @@ from coordinator.api.responses import headers as responses_headers
 from coordinator.api.responses import problems, statuses
 from coordinator.apitypes import base, routes, views
 from coordinator.host import metrics
+from coordinator.support import trace_context
 
 SHUTDOWN_S = 1.0  # waiting clients are disconnected and send their request again
 LINGER_S = 2.0  # the rest of a refused request is read for so long, so that the client can read the answer

@@ -11,10 +11,11 @@ from typing import TypeVar
 
 import msgspec
 
-from coordinator import decoding, errors, limits, redaction
+from coordinator import errors, limits
 from coordinator.apitypes import base
 from coordinator.config import findings
 from coordinator.propagation.parent import requests
+from coordinator.support import decoding, redaction
 
 JSON = "application/json"
 YAML = frozenset({"application/yaml", "application/x-yaml", "text/yaml", "text/x-yaml"})

@@ -8,11 +8,12 @@ from collections.abc import Callable, Iterator
 import click
 import msgspec
 
-from coordinator import errors, new_file, redaction
+from coordinator import errors
 from coordinator.apitypes import people
 from coordinator.cli import exits, options, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.support import new_file, redaction
 
 AUDIT = f"{api_client.ADMIN}/audit"
 PAGE = 500

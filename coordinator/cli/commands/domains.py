@@ -6,13 +6,14 @@ import urllib.parse
 import click
 import msgspec
 
-from coordinator import decoding, errors, new_file, redaction
+from coordinator import errors
 from coordinator.apitypes import base, people
 from coordinator.cli import completion, exits, options, session
 from coordinator.cli.commands import admin
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.host import command_group, settings
+from coordinator.support import decoding, new_file, redaction
 
 DOMAINS = f"{api_client.ADMIN}/domains"
 ROSTER_FILE = "roster.json"

@@ -11,9 +11,10 @@ import shlex
 import click
 import msgspec
 
-from coordinator import errors, names, redaction
+from coordinator import errors, names
 from coordinator.cli import exits, options, session
 from coordinator.cli.http import api_client
+from coordinator.support import redaction
 
 AGAIN_S = 30.0  # as for a change: the web role may restart during a request
 AGAIN_PAUSE_S = 1.0

@@ -8,12 +8,13 @@ contexts and nowhere else.
 import click
 import msgspec
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.apitypes import base, people
 from coordinator.cli import exits, options, password_prompt, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.host import contexts
+from coordinator.support import redaction
 
 LOGIN = f"{api_client.ADMIN}/login"
 FIRST_NAME = "admin"

@@ -5,8 +5,9 @@ from typing import Protocol, TypeVar
 
 import msgspec
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.apitypes import base
+from coordinator.support import redaction
 
 ANSWER_S = 60.0  # validating the largest document takes half of it
 JSON = "application/json"

@@ -13,10 +13,11 @@ from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
-from coordinator import effects, endpoints, errors, limits, redaction
+from coordinator import effects, errors, limits
 from coordinator.cli.http import api_client, retry
 from coordinator.host import clock as clocks
 from coordinator.host import contexts
+from coordinator.support import endpoints, redaction
 
 CONNECT_S = 5.0
 ANSWER_BYTES = 2 * limits.DOCUMENT_BYTES  # a document as a JSON string

@@ -6,10 +6,11 @@ from typing import Any
 
 import msgspec
 
-from coordinator import program, trace_context
+from coordinator import program
 from coordinator.apitypes import traces
 from coordinator.cli import session
 from coordinator.cli.output import printing
+from coordinator.support import trace_context
 
 SITES = 20  # listed in the table; -o json has all
 _WORDS = {

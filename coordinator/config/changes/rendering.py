@@ -10,9 +10,9 @@ from typing import TypeVar
 
 import msgspec
 
-from coordinator import redaction
 from coordinator.config import findings
 from coordinator.config.changes import diff, text_changes, text_rendering, transition
+from coordinator.support import redaction
 
 LINE_CHARACTERS = 120  # of a quoted line; JSON may be one line of megabytes
 ROLES = 40  # shown without --full

@@ -11,10 +11,11 @@ from typing import Literal
 
 import msgspec
 
-from coordinator import endpoints, limits, names, role
+from coordinator import limits, names, role
 from coordinator.config import core_params, document_pair, expansion, model, topology
 from coordinator.config.changes import diff, removal_guard
 from coordinator.config.rules import change_rules
+from coordinator.support import endpoints
 
 Verdict = Literal["unchanged", "direct", "refused"]
 

@@ -7,9 +7,10 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from coordinator import endpoints, names, role
+from coordinator import names, role
 from coordinator.config import core_params, expansion
 from coordinator.config.migration import kinds
+from coordinator.support import endpoints
 
 Places = Mapping[names.ServerName, frozenset[endpoints.Endpoint]]
 

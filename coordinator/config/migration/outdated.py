@@ -4,8 +4,9 @@ from collections.abc import Iterator
 
 import msgspec
 
-from coordinator import endpoints, names
+from coordinator import names
 from coordinator.config import admin_access, core_params, expansion, model, topology
+from coordinator.support import endpoints
 
 _ASKED = frozenset({core_params.MIC, core_params.WS})
 

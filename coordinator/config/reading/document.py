@@ -11,9 +11,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
 
-from coordinator import decoding, limits, role
+from coordinator import limits, role
 from coordinator.config import findings, model, notation, validation
 from coordinator.config.reading import document_stream, merge, repair, scalars
+from coordinator.support import decoding
 
 _RULE_OF_MISSING = {"schema": "S01", "general": "S02", "master_domain": "S02"}
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from coordinator import errors, names, trace_context
+from coordinator import errors, names
 from coordinator.apitypes import base as apitypes_base
 from coordinator.config import expansion, findings, model, topology
 from coordinator.config.changes import change_summary, excerpt, removal_guard, rendering, transition
@@ -26,6 +26,7 @@ from coordinator.mic.state import records as state_records
 from coordinator.propagation import convergence, mirror, signed_revision
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
+from coordinator.support import trace_context
 
 ROLLOUT_BYTES = 3
 NAMED = 5  # servers or rules listed in one sentence

@@ -2,12 +2,12 @@
 
 import msgspec
 
-from coordinator import trace_context
 from coordinator.apitypes import traces
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, records
 from coordinator.propagation import convergence
 from coordinator.store import commands
+from coordinator.support import trace_context
 
 
 def begun(revision: int, caller: context.Caller, now: float) -> commands.Put:

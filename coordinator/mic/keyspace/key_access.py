@@ -7,11 +7,12 @@ other key can ever start with that prefix.
 
 import base64
 
-from coordinator import errors, limits, redaction
+from coordinator import errors, limits
 from coordinator.apitypes import kv
 from coordinator.domains import accounts, scopes
 from coordinator.mic.state import keys
 from coordinator.store import port
+from coordinator.support import redaction
 
 AREA = "kv"
 SHOWN = (b"/config/", b"/rollouts/", b"/seen/", b"/acks/", b"/audit/", b"/members/")

@@ -14,11 +14,12 @@ from typing import TypeVar
 import anyio
 import msgspec
 
-from coordinator import effects, errors, limits, rate_limit
+from coordinator import effects, errors, limits
 from coordinator.apitypes import digests
 from coordinator.mic.keyspace import quiet_ranges, quota, write_lock
 from coordinator.mic.state import keys, leadership
 from coordinator.store import commands, mvcc, port
+from coordinator.support import rate_limit
 
 T = TypeVar("T")
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 import anyio
 import msgspec
 
-from coordinator import endpoints, names
+from coordinator import names
 from coordinator.config import expansion, model
 from coordinator.config.migration import free_ports, reduction
 from coordinator.mic.config import plan
@@ -14,6 +14,7 @@ from coordinator.mic.request import context
 from coordinator.mic.state import membership
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import port_messages
+from coordinator.support import endpoints
 
 SERVERS = 50
 """Asked at once; of a larger change the first by name."""

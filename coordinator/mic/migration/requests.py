@@ -8,7 +8,7 @@ import functools
 
 import msgspec
 
-from coordinator import errors, names, trace_context
+from coordinator import errors, names
 from coordinator.apitypes import base
 from coordinator.apitypes import migration as apitypes_migration
 from coordinator.config.changes import removal_guard
@@ -21,6 +21,7 @@ from coordinator.mic.migration import controller, meanwhile, observe, views
 from coordinator.mic.request import context, idempotency, long_poll
 from coordinator.mic.rollout import staging
 from coordinator.mic.state import migrations
+from coordinator.support import trace_context
 
 ID_BYTES = 3
 SECTION = "rollout"

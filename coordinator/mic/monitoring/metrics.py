@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import anyio
 import msgspec
 
-from coordinator import errors, limits, measurements, names, program
+from coordinator import errors, limits, names, program
 from coordinator.apitypes import views
 from coordinator.mic.programs import places
 from coordinator.mic.request import context
@@ -20,6 +20,7 @@ from coordinator.mic.views import lists, status
 from coordinator.propagation import convergence
 from coordinator.propagation.parent import requests
 from coordinator.store import port
+from coordinator.support import measurements
 from coordinator.trust import certificates
 
 COUNTED = 200  # servers asked for one answer; the next answer goes on with the others

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 import anyio
 import msgspec
 
-from coordinator import errors, names, trace_context
+from coordinator import errors, names
 from coordinator.apitypes import traces
 from coordinator.host import logs
 from coordinator.mic.config import revision_traces
@@ -21,6 +21,7 @@ from coordinator.mic.state import records
 from coordinator.propagation import convergence, stopwatch
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import messages
+from coordinator.support import trace_context
 
 DETAILED = 20  # sites whose slowest server is asked
 ASKED_WITHIN_S = 2.0

@@ -9,12 +9,13 @@ successor counts all attempts of the former MIC except those of its last `KEEP_S
 import anyio
 import msgspec
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.domains import login_limits
 from coordinator.host import logs
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, records
 from coordinator.store import commands
+from coordinator.support import redaction
 
 KEEP_S = 2.0
 

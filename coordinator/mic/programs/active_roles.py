@@ -9,7 +9,7 @@ from typing import Any
 import anyio
 import msgspec
 
-from coordinator import errors, names, redaction
+from coordinator import errors, names
 from coordinator.config import expansion, standby
 from coordinator.host import logs
 from coordinator.mic.programs import succession
@@ -18,6 +18,7 @@ from coordinator.mic.state import keys, leadership, membership, records
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import activity, orders
 from coordinator.store import commands
+from coordinator.support import redaction
 
 EVERY_S = 2.0
 """Renews leases; several times in the shortest one."""

@@ -16,7 +16,7 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors, limits, names, redaction, role
+from coordinator import effects, errors, limits, names, role
 from coordinator.config import document_pair, expansion, model, standby
 from coordinator.domains import accounts, password_workers
 from coordinator.mic.keyspace import transactions
@@ -40,6 +40,7 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import objects
 from coordinator.propagation.transfer import encoding
 from coordinator.store import commands, port
+from coordinator.support import redaction
 from coordinator.trust import authority, passwords, signing
 
 _DETAIL_BYTES = 480  # with every other field at its longest an entry stays below limits.AUDIT_ENTRY_BYTES

@@ -1,8 +1,9 @@
 """Keeps what becomes of a rollout in stages, or of a revision that needs a confirmation, among the events."""
 
-from coordinator import names, trace_context
+from coordinator import names
 from coordinator.mic.request import change_events, context
 from coordinator.mic.state import records
+from coordinator.support import trace_context
 
 KIND = "stages"
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import errors, names, trace_context
+from coordinator import errors, names
 from coordinator.apitypes import base
 from coordinator.config import model
 from coordinator.config.changes import change_summary, diff, rendering, transition
@@ -19,6 +19,7 @@ from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import announcement, cohorts, trials
 from coordinator.mic.state import keys, membership, records
 from coordinator.store import commands
+from coordinator.support import trace_context
 
 NAMED = 3  # servers of a stage in the plan
 STAGE_S = 7 * 86400.0  # a longer stage is a mistake

@@ -6,11 +6,12 @@ Law: `decode(encode(seed)) == seed`; everything adopted was signed by the author
 
 import msgspec
 
-from coordinator import errors, format_number, limits, names, redaction
+from coordinator import errors, limits, names
 from coordinator.config import core_params, expansion, model, topology
 from coordinator.domains import accounts
 from coordinator.propagation import mirror, signed_revision
 from coordinator.propagation.protocol import objects
+from coordinator.support import format_number, redaction
 from coordinator.trust import authority, signing, tokens
 
 FILE = "identity/seed"

@@ -5,8 +5,9 @@ Law: `joined(split(prefix, data)) == data`; missing, foreign or too large chunks
 
 from collections.abc import Iterable
 
-from coordinator import errors, limits, redaction, zstd
+from coordinator import errors, limits
 from coordinator.store import commands, port
+from coordinator.support import redaction, zstd
 
 _LEVEL = 1  # an apply waits for the compression
 

@@ -10,12 +10,13 @@ from typing import Any
 
 import msgspec
 
-from coordinator import errors, names, redaction
+from coordinator import errors, names
 from coordinator.mic.state import chunks, join_tokens
 from coordinator.mic.state import keys as state_keys
 from coordinator.mic.state import records as state_records
 from coordinator.propagation import mirror
 from coordinator.store import port
+from coordinator.support import redaction
 from coordinator.trust import signing
 
 BODIES = b"/config/bodies/"

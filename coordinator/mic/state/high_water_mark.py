@@ -11,9 +11,10 @@ from typing import Protocol, runtime_checkable
 
 import msgspec
 
-from coordinator import effects, errors, format_number, names, redaction
+from coordinator import effects, errors, names
 from coordinator.host import logs
 from coordinator.propagation import mirror
+from coordinator.support import format_number, redaction
 
 NAME = "high-water"
 

@@ -9,8 +9,9 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from coordinator import measurements, names
+from coordinator import names
 from coordinator.propagation import convergence
+from coordinator.support import measurements
 
 OTHER = "other"
 AGAIN_S = 3600.0  # a certificate is renewed without an ack

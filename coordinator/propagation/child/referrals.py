@@ -7,8 +7,9 @@ Laws: a given parent is never dropped; a referred one refers to no further ones.
 
 from collections.abc import Sequence
 
-from coordinator import endpoints, limits, names
+from coordinator import limits, names
 from coordinator.propagation.protocol import events, objects
+from coordinator.support import endpoints
 
 _PORTS = range(1, 2**16)  # port 0 would name a Unix socket
 

@@ -11,10 +11,11 @@ moved, and the IC has missed where to. So only one server of a site asks.
 
 import msgspec
 
-from coordinator import errors, limits, names, redaction
+from coordinator import errors, limits, names
 from coordinator.propagation import store_signs
 from coordinator.propagation.child import freshness, handshake, intake, parent_search, referrals
 from coordinator.propagation.protocol import events, messages, objects, versions
+from coordinator.support import redaction
 
 UNGREETED = (
     "closed the link without a greeting: it may not accept this server's certificate, as after a rotation of the CA that "

@@ -9,12 +9,13 @@ from collections.abc import Callable, Container
 
 import msgspec
 
-from coordinator import errors, limits, names, redaction
+from coordinator import errors, limits, names
 from coordinator.config import expansion, model, references
 from coordinator.propagation import mirror
 from coordinator.propagation.parent import publisher
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.propagation.transfer import encoding
+from coordinator.support import redaction
 from coordinator.trust import signing
 
 NOT_READY_S = 0.5  # a relay without a configuration will have one soon

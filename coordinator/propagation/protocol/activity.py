@@ -6,8 +6,9 @@ moment that the server itself has named, so a message that a relay holds back ma
 
 import msgspec
 
-from coordinator import errors, names, redaction
+from coordinator import errors, names
 from coordinator.propagation.protocol import orders
+from coordinator.support import redaction
 from coordinator.trust import signing
 
 KIND = "activity"

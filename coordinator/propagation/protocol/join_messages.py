@@ -9,7 +9,8 @@ from typing import TypeVar
 
 import msgspec
 
-from coordinator import errors, limits, names, redaction
+from coordinator import errors, limits, names
+from coordinator.support import redaction
 
 _Word = TypeVar("_Word", bound=msgspec.Struct)
 

@@ -8,7 +8,8 @@ from typing import TypeVar
 
 import msgspec
 
-from coordinator import errors, names, redaction
+from coordinator import errors, names
+from coordinator.support import redaction
 from coordinator.trust import signing
 
 _Kind = TypeVar("_Kind")

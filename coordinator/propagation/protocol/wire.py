@@ -11,8 +11,9 @@ from typing import Final, get_args
 
 import msgspec
 
-from coordinator import errors, limits, names, redaction
+from coordinator import errors, limits, names
 from coordinator.propagation.protocol import messages, split_acks
+from coordinator.support import redaction
 
 HEADER_BYTES = 4
 UNREADABLE: Final = "what this server reports cannot be read; its program may be newer"

@@ -12,9 +12,10 @@ import hashlib
 from collections import OrderedDict
 from typing import cast
 
-from coordinator import errors, limits, names, redaction, zstd
+from coordinator import errors, limits, names
 from coordinator.propagation.protocol import messages
 from coordinator.propagation.transfer import prefix_digest
+from coordinator.support import redaction, zstd
 
 _LEVEL = 1  # level 3 saves three percent of a document at best; a delta in vain takes twice as long, and all children wait for it
 _ENCODINGS_KEPT = 20  # full and delta of each of MIC's four bodies, so that none is encoded twice

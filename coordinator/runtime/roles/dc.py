@@ -12,13 +12,14 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, limits, redaction, role
+from coordinator import errors, limits, role
 from coordinator.apitypes import people
 from coordinator.config import core_params
 from coordinator.hop import mic_client
 from coordinator.host import disk, logs, settings
 from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, server_state
+from coordinator.support import redaction
 
 FILE = "roster.json"
 """File in the state directory of the role."""

@@ -6,11 +6,12 @@ from becoming active.
 
 from typing import Protocol
 
-from coordinator import errors, redaction, role
+from coordinator import errors, role
 from coordinator.config import core_params
 from coordinator.host import logs
 from coordinator.mic import service
 from coordinator.runtime.roles import etcd_relay
+from coordinator.support import redaction
 from coordinator.trust import authority, certificates
 
 RENEWED_S = 30 * 86400.0  # of a certificate that is valid for a year

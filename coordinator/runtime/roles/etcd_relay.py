@@ -12,11 +12,12 @@ from typing import Final
 import anyio
 import anyio.abc
 
-from coordinator import endpoints, errors, limits, names, redaction
+from coordinator import errors, limits, names
 from coordinator.config import core_params, expansion
 from coordinator.host import logs
 from coordinator.mic.state import keys, leadership, state
 from coordinator.store import port
+from coordinator.support import endpoints, redaction
 
 CONNECT_S: Final = 5.0
 CLOSED_S: Final = 1.0

@@ -12,7 +12,7 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, limits, names, redaction, role
+from coordinator import errors, limits, names, role
 from coordinator.config import core_params
 from coordinator.hop import driver, enrollment, former_addresses, ledger, parent_requests
 from coordinator.host import disk, logs, settings
@@ -23,6 +23,7 @@ from coordinator.propagation.protocol import effective, events, join_messages, m
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import credentials, server_state
 from coordinator.runtime import former_addresses as runtime_former
+from coordinator.support import redaction
 from coordinator.trust import signing
 
 LISTEN_RETRY_S = 2.0

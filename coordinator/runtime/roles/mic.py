@@ -12,7 +12,7 @@ import pathlib
 import anyio
 import msgspec
 
-from coordinator import errors, limits, names, redaction, role
+from coordinator import errors, limits, names, role
 from coordinator.apitypes import base
 from coordinator.config import core_params
 from coordinator.hop import driver, enrollment, former_addresses
@@ -30,6 +30,7 @@ from coordinator.runtime import former_addresses as runtime_former
 from coordinator.runtime.roles import etcd_listener, etcd_relay, mic_addresses, store_move
 from coordinator.runtime.store import control_socket, engine, shared_level, snapshots
 from coordinator.store import port
+from coordinator.support import redaction
 from coordinator.trust import authority
 
 LOOK_S = 0.5  # interval at which a standby checks for free leadership

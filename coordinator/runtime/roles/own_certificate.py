@@ -10,8 +10,8 @@ import ssl
 import msgspec
 from cryptography import x509
 
-from coordinator import redaction
 from coordinator.config import core_params
+from coordinator.support import redaction
 from coordinator.trust import certificates, tls
 
 _UNUSABLE = (OSError, ValueError, x509.ExtensionNotFound)  # an SSLError is an OSError

@@ -11,7 +11,7 @@ import ssl
 import anyio
 from aiohttp import web
 
-from coordinator import endpoints, errors, role
+from coordinator import errors, role
 from coordinator.api.http import answer_cache, server
 from coordinator.config import core_params
 from coordinator.hop import former_addresses, mic_client
@@ -20,6 +20,7 @@ from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, server_state
 from coordinator.runtime import former_addresses as runtime_former
 from coordinator.runtime.roles import own_certificate, ws_certificate
+from coordinator.support import endpoints
 from coordinator.trust import tls
 
 AGAIN_S = 1.0  # without a certificate no client can connect

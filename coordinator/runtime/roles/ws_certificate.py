@@ -13,7 +13,7 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from coordinator import effects, errors, redaction, role
+from coordinator import effects, errors, role
 from coordinator.config import model
 from coordinator.hop import mic_client
 from coordinator.host import disk, logs
@@ -21,6 +21,7 @@ from coordinator.mic.servers import ws_certificate
 from coordinator.propagation.parent import authorization
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import server_state
+from coordinator.support import redaction
 from coordinator.trust import authority, certificates
 
 KEY_FILE, CERTIFICATE_FILE = "https.key", "https.pem"

@@ -5,8 +5,9 @@ import pathlib
 
 import click
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.host import settings
+from coordinator.support import redaction
 
 
 def _check_writable(path: pathlib.Path) -> None:

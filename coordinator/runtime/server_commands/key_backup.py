@@ -11,8 +11,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator import effects, errors, format_number, names, redaction
+from coordinator import effects, errors, names
 from coordinator.host import disk, settings, staging
+from coordinator.support import format_number, redaction
 from coordinator.trust import authority, passphrases
 
 FORMAT = 1

@@ -9,8 +9,9 @@ import sys
 
 import click
 
-from coordinator import decoding, errors
+from coordinator import errors
 from coordinator.host import secret_input, settings
+from coordinator.support import decoding
 
 STDIN = "-"
 _DIR = click.option(

@@ -251,9 +251,9 @@ def recover(  # noqa: PLR0913 one parameter per option
     """
     import sys  # noqa: PLC0415 as above
 
-    from coordinator import endpoints  # noqa: PLC0415
     from coordinator.host import lock  # noqa: PLC0415
     from coordinator.runtime.store import engine, etcd, recovery  # noqa: PLC0415 as above
+    from coordinator.support import endpoints  # noqa: PLC0415
 
     for address in addresses:
         if not endpoints.is_address(address) and not endpoints.is_host(address):

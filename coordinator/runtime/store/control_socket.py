@@ -17,13 +17,14 @@ import anyio.abc
 import msgspec
 from anyio.streams import buffered
 
-from coordinator import errors, names, redaction
+from coordinator import errors, names
 from coordinator.apitypes import base, sparse
 from coordinator.hop import link
 from coordinator.host import logs, unix_socket
 from coordinator.mic.servers import rotate_keys
 from coordinator.runtime import local_rollback
 from coordinator.store import port
+from coordinator.support import redaction
 
 NAME = "store"
 LINE_BYTES = 4096  # a file path and a few short fields

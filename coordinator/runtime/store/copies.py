@@ -12,7 +12,7 @@ from typing import Final, Protocol
 import anyio
 import msgspec
 
-from coordinator import effects, errors, limits, names, redaction
+from coordinator import effects, errors, limits, names
 from coordinator.hop import credentials, knock, serve, store_stream
 from coordinator.host import logs
 from coordinator.mic.state import keys, moves
@@ -20,6 +20,7 @@ from coordinator.propagation import mirror
 from coordinator.store import port
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.raft import copying
+from coordinator.support import redaction
 from coordinator.trust import peers, signing
 
 BEAT_S: Final = 1.0

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 import anyio
 import msgspec
 
-from coordinator import effects, errors, format_number, names, redaction
+from coordinator import effects, errors, names
 from coordinator.host import disk, settings
 from coordinator.mic.state import keys
 from coordinator.propagation import mirror
@@ -25,6 +25,7 @@ from coordinator.store import membership, port
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.raft import store as raft
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
+from coordinator.support import format_number, redaction
 from coordinator.trust import authority, signing
 
 QUORUM_S = 30.0

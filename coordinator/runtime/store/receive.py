@@ -14,7 +14,7 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, limits, redaction
+from coordinator import errors, limits
 from coordinator.hop import knock, store_stream
 from coordinator.host import clock, event_loop, logs, settings
 from coordinator.mic.state import keys, moves
@@ -23,6 +23,7 @@ from coordinator.runtime.store import copies, engine, handover, next_group
 from coordinator.store import membership
 from coordinator.store.backends.raft import copying
 from coordinator.store.backends.raft.disk import journal
+from coordinator.support import redaction
 from coordinator.trust import authority, sealing
 
 ORDER: Final = next_group.ORDER

@@ -9,11 +9,12 @@ from typing import Final
 
 import anyio
 
-from coordinator import errors, names, redaction
+from coordinator import errors, names
 from coordinator.host import logs
 from coordinator.mic.config import plan
 from coordinator.mic.request import context
 from coordinator.store import commands
+from coordinator.support import redaction
 
 LOOK_S: Final = 60.0
 """Between two looks at the servers."""

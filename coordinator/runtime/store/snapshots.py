@@ -10,8 +10,9 @@ from typing import Protocol
 import anyio
 import anyio.to_thread
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.host import logs
+from coordinator.support import redaction
 
 DIRECTORY = "snapshots"
 EVERY_S = 3600.0

@@ -13,8 +13,9 @@ from collections.abc import Awaitable, Callable
 import anyio
 import msgspec
 
-from coordinator import redaction, role
+from coordinator import role
 from coordinator.host import logs
+from coordinator.support import redaction
 from nodeagent.roles import durations, process_params
 from nodeagent.roles.programs import captured, program, watching
 from nodeagent.supervision import active_state, procfs

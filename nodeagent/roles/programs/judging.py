@@ -1,6 +1,7 @@
 """Run a program's own `check` command on new files, in a folder beside those in use."""
 
-from coordinator import redaction, role
+from coordinator import role
+from coordinator.support import redaction
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import captured, program
 

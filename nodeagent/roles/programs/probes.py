@@ -5,7 +5,8 @@ import re
 import anyio
 import anyio.abc
 
-from coordinator import effects, redaction
+from coordinator import effects
+from coordinator.support import redaction
 from nodeagent.roles import durations, ports, probe_params
 from nodeagent.roles.programs import captured, program
 

@@ -1,6 +1,7 @@
 """Record the runs of a role's program: the start in its log, and the last exits in a file beside it (`exits`)."""
 
-from coordinator import effects, redaction
+from coordinator import effects
+from coordinator.support import redaction
 from nodeagent.roles import process_params
 from nodeagent.supervision import exits, output
 

@@ -6,7 +6,7 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator import errors, trace_context
+from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.apitypes import prepare as apitypes_prepare
 from coordinator.cli import (
@@ -24,6 +24,7 @@ from coordinator.cli.http import api_client
 from coordinator.cli.output import findings, plan_text, printing, rollouts
 from coordinator.config.changes import removal_guard
 from coordinator.host import durations, revision_number
+from coordinator.support import trace_context
 
 AGAIN_S = 30.0  # how long a request without an answer is repeated, under the same idempotency key
 AGAIN_PAUSE_S = 1.0

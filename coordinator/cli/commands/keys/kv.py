@@ -11,13 +11,14 @@ from typing import Any
 import click
 import msgspec
 
-from coordinator import decoding, errors, limits, redaction
+from coordinator import errors, limits
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_copy, kv_lock, kv_programs, kv_requests
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.host import command_group
+from coordinator.support import decoding, redaction
 
 SHOWN_CHARACTERS = 60  # longest value shown in a table
 _PREFIX = click.option("--prefix", is_flag=True, help="All keys that start with KEY.")

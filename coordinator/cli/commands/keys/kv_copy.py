@@ -13,11 +13,12 @@ from typing import Any, BinaryIO, Final, Literal
 import click
 import msgspec
 
-from coordinator import decoding, errors, limits, redaction
+from coordinator import errors, limits
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_requests
 from coordinator.cli.output import printing
+from coordinator.support import decoding, redaction
 
 FILE_BYTES: Final = 2 * limits.KV_QUOTA_BYTES  # base64 and the words around it
 AT_ONCE: Final = limits.KV_TXN_OPERATIONS // 2  # a condition and a put of each

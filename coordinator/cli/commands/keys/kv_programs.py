@@ -14,10 +14,11 @@ from types import FrameType
 import click
 import msgspec
 
-from coordinator import errors, redaction
+from coordinator import errors
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import session
 from coordinator.cli.commands.keys import kv_requests
+from coordinator.support import redaction
 
 SIGNALLED = 128  # plus the signal's number: a shell's exit code of a program that a signal ended
 

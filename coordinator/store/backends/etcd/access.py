@@ -9,7 +9,8 @@ from typing import Final
 
 import msgspec
 
-from coordinator import endpoints, errors
+from coordinator import errors
+from coordinator.support import endpoints
 
 SCHEME: Final = "etcd"
 PORT: Final = 2379

@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from coordinator import effects, errors, names, new_file
+from coordinator import effects, errors, names
 from coordinator.store import commands, mvcc, port, tree
 from coordinator.store.backends.etcd import (
     gateway,
@@ -23,6 +23,7 @@ from coordinator.store.backends.etcd import (
 )
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import snapshot
+from coordinator.support import new_file
 
 ROOT_BYTES: Final = 4
 BATCH_BYTES: Final = (

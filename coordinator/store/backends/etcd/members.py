@@ -14,9 +14,10 @@ from typing import Final, TypeVar
 import aiohttp
 import msgspec
 
-from coordinator import effects, errors, redaction
+from coordinator import effects, errors
 from coordinator.store.backends import silence
 from coordinator.store.backends.etcd import access, broken_connections, messages, refusals
+from coordinator.support import redaction
 from coordinator.trust import tls
 
 LOOKED_S: Final = 1.0  # callers that check a member within this time share one result

@@ -13,8 +13,9 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
-from coordinator import limits, tcp
+from coordinator import limits
 from coordinator.store.backends import silence
+from coordinator.support import tcp
 from coordinator.trust import connection_limit
 
 ROOM: Final = 64  # four other members with a few attempts each, and space for unknown peers

@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from coordinator import effects, errors, redaction
+from coordinator import effects, errors
 from coordinator.store import mvcc
 from coordinator.store.backends.raft import (
     catching_up,
@@ -30,6 +30,7 @@ from coordinator.store.backends.raft import (
     room,
 )
 from coordinator.store.backends.raft.disk import compaction, disk_thread, files, recovery, snapshot
+from coordinator.support import redaction
 
 SNAPSHOT_BYTES: Final = 64 * 1024 * 1024
 SNAPSHOT_ENTRIES = 50_000  # replayed in about a second at the start

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import Self
 
-from coordinator import effects, errors, names, new_file, redaction
+from coordinator import effects, errors, names
 from coordinator.store import commands, mvcc, port, watch
 from coordinator.store.backends import replica
 from coordinator.store.backends.raft import (
@@ -24,6 +24,7 @@ from coordinator.store.backends.raft import (
     transport,
 )
 from coordinator.store.backends.raft.disk import files, journal, recovery, snapshot
+from coordinator.support import new_file, redaction
 
 
 class RaftStore:

@@ -15,10 +15,11 @@ from typing import Final, Protocol
 
 import msgspec
 
-from coordinator import effects, errors, limits, names, tcp
+from coordinator import effects, errors, limits, names
 from coordinator.store import commands
 from coordinator.store.backends import silence
 from coordinator.store.backends.raft import listener, messages, peer_connection
+from coordinator.support import tcp
 
 PROTOCOL: Final = 1
 QUEUE_BYTES: Final = (

@@ -14,9 +14,10 @@ from typing import Final
 
 import msgspec
 
-from coordinator import effects, errors, format_number, names, redaction
+from coordinator import effects, errors, names
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, records
+from coordinator.support import format_number, redaction
 
 FORMAT: Final = 1
 RESERVE_BYTES: Final = 1024 * 1024

@@ -10,10 +10,11 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors, format_number, names, redaction
+from coordinator import errors, names
 from coordinator.store import image, mvcc
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, records
+from coordinator.support import format_number, redaction
 
 FORMAT: Final = 1
 PREFIX: Final = "snapshot-"
