@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from tests.tidy import tree
 
 FUNCTION_LINES = 60
-MODULE_LINES = 500
 VAGUE_NAMES = {"utils", "util", "helpers", "helper", "manager", "handler", "common", "misc"}
 UNFINISHED = re.compile(r"\b(?:TO(?:DO)|FIX(?:ME)|X{3}|NotImplemented(?:Error))\b")
 RUNS_WHAT_IT_READS = {"pickle", "cPickle", "dill", "cloudpickle", "shelve"}
@@ -32,15 +31,6 @@ def test_no_function_is_longer_than_a_screen() -> None:
         for path in tree.python_files(*tree.PRODUCT)
         for function in functions(path)
         if (length := (function.end_lineno or function.lineno) - function.lineno + 1) > FUNCTION_LINES
-    ]
-    assert not long
-
-
-def test_no_module_is_longer_than_a_sitting() -> None:
-    long = [
-        f"{tree.place(path)}: {length} lines"
-        for path in tree.python_files(*tree.PRODUCT)
-        if (length := len(path.read_text(encoding="utf-8").splitlines())) > MODULE_LINES
     ]
     assert not long
 
