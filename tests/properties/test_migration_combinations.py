@@ -11,7 +11,7 @@ from coordinator import names
 from coordinator.config import expansion, model, topology, validation
 from coordinator.config.migration import kinds, mic, steps
 from coordinator.host import role_types
-from tests.unit import test_config_dynamic_rules as world
+from tests.unit.coordinator.config import test_config_dynamic_rules as world
 
 CATALOGUE = role_types.load()
 SLEEPS = ["sleep", "9"]

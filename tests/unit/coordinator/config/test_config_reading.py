@@ -18,7 +18,7 @@ from coordinator.config.changes import rendering
 from coordinator.config.reading import scalars
 from tests.support import builders
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
+EXAMPLES = Path(__file__).parents[4] / "examples"
 
 
 def source(text: str | bytes, name: str = "a.yaml") -> reading.Source:

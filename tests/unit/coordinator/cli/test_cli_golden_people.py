@@ -1,6 +1,6 @@
 """What the commands about people, tokens, domains and the audit print, word for word, and what they send.
 
-After a change that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/unit/test_cli_golden_people.py`, then read the
+After a change that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/unit/coordinator/cli/test_cli_golden_people.py`, then read the
 difference.
 """
 

@@ -11,7 +11,7 @@ from coordinator import role
 from coordinator.config import reading, schema
 from coordinator.host import role_types
 
-SMALL = pathlib.Path(__file__).parents[2].joinpath("examples", "small.yaml").read_text(encoding="utf-8")
+SMALL = pathlib.Path(__file__).parents[3].joinpath("examples", "small.yaml").read_text(encoding="utf-8")
 
 
 class Line(pydantic.BaseModel):

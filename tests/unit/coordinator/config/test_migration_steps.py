@@ -11,7 +11,7 @@ from coordinator.config.changes import transition
 from coordinator.config.migration import kinds, mic, steps, ways_in
 from coordinator.config.rules import change_rules
 from tests.support import builders
-from tests.unit import test_config_dynamic_rules as world
+from tests.unit.coordinator.config import test_config_dynamic_rules as world
 
 N1, N2 = (names.ServerName(name) for name in ("n1", "n2"))
 EVERYONE = frozenset({world.C1, world.C2, N1, N2})

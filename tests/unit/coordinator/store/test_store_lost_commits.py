@@ -8,7 +8,17 @@ from coordinator.store import mvcc, port
 from coordinator.store.backends.raft import commit_notes, core, log, lost_commits, messages
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
 from tests.support import store_disk
-from tests.unit.test_raft_core import ONE, THREE, TWO, append, entries, got, leader, member, sent
+from tests.unit.coordinator.store.test_raft_core import (
+    ONE,
+    THREE,
+    TWO,
+    append,
+    entries,
+    got,
+    leader,
+    member,
+    sent,
+)
 
 
 def test_what_is_known_to_be_committed_is_not_given_up_to_a_leader_that_lacks_it() -> None:

@@ -15,7 +15,7 @@ from coordinator.mic import service
 from coordinator.runtime import local_rollback
 from coordinator.runtime.store import control_socket
 from tests.support import conditions, mic_world
-from tests.unit.test_mic_way_in import Verb, apply_by, document
+from tests.unit.coordinator.mic.test_mic_way_in import Verb, apply_by, document
 
 pytestmark = pytest.mark.anyio
 

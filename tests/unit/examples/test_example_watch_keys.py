@@ -6,7 +6,7 @@ import itertools
 import pathlib
 from typing import Any
 
-PATH = pathlib.Path(__file__).parents[2] / "examples" / "watch_keys.py"
+PATH = pathlib.Path(__file__).parents[3] / "examples" / "watch_keys.py"
 PAIRS = [(b"/kv/a", b"\xff"), (b"/kv/b\xff", b""), (b"/kv/c", b"text")]
 
 

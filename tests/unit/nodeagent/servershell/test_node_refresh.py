@@ -5,7 +5,7 @@ import msgspec
 from coordinator import effects, names, program
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import events, node_set
-from tests.unit import test_crew_rest
+from tests.unit.nodeagent.servershell import test_crew_rest
 
 NOW = effects.ProcessId(8, 2, "boot")
 OLD = messages.AckState(

@@ -1,6 +1,6 @@
 """What every command prints, word for word: stdout is data, stderr is talk, and the exit code is part of it.
 
-After a change that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/unit/test_cli_golden.py`, then read the difference.
+After a change that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/unit/coordinator/cli/test_cli_golden.py`, then read the difference.
 """
 
 import os

@@ -14,7 +14,7 @@ RELEASED = (pathlib.Path(__file__).parent / "released_modules.txt").read_text(en
 
 
 def test_every_released_module_is_a_file_or_has_a_line_in_the_table():
-    root = pathlib.Path(__file__).parents[2]
+    root = pathlib.Path(__file__).parents[3]
     gone = [
         name
         for name in RELEASED
@@ -27,7 +27,7 @@ def test_every_released_module_is_a_file_or_has_a_line_in_the_table():
 
 
 def test_every_line_of_the_table_leads_to_a_module():
-    root = pathlib.Path(__file__).parents[2]
+    root = pathlib.Path(__file__).parents[3]
     assert [
         new
         for new in renamed.MODULES.values()

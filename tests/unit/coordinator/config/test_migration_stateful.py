@@ -11,7 +11,7 @@ from coordinator.config.changes import transition
 from coordinator.config.migration import kinds, steps
 from coordinator.host import role_types
 from tests.support import builders
-from tests.unit import test_config_dynamic_rules as world
+from tests.unit.coordinator.config import test_config_dynamic_rules as world
 
 N1, N2 = names.ServerName("n1"), names.ServerName("n2")
 PARAMS: dict[str, Any] = {

@@ -8,8 +8,8 @@ from coordinator import names
 from coordinator.config import model, validation
 from coordinator.config.migration import kinds, mic, steps
 from tests.support import builders
-from tests.unit import test_config_dynamic_rules as world
-from tests.unit import test_migration_steps as common
+from tests.unit.coordinator.config import test_config_dynamic_rules as world
+from tests.unit.coordinator.config import test_migration_steps as common
 
 C1 = names.ServerName("c1")
 

@@ -14,7 +14,7 @@ from nodeagent.main import node
 from nodeagent.supervision import active_state, spec
 from tests.security import cluster
 from tests.support import builders
-from tests.unit.test_active_references import SECOND, document
+from tests.unit.coordinator.config.test_active_references import SECOND, document
 
 pytestmark = pytest.mark.anyio
 SERVER = names.ServerName("c1")

@@ -11,8 +11,8 @@ from coordinator.host import role_types
 from coordinator.propagation.protocol import port_messages
 from coordinator.support import endpoints
 from nodeagent.servershell import port_check
-from tests.unit import test_config_dynamic_rules as world
-from tests.unit import test_migration_steps as common
+from tests.unit.coordinator.config import test_config_dynamic_rules as world
+from tests.unit.coordinator.config import test_migration_steps as common
 
 N2 = names.ServerName("n2")
 PLACE = endpoints.Endpoint("10.2.0.12", 7402)

@@ -119,7 +119,7 @@ def test_the_version_is_that_of_the_project() -> None:
 
     from coordinator import program  # noqa: PLC0415
 
-    project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text(encoding="utf-8"))
+    project = tomllib.loads((Path(__file__).parents[4] / "pyproject.toml").read_text(encoding="utf-8"))
     assert project["project"]["version"] == program.VERSION
 
 

@@ -1,6 +1,6 @@
 """What the commands about maintenance, freezes and rollouts in stages print, word for word.
 
-After a change that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/unit/test_cli_golden_changes.py`, then read the
+After a change that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/unit/coordinator/cli/test_cli_golden_changes.py`, then read the
 difference.
 """
 
@@ -18,7 +18,7 @@ from coordinator.apitypes import holds as apitypes_holds
 from coordinator.cli import until
 from coordinator.config.changes import removal_guard
 from tests.support import fake_mic, fake_mic_holds, terminal
-from tests.unit import test_cli_golden
+from tests.unit.coordinator.cli import test_cli_golden
 
 GOLDEN = pathlib.Path(__file__).parent / "golden_changes"
 REWRITE = bool(os.environ.get("TIERCAST_REWRITE_GOLDEN"))

@@ -6,7 +6,7 @@ from coordinator import effects, names, role
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks, events, node_set
 from nodeagent.supervision import machine
-from tests.unit import test_crew_rest
+from tests.unit.nodeagent.servershell import test_crew_rest
 
 VERSION, DIGEST = names.Version(1, 1), names.Digest("d")
 READY = (messages.Level.READY, messages.Outcome.OK, "", "", "healthy")
