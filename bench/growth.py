@@ -115,12 +115,12 @@ def growth(  # noqa: PLR0913 one for each option
     return showing.run(shown, _measured(wishes))
 
 
-def _wish(point: Point, *, both: bool, asked: dict[str, object]) -> run.Wish:
+def _wish(point: Point, *, both: bool, asked: dict[str, object]) -> run.ChangeRequest:
     """Raises `UsageError` where a site would have no server."""
     command.check_sites(point.servers, point.sites)
     revisions, directory = asked["revisions"], asked["directory"]
     assert isinstance(revisions, int)
-    return run.Wish(
+    return run.ChangeRequest(
         sites=point.sites,
         agents=point.servers,
         document_bytes=point.document_bytes,
@@ -134,7 +134,9 @@ def _wish(point: Point, *, both: bool, asked: dict[str, object]) -> run.Wish:
     )
 
 
-async def _measured(wishes: Sequence[run.Wish]) -> AsyncGenerator[results.Result | results.Missing, None]:
+async def _measured(
+    wishes: Sequence[run.ChangeRequest],
+) -> AsyncGenerator[results.Result | results.Missing, None]:
     """The results, point after point."""
     for number, wish in enumerate(wishes, 1):
         size = results.size(wish.document_bytes)

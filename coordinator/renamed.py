@@ -266,7 +266,7 @@ MODULES = {
     "coordinator.tiers.planning": "coordinator.mic.config.plan",
     "coordinator.tiers.preparedness": "coordinator.mic.config.prepare_status",
     "coordinator.tiers.preparing": "coordinator.mic.config.prepare",
-    "coordinator.tiers.rates": "coordinator.rate_limit",
+    "coordinator.tiers.rates": "coordinator.support.rate_limit",
     "coordinator.tiers.receiving": "coordinator.mic.request.authentication",
     "coordinator.tiers.renewing": "coordinator.mic.servers.renew_certificate",
     "coordinator.tiers.repeating": "coordinator.mic.request.idempotency",

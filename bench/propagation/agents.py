@@ -38,7 +38,7 @@ class Agent:
         kind = signing.Keyring if mode == roster.FULL else Believing
         keyring = kind.trusting(participants.seed.trust, participants.cluster)
         content = mirror.Content(mirror.SignedTrust(participants.seed.trust, keyring.body))
-        taking = intake.Intake(content, encoding.Shelf(), participants.cluster, lambda _body: None)
+        taking = intake.Intake(content, encoding.BodyCache(), participants.cluster, lambda _body: None)
         taking.keyring = keyring
         self.subscriber = subscriber.Subscriber(me, taking, boot=1)
         self._received = received

@@ -101,7 +101,7 @@ def propagation(
     durably, which no other system does. Everything runs on this machine, over loopback, below one temporary directory
     that is removed at the end.
     """
-    wish = run.Wish(
+    wish = run.ChangeRequest(
         sites=_int(asked["sites"]),
         agents=_int(asked["servers"]),
         document_bytes=_int(asked["document_size"]),
@@ -137,7 +137,7 @@ def check_sites(servers: int, sites: int) -> None:
         )
 
 
-def check(wish: run.Wish, chosen: Sequence[running_system.System]) -> None:
+def check(wish: run.ChangeRequest, chosen: Sequence[running_system.System]) -> None:
     """Check everything before the run. Raises `UsageError`."""
     flat = any(system.flat and not system.missing() for system in chosen)
     checks.check(

@@ -21,12 +21,12 @@ def driven(
 ) -> driver.Driver:
     """A driver for this server."""
     if not participants.tls:
-        made = plain.PlainDriver(machine, driver.Ground(CLOCK, RANDOM, None), perform, book)
+        made = plain.PlainDriver(machine, driver.DriverEnv(CLOCK, RANDOM, None), perform, book)
         made.server_id = server
         return made
     identity = authority.enrolled(participants.authority, server, CLOCK.wall())
     own = credentials.Credentials(identity, CLOCK)
-    return driver.Driver(machine, driver.Ground(CLOCK, RANDOM, own), perform, book)
+    return driver.Driver(machine, driver.DriverEnv(CLOCK, RANDOM, own), perform, book)
 
 
 def traffic(counted: link.Counters) -> dict[str, int]:

@@ -26,7 +26,7 @@ async def work(line: program.Line) -> None:
     keyring = signing.Keyring.trusting(participants.seed.trust, participants.cluster)
     book = ledger.Ledger(disk.DirectoryDisk(directory / f"ic{number}", ledger.OFTEN))
     content = mirror.from_ledger({mirror.TRUST_KEY: participants.seed.trust, **book.load().objects}, keyring)
-    shelf, body = encoding.Shelf(), book.body(content.digest)
+    shelf, body = encoding.BodyCache(), book.body(content.digest)
     if body is not None:
         shelf.add(content.digest, body)
     machine = relay.Relay(me, content, shelf, lambda _body: None)

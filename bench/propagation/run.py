@@ -23,7 +23,7 @@ ROUNDS = 2
 _HINT = 200  # length of the quoted error of another system
 
 
-class Wish(msgspec.Struct, frozen=True, kw_only=True):
+class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The parameters of a run."""
 
     sites: int
@@ -54,8 +54,8 @@ Series = Mapping[str, Sequence[Sequence[workload.Published]]]
 
 
 def entrants(
-    wish: Wish, systems: Sequence[running_system.System]
-) -> Sequence[tuple[Wish, running_system.System]]:
+    wish: ChangeRequest, systems: Sequence[running_system.System]
+) -> Sequence[tuple[ChangeRequest, running_system.System]]:
     """What runs in each round, with its parameters."""
     result = []
     for system in systems:
@@ -67,7 +67,7 @@ def entrants(
 
 
 async def run(
-    wish: Wish, systems: Sequence[running_system.System], report: Tell
+    wish: ChangeRequest, systems: Sequence[running_system.System], report: Tell
 ) -> AsyncGenerator[results.Result | results.Missing, None]:
     """Yield the results as they arrive. Another system that fails is reported and left out from then on; a failure of
     Tiercast raises `FailedError`.
@@ -100,7 +100,7 @@ async def run(
                     yield results.Missing(system=system.name, missing=" ".join(text.split()))
 
 
-def _series(wish: Wish, root: pathlib.Path) -> Series:
+def _series(wish: ChangeRequest, root: pathlib.Path) -> Series:
     shape = workload.Shape(wish.document_bytes, wish.sites, wish.agents)
     made: dict[str, list[Sequence[workload.Published]]] = {}
     for change in wish.changes:
@@ -112,7 +112,7 @@ def _series(wish: Wish, root: pathlib.Path) -> Series:
 
 
 async def _stood(
-    wish: Wish, system: running_system.System, turn: int, series: Series, report: Tell
+    wish: ChangeRequest, system: running_system.System, turn: int, series: Series, report: Tell
 ) -> AsyncGenerator[results.Result, None]:
     """Start, measure and end one system."""
     made = running_system.Stand()
@@ -136,7 +136,7 @@ async def _stood(
 
 
 async def _measured(
-    wish: Wish,
+    wish: ChangeRequest,
     name: str,
     made: running_system.Stand,
     part: tuple[str, int, Sequence[workload.Published]],
@@ -159,7 +159,7 @@ async def _measured(
 
 
 def _result(
-    wish: Wish,
+    wish: ChangeRequest,
     name: str,
     made: running_system.Stand,
     path: tuple[str, int, int, float],

@@ -63,7 +63,7 @@ class AckTable(Protocol):
         ...
 
 
-class Ground(msgspec.Struct, frozen=True):
+class DriverEnv(msgspec.Struct, frozen=True):
     """The dependencies of a driver."""
 
     clock: effects.Clock
@@ -99,7 +99,7 @@ class Driver:
     def __init__(
         self,
         machine: Machine,
-        ground: Ground,
+        ground: DriverEnv,
         perform: Callable[[object], None],
         book: ledger.Ledger | None = None,
     ) -> None:
@@ -441,3 +441,6 @@ def _add(total: link.Counters, more: link.Counters) -> None:
     total.frames_skipped += more.frames_skipped
     total.bytes_in += more.bytes_in
     total.bytes_out += more.bytes_out
+
+
+Ground = DriverEnv  # the name in release 0.2.0

@@ -41,7 +41,7 @@ class Asker:
         own = content.admissions.get(me.server_id)
         seats = {} if own is None else {me.server_id: own}
         taking = intake.Intake(
-            mirror.Content(content.trust, admissions=seats), encoding.Shelf(), me.cluster, _any_body
+            mirror.Content(content.trust, admissions=seats), encoding.BodyCache(), me.cluster, _any_body
         )
         self.subscriber = subscriber.Subscriber(me, taking, boot=0)
         self.asks = requests.Asks()
@@ -115,7 +115,7 @@ def _any_body(_body: bytes) -> intake.Refusal | None:
 class Upstream:
     """The state machine with its driver. Create it inside the running event loop."""
 
-    def __init__(self, me: subscriber.Me, content: mirror.Content, ground: driver.Ground) -> None:
+    def __init__(self, me: subscriber.Me, content: mirror.Content, ground: driver.DriverEnv) -> None:
         self._clock = ground.clock
         self._machine = Asker(me, content)
         self.driver = driver.Driver(self._machine, ground, self._perform)

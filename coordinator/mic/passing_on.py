@@ -28,7 +28,7 @@ class PassingOn:
     def __init__(
         self, cluster: names.ClusterId, server: names.ServerId, past: state.Past, clock: effects.Clock
     ) -> None:
-        shelf = encoding.Shelf()
+        shelf = encoding.BodyCache()
         shelf.add(past.content.digest, past.body)
         asked = membership.asked(past.content, past.expanded)
         served = master.Served(past.content, past.expanded, past.rollout, asked)

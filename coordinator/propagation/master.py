@@ -111,7 +111,7 @@ class Master:
     """The state machine."""
 
     def __init__(
-        self, cluster: names.ClusterId, server_id: names.ServerId, served: Served, shelf: encoding.Shelf
+        self, cluster: names.ClusterId, server_id: names.ServerId, served: Served, shelf: encoding.BodyCache
     ) -> None:
         self.served = served
         self.shelf = shelf

@@ -57,7 +57,7 @@ class Relay:
         self,
         me: subscriber.Me,
         content: mirror.Content,
-        shelf: encoding.Shelf,
+        shelf: encoding.BodyCache,
         check: intake.Check,
         floor: names.Version = names.NO_VERSION,
     ) -> None:

@@ -61,11 +61,11 @@ class Home(msgspec.Struct, frozen=True):
     def me(self, kind: messages.ChildKind, context: role.Context) -> subscriber.Me:
         return subscriber.Me(self.identity.cluster, kind, context.role, self.identity.server_id)
 
-    def ground(self, context: role.Context) -> driver.Ground:
+    def ground(self, context: role.Context) -> driver.DriverEnv:
         """Network settings of a link; servers that share one machine dial from their own loopback address."""
         address = context.address
         shared = bool(address) and ipaddress.ip_address(address).is_loopback
-        return driver.Ground(context.clock, context.random, self.own, address if shared else None)
+        return driver.DriverEnv(context.clock, context.random, self.own, address if shared else None)
 
 
 def find(context: role.Context) -> Home:
@@ -127,9 +127,9 @@ def check(body: bytes) -> intake.Refusal | None:
     return authorization.unreadable(body)
 
 
-def shelf_of(digest: names.Digest, body: bytes | None) -> encoding.Shelf:
+def shelf_of(digest: names.Digest, body: bytes | None) -> encoding.BodyCache:
     """A shelf with one body, or an empty one."""
-    shelf = encoding.Shelf()
+    shelf = encoding.BodyCache()
     if body is not None:
         shelf.add(digest, body)
     return shelf

@@ -66,7 +66,7 @@ class Follower:
         self._reader = authorization.Reader()
         keyring = signing.Keyring.trusting(identity.trust, identity.cluster)
         content = mirror.Content(mirror.SignedTrust(identity.trust, keyring.body))
-        self.intake = intake.Intake(content, encoding.Shelf(), identity.cluster, lambda _body: None)
+        self.intake = intake.Intake(content, encoding.BodyCache(), identity.cluster, lambda _body: None)
         self.intake.led = True
         me = subscriber.Me(identity.cluster, messages.ChildKind.NODE, identity.node, names.ServerId(""))
         self.subscriber = subscriber.Subscriber(me, self.intake, identity.boot)

@@ -38,7 +38,7 @@ class Node:
                 given.cluster, given.server, given.node, given.boot, given.trust, given.socket
             )
         )
-        ground = driver.Ground(self._clock, self._random, None)
+        ground = driver.DriverEnv(self._clock, self._random, None)
         self._driver = driver.Driver(self._follower, ground, self._perform)
         memory = disk.DirectoryDisk(given.node_directory)
         self._marks = ready_marks.Marks(pathlib.Path(given.node_directory))

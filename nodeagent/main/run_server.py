@@ -62,7 +62,7 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
     trust = mend_identity.mend(layout, identity, shell.open_book(layout))
     joined = mend_identity.JOINED.decode(root.read(authority.JOINED_FILE) or b"[]")
     system = clock.SystemClock()
-    ground = driver.Ground(
+    ground = driver.DriverEnv(
         system, clock.SystemRandom(), credentials.Credentials(identity, system), local_address
     )
     parents = tuple(hop.Parent(names.ServerName(""), address, port) for address, port in joined)

@@ -40,7 +40,7 @@ class Renewing:
     def __init__(
         self,
         layout: settings.Layout,
-        ground: driver.Ground,
+        ground: driver.DriverEnv,
         machine: core.Shell,
         used: driver.Driver,
         ask: Ask,

@@ -60,7 +60,7 @@ class Shell:
         self,
         me: subscriber.Me,
         content: mirror.Content,
-        shelf: encoding.Shelf,
+        shelf: encoding.BodyCache,
         boot: int,
         joined: tuple[hop.Parent, ...],
         floor: names.Version = names.NO_VERSION,

@@ -61,7 +61,7 @@ class Place(msgspec.Struct, frozen=True):
     trust: bytes
     """The signed `trust` of the identity; the ledger may have a newer one."""
     joined: tuple[hop.Parent, ...]
-    ground: driver.Ground
+    ground: driver.DriverEnv
     launcher: effects.Launcher
 
 
@@ -70,7 +70,7 @@ def open_book(layout: settings.Layout) -> ledger.Ledger:
     return ledger.Ledger(disk.DirectoryDisk(layout.ledger))
 
 
-def load(place: Place, book: ledger.Ledger) -> tuple[mirror.Content, encoding.Shelf, names.Version]:
+def load(place: Place, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
     """Load and verify the stored configuration; a part that cannot be verified or read is ignored, and fetched again.
 
     The third value is the lowest version that may be accepted.
@@ -78,7 +78,7 @@ def load(place: Place, book: ledger.Ledger) -> tuple[mirror.Content, encoding.Sh
     stored = book.load()
     keyring = signing.Keyring.trusting(place.trust, place.identity.cluster)
     first = mirror.Content(mirror.SignedTrust(place.trust, keyring.body))
-    shelf = encoding.Shelf()
+    shelf = encoding.BodyCache()
     try:
         content = mirror.from_ledger({mirror.TRUST_KEY: place.trust, **stored.objects}, keyring)
     except errors.SignatureError as problem:

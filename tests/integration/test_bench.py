@@ -178,7 +178,7 @@ def test_documents_have_the_size_asked_for_and_differ() -> None:
 
 
 def test_the_rounds_hold_all_revisions() -> None:
-    wish = run.Wish(
+    wish = run.ChangeRequest(
         sites=1, agents=1, document_bytes=4096, changes=("full",), revisions=5, mode="propagation", tls=False,
         processes=1, directory=None,
     )  # fmt: skip

@@ -61,11 +61,11 @@ class Leaf:
             content = content.take(mirror.verify(admission, keyring))
         self._seq = 0
         me = subscriber.Me(identity.cluster, messages.ChildKind.SHELL, "", identity.server_id)
-        taking = intake.Intake(content, encoding.Shelf(), identity.cluster, lambda _body: None)
+        taking = intake.Intake(content, encoding.BodyCache(), identity.cluster, lambda _body: None)
         self.machine = subscriber.Subscriber(me, taking, boot=1)
         own = credentials.Credentials(identity, CLOCK)
         self.driver = driver.Driver(
-            _Quiet(self.machine), driver.Ground(CLOCK, RANDOM, own, address), self._perform
+            _Quiet(self.machine), driver.DriverEnv(CLOCK, RANDOM, own, address), self._perform
         )
         self.view = role.View(names.NO_VERSION, names.Digest(""), b"")
 

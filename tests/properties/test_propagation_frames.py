@@ -101,7 +101,7 @@ BODY = st.one_of(
 
 def pieces(body: bytes, base: bytes | None) -> list[messages.Chunk]:
     """As a parent sends them to a child that asks for one after the other."""
-    shelf = encoding.Shelf()
+    shelf = encoding.BodyCache()
     digest = encoding.digest_of(body)
     shelf.add(digest, body)
     known = ""

@@ -34,7 +34,7 @@ class Issue:
         target = objects.Target(1, revision, pointer, None, names.RolloutId("ro"), 1)
         self.record = mirror.SignedRecord(SIGNER.sign(objects.Kind.RECORD, objects.encode(record)), record)
         self.target = mirror.SignedTarget(SIGNER.sign(objects.Kind.TARGET, objects.encode(target)), target)
-        self.shelf = encoding.Shelf()
+        self.shelf = encoding.BodyCache()
         self.shelf.add(self.digest, self.body)
 
     def offer(self, *, inline: bool) -> messages.Offer:
@@ -59,7 +59,7 @@ TAKING_STEP = st.tuples(
 
 @given(st.lists(TAKING_STEP, max_size=30))
 def test_what_is_accepted_never_falls_and_always_has_its_body(steps: list[tuple[str, Issue, int]]) -> None:
-    taking = intake.Intake(NOTHING, encoding.Shelf(), CLUSTER, lambda _body: None)
+    taking = intake.Intake(NOTHING, encoding.BodyCache(), CLUSTER, lambda _body: None)
     tickets: list[int] = []
     accepted: list[names.Version] = []
     for word, issue, number in steps:
@@ -92,7 +92,7 @@ def test_what_is_accepted_never_falls_and_always_has_its_body(steps: list[tuple[
 
 @given(st.permutations(ISSUES))
 def test_in_whatever_order_they_come_the_newest_is_accepted_in_the_end(order: list[Issue]) -> None:
-    taking = intake.Intake(NOTHING, encoding.Shelf(), CLUSTER, lambda _body: None)
+    taking = intake.Intake(NOTHING, encoding.BodyCache(), CLUSTER, lambda _body: None)
     for issue in order:
         for output in taking.offered(LINK, issue.offer(inline=True)):
             if isinstance(output, events.Store):
@@ -122,7 +122,7 @@ def hello(number: int, known: int) -> messages.Hello:
 def test_a_child_is_offered_each_newer_target_once_and_nothing_older(
     steps: list[tuple[int, int, Issue]],
 ) -> None:
-    shelf = encoding.Shelf()
+    shelf = encoding.BodyCache()
     for issue in ISSUES:
         shelf.add(issue.digest, issue.body)
     admit = publisher.Admit(publisher.Scope.SERVER, names.ServerName("n1"))
@@ -207,7 +207,7 @@ class Parents:
 @given(st.lists(MOOD, min_size=1, max_size=4), st.integers(0, 3), st.floats(0.0, 60.0))
 def test_a_parent_that_answers_is_found(moods: list[str], good: int, good_at: float) -> None:
     me = subscriber.Me(CLUSTER, messages.ChildKind.NODE, "web1@n1", names.ServerId(""))
-    taking = intake.Intake(NOTHING, encoding.Shelf(), CLUSTER, lambda _body: None)
+    taking = intake.Intake(NOTHING, encoding.BodyCache(), CLUSTER, lambda _body: None)
     child = subscriber.Subscriber(me, taking, 1)
     parents = Parents(moods, good, good_at)
     now = 0.0

@@ -127,8 +127,8 @@ class Cluster:
         record, target = self.pair(revision, self.digest, len(self.body))
         return mirror.Content(self.trust, target, record, dict(self.admissions))
 
-    def shelf(self) -> encoding.Shelf:
-        made = encoding.Shelf()
+    def shelf(self) -> encoding.BodyCache:
+        made = encoding.BodyCache()
         for digest, body in self.shelf_bodies.items():
             made.add(digest, body)
         return made

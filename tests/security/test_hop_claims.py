@@ -340,7 +340,7 @@ def test_a_child_that_withholds_a_body_does_not_keep_it_from_its_parent(made: cl
     outputs = cluster.hear(served, up, offer, 10.0)
     assert cluster.said(outputs, messages.Pull) == [pull]
     assert any(isinstance(one, events.Send) and one.links == (up,) for one in outputs)
-    shelf = encoding.Shelf()
+    shelf = encoding.BodyCache()
     shelf.add(encoding.digest_of(body), body)
     chunk = shelf.chunk(encoding.digest_of(body), "", 0)
     assert chunk is not None

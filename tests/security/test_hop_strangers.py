@@ -74,7 +74,7 @@ class Stage:
         self.made = made
         self.machine = machine
         own = made.identity(name, WALL)
-        ground = driver.Ground(
+        ground = driver.DriverEnv(
             clock.SystemClock(),
             clock.SystemRandom(),
             credentials.Credentials(own, clock.SystemClock()),

@@ -101,7 +101,7 @@ class Silent:
 @contextlib.asynccontextmanager
 async def parent_of(own: credentials.Credentials) -> AsyncIterator[tuple[Silent, serve.Server]]:
     machine = Silent()
-    ground = driver.Ground(clock.SystemClock(), clock.SystemRandom(), own)
+    ground = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), own)
     one = driver.Driver(machine, ground, lambda _output: None)
     server = await one.listen(ADDRESS, 0)
     try:
@@ -146,7 +146,7 @@ def test_a_child_leaves_a_parent_whose_certificate_is_of_a_ca_that_has_gone(
         rotation = Rotation()
         server = await serve.serve(ADDRESS, 0, rotation.own(rotation.old, PARENT), Told())
         own, machine = rotation.own(rotation.new, CHILD), Silent()
-        ground = driver.Ground(clock.SystemClock(), clock.SystemRandom(), own)
+        ground = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), own)
         one = driver.Driver(machine, ground, lambda _output: None)
         parent = events.Parent(names.ServerName("parent"), ADDRESS, server.port)
         one.act((events.Dial(1, parent, 0.0),))

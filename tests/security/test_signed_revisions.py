@@ -89,7 +89,7 @@ def targets(record: bytes) -> Mapping[str, bytes]:
 
 def taken(*raws: bytes) -> tuple[list[object], mirror.Content, str]:
     """What a child says and holds in the end, and what it complains of."""
-    shelf = encoding.Shelf()
+    shelf = encoding.BodyCache()
     shelf.add(DIGEST, BODY)
     trust = mirror.SignedTrust(sign(MIC, TRUST, "trust"), TRUST)
     child = intake.Intake(mirror.Content(trust), shelf, CLUSTER, lambda _body: None)

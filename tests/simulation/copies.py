@@ -9,12 +9,12 @@ from coordinator.trust import signing
 from tests.simulation import office
 
 
-def load(trust: bytes, book: ledger.Ledger) -> tuple[mirror.Content, encoding.Shelf, names.Version]:
+def load(trust: bytes, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
     """The own copy of a tier, as every production tier loads it: what has lost its body counts as not there."""
     stored = book.load()
     keyring = signing.Keyring.trusting(trust, office.CLUSTER)
     content = mirror.from_ledger({mirror.TRUST_KEY: trust, **stored.objects}, keyring)
-    shelf = encoding.Shelf()
+    shelf = encoding.BodyCache()
     body = book.body(content.digest) if content.target is not None else None
     if body is None:
         return mirror.Content(content.trust, None, None, content.admissions), shelf, stored.accepted

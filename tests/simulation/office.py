@@ -24,7 +24,7 @@ class Office:
     """See the module."""
 
     def __init__(self, checks: checkers.Checks, mic: objects.ParentAddress) -> None:
-        self.shelf = encoding.Shelf()
+        self.shelf = encoding.BodyCache()
         self.term = 0
         self.seen: Mapping[names.ServerId, convergence.Seen] = {}
         self.maintained: set[names.ServerId] = set()

@@ -43,8 +43,8 @@ class Place:
         self.base = base
         self.file = base / "members.file"
 
-    def ground(self, name: str) -> handover.Ground:
-        return handover.Ground(settings.Layout(self.base / name), clock.SystemClock(), clock.SystemRandom())
+    def ground(self, name: str) -> handover.StoreEnv:
+        return handover.StoreEnv(settings.Layout(self.base / name), clock.SystemClock(), clock.SystemRandom())
 
     def make(self) -> None:
         first = server_commands_bootstrap.First(
@@ -61,7 +61,7 @@ class Place:
         anyio.run(self._plant, at, made, held)
 
     async def _plant(
-        self, at: handover.Ground, made: server_commands_bootstrap.Made, held: authority.Authority
+        self, at: handover.StoreEnv, made: server_commands_bootstrap.Made, held: authority.Authority
     ) -> None:
         here = server_state.load(at.layout, at.clock)
         data = here.root.read(bootstrap.FILE)

@@ -35,7 +35,7 @@ WARNINGS = 40  # overridden rules that are listed, with an example each
 Refusals = tuple[transition.Refusal, ...]
 
 
-class Wish(msgspec.Struct, frozen=True):
+class ChangeRequest(msgspec.Struct, frozen=True):
     """A request to make a document active, with its conditions."""
 
     prepared: document_source.Prepared
@@ -82,10 +82,10 @@ async def apply(
         return await made_active(ctx, caller, wish(ready, arguments, request))
 
 
-def wish(ready: document_source.Prepared, arguments: apitypes_base.Apply, request: str) -> Wish:
+def wish(ready: document_source.Prepared, arguments: apitypes_base.Apply, request: str) -> ChangeRequest:
     """The wish that an apply request stands for."""
     digests = (arguments.if_digest, arguments.if_base_digest)
-    return Wish(
+    return ChangeRequest(
         ready,
         arguments.message,
         arguments.if_revision,
@@ -109,12 +109,14 @@ async def rollback(
         return await made_active(ctx, caller, await wish_back(ctx, arguments, request))
 
 
-async def wish_back(ctx: context.RequestContext, arguments: apitypes_base.Rollback, request: str) -> Wish:
+async def wish_back(
+    ctx: context.RequestContext, arguments: apitypes_base.Rollback, request: str
+) -> ChangeRequest:
     """The wish that a rollback stands for. Raises `NotFoundError`, `InvalidError`."""
     to = arguments.to or request_rollout.back(ctx)
     if not to:
         raise errors.NotFoundError("there is no revision before the active one")
-    return Wish(
+    return ChangeRequest(
         document_source.as_written_now(ctx, await document_source.of_revision(ctx, to)),
         arguments.message or f"rollback to revision {to}",
         arguments.if_revision,
@@ -191,7 +193,7 @@ def repeated(
 
 
 async def made_active(
-    ctx: context.RequestContext, caller: context.Caller, wish: Wish
+    ctx: context.RequestContext, caller: context.Caller, wish: ChangeRequest
 ) -> apitypes_base.Applied:
     """Plan and commit; `turn` must be held. Checks for a repetition again: the same request may have been applied during the planning."""
     ctx.may_change()
@@ -220,7 +222,7 @@ async def made_active(
 
 
 async def activate(
-    ctx: context.RequestContext, caller: context.Caller, wish: Wish, made: transition.Plan
+    ctx: context.RequestContext, caller: context.Caller, wish: ChangeRequest, made: transition.Plan
 ) -> None:
     """Commit the planned change as the next revision; `turn` must be held. Raises `ConflictError` while another one is
     let out, and what a commit raises.
@@ -240,7 +242,9 @@ async def activate(
     ctx.owed = ctx.owed or not change.publish
 
 
-async def permitted(ctx: context.RequestContext, caller: context.Caller, wish: Wish) -> transition.Plan:
+async def permitted(
+    ctx: context.RequestContext, caller: context.Caller, wish: ChangeRequest
+) -> transition.Plan:
     """The plan, where its base is the expected one and no rule refuses it. Raises `ConflictError`, `RefusedError`."""
     check_base(ctx.past, wish)
     made = await planned(ctx, caller, wish.prepared, back=wish.back)
@@ -253,7 +257,7 @@ async def permitted(ctx: context.RequestContext, caller: context.Caller, wish: W
     return made
 
 
-def check_base(past: state.Past, wish: Wish) -> None:
+def check_base(past: state.Past, wish: ChangeRequest) -> None:
     """Raises `ConflictError` where the base is not the expected one."""
     base = past.version
     moved = wish.if_revision and wish.if_revision != base.revision
@@ -312,7 +316,7 @@ def _missing(past: state.Past, document: model.Document) -> tuple[str, ...]:
 
 
 async def _change(
-    ctx: context.RequestContext, caller: context.Caller, wish: Wish, summary: change_summary.Summary
+    ctx: context.RequestContext, caller: context.Caller, wish: ChangeRequest, summary: change_summary.Summary
 ) -> context.Change:
     """The whole transaction of a new revision."""
     past, ready = ctx.past, wish.prepared
@@ -361,7 +365,7 @@ async def _change(
 
 
 def _trial(
-    ctx: context.RequestContext, caller: context.Caller, wish: Wish, version: names.Version
+    ctx: context.RequestContext, caller: context.Caller, wish: ChangeRequest, version: names.Version
 ) -> state_records.Trial | None:
     if not wish.confirm_s:
         return None
@@ -377,7 +381,7 @@ def _takes_away(expanded: expansion.Expanded, caller: context.Caller) -> bool:
 
 
 def _signed(
-    ctx: context.RequestContext, caller: context.Caller, wish: Wish, expanded: expansion.Expanded
+    ctx: context.RequestContext, caller: context.Caller, wish: ChangeRequest, expanded: expansion.Expanded
 ) -> tuple[mirror.Content, state_records.Rollout]:
     """The signed record, target and admissions of the next revision, and its rollout."""
     past, ready = ctx.past, wish.prepared
@@ -425,7 +429,7 @@ def _prepared(past: state.Past, ready: document_source.Prepared) -> objects.Reco
     return held.record if held is not None and held.record.digest == ready.digest else None
 
 
-def record(ctx: context.RequestContext, caller: context.Caller, wish: Wish) -> objects.Record:
+def record(ctx: context.RequestContext, caller: context.Caller, wish: ChangeRequest) -> objects.Record:
     """The record of the new revision. A prepared one keeps its number, and its message where the request has none;
     author and time are those of the activation.
     """
@@ -480,3 +484,6 @@ def _overtaken(ctx: context.RequestContext, past: state.Past) -> tuple[state_rec
             now, state=convergence.RolloutState.SUPERSEDED, overtaken=now.overtaken or str(now.state)
         )
     return (now,)
+
+
+Wish = ChangeRequest  # the name in release 0.2.0

@@ -144,7 +144,9 @@ async def look(
 # --- the transaction --------------------------------------------------------------------------------------------------
 
 
-async def change(ctx: context.RequestContext, caller: context.Caller, wish: apply.Wish) -> context.Change:
+async def change(
+    ctx: context.RequestContext, caller: context.Caller, wish: apply.ChangeRequest
+) -> context.Change:
     past, ready, target = ctx.past, wish.prepared, ctx.past.content.target
     assert target is not None
     record = apply.record(ctx, caller, wish)

@@ -128,7 +128,7 @@ async def issue(
     body = model.canonical(step.document)
     texts = held.texts if step.document == held.goal else ()
     ready = document_source.Prepared(step.document, body, model.digest(body), (), texts)
-    wish = apply.Wish(
+    wish = apply.ChangeRequest(
         ready,
         message(head, step),
         *(0, 0, ("", "")),

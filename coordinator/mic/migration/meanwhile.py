@@ -48,7 +48,9 @@ def described(held: migrations.Held) -> str:
     return f"the migration {head.id} of {head.author}" + (f" ({head.message})" if head.message else "")
 
 
-async def apply(ctx: context.RequestContext, caller: context.Caller, wish: config_apply.Wish) -> base.Applied:
+async def apply(
+    ctx: context.RequestContext, caller: context.Caller, wish: config_apply.ChangeRequest
+) -> base.Applied:
     """Make an ordinary change. Raises `ConflictError`, `InvalidError`, and what `config.apply.apply` raises."""
     async with ctx.turn:
         held = under_way(ctx)

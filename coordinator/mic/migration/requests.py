@@ -196,7 +196,7 @@ def _repeated(ctx: context.RequestContext, caller: context.Caller, request: str)
 
 
 async def _begin(
-    ctx: context.RequestContext, caller: context.Caller, wish: config_apply.Wish, choice: _Choice
+    ctx: context.RequestContext, caller: context.Caller, wish: config_apply.ChangeRequest, choice: _Choice
 ) -> base.Applied:
     """Start the migration and take its first step, where nothing must be waited for."""
     async with ctx.turn:

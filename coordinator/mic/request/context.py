@@ -188,7 +188,7 @@ class RequestContext:
         """By rollout, the monotonic second of its activation by this process."""
         self.outlines: dict[names.Digest, names.Digest] = {}
         """By digest of a document, the digest of its outline, which the rules of change read."""
-        self.shelf = encoding.Shelf()
+        self.shelf = encoding.BodyCache()
         if past.body:
             self.shelf.add(past.content.digest, past.body)
         self.master = master.Master(means.cluster, means.server_id, self.served(), self.shelf)

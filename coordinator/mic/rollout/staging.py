@@ -76,7 +76,10 @@ def _traceparent(caller: context.Caller, held: records.Staged) -> str:
 
 
 async def _begin(
-    ctx: context.RequestContext, caller: context.Caller, wish: config_apply.Wish, arguments: base.Apply
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    wish: config_apply.ChangeRequest,
+    arguments: base.Apply,
 ) -> base.Applied:
     past, ready = ctx.past, wish.prepared
     if past.staged is not None and past.staged.under_way and past.staged.digest == ready.digest:
@@ -115,7 +118,7 @@ async def _begin(
 def _staged(
     ctx: context.RequestContext,
     caller: context.Caller,
-    wish: config_apply.Wish,
+    wish: config_apply.ChangeRequest,
     asked: tuple[base.Apply, transition.Plan, names.Version],
 ) -> records.Staged:
     """Raises `UsageError`, `RefusedError`."""
@@ -220,7 +223,10 @@ def described(ctx: context.RequestContext, held: records.Staged, asked_for: Sequ
 
 
 async def _change(
-    ctx: context.RequestContext, caller: context.Caller, wish: config_apply.Wish, held: records.Staged
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    wish: config_apply.ChangeRequest,
+    held: records.Staged,
 ) -> context.Change:
     """The prepared revision, unless it is prepared already, and its stages."""
     traced = revision_traces.begun(held.version.revision, caller, ctx.clock.monotonic())
@@ -247,7 +253,7 @@ async def activate(ctx: context.RequestContext, held: records.Staged) -> None:
     traced = await revision_traces.of_revision(ctx, held.version.revision)
     cause = "" if traced is None else traced.cause
     caller = context.Caller(held.author, "rollout in stages", base.Verb.APPLY, held.request, trace=cause)
-    wish = config_apply.Wish(
+    wish = config_apply.ChangeRequest(
         ready,
         held.message,
         held.base.revision,

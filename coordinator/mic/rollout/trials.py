@@ -152,7 +152,7 @@ async def _revert(ctx: context.RequestContext, trial: records.Trial) -> None:
         message = (
             f"revision {trial.version.revision} was not confirmed within {durations.written(trial.seconds)}"
         )
-        wish = config_apply.Wish(
+        wish = config_apply.ChangeRequest(
             ready, message, 0, 0, ("", ""), dry_run=False, request="", back=True, ending=True
         )
         made = await plan.plan(ctx, ready)

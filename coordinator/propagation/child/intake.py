@@ -59,7 +59,7 @@ class Intake:
     def __init__(
         self,
         content: mirror.Content,
-        shelf: encoding.Shelf,
+        shelf: encoding.BodyCache,
         cluster: names.ClusterId,
         check: Check,
         *,

@@ -152,7 +152,7 @@ class Holding:
             self.frame = (chunk.digest, self._came.frame if self._came is not None else b"")
         return body
 
-    def teach(self, shelf: encoding.Shelf, own: names.Digest) -> None:
+    def teach(self, shelf: encoding.BodyCache, own: names.Digest) -> None:
         """In a relay, keep the encoding in which the body came, to forward it; `own` is the active body here."""
         if self._came is not None:
             shelf.learn(self._came, own)

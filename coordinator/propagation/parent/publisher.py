@@ -74,7 +74,7 @@ class Publisher:
         cluster: names.ClusterId,
         server_id: names.ServerId,
         content: mirror.Content,
-        shelf: encoding.Shelf,
+        shelf: encoding.BodyCache,
         authorize: Authorize,
     ) -> None:
         self.children: dict[names.LinkId, Child] = {}

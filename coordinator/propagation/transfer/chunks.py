@@ -27,7 +27,7 @@ class _Pull(msgspec.Struct, frozen=True):
 class Pieces:
     """The pending pulls, and the chunks that are being sent."""
 
-    def __init__(self, shelf: encoding.Shelf) -> None:
+    def __init__(self, shelf: encoding.BodyCache) -> None:
         self._shelf = shelf
         self._queue: deque[tuple[names.LinkId, _Pull]] = deque()
         self._sending: dict[names.LinkId, float] = {}

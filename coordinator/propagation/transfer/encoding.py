@@ -77,7 +77,7 @@ def decode(data: bytes, base: bytes | None, size_bytes: int) -> bytes:
     return body
 
 
-class Shelf:
+class BodyCache:
     """The bodies in memory by digest, with their latest encodings."""
 
     def __init__(self) -> None:
@@ -241,3 +241,6 @@ class Assembly:
             self.trail = ()
             raise errors.ProtocolError("body has another digest than its record")
         return body
+
+
+Shelf = BodyCache  # the name in release 0.2.0

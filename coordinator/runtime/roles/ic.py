@@ -248,7 +248,7 @@ def _any_document(_body: bytes) -> intake.Refusal | None:
     return None
 
 
-def _mirror(here: server_state.Home, book: ledger.Ledger) -> tuple[mirror.Content, encoding.Shelf]:
+def _mirror(here: server_state.Home, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache]:
     """The verified mirror; what the server has accepted and the mirror lacks is added durably. Raises `DamagedError`."""
     content, body = _own(here, book)
     added = _newer(here, content, book.load())

@@ -201,11 +201,11 @@ def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
     )
 
 
-def _ground(directory: str | None) -> "handover.Ground":
+def _ground(directory: str | None) -> "handover.StoreEnv":
     from coordinator.host import clock  # noqa: PLC0415 as above
     from coordinator.runtime.store import handover  # noqa: PLC0415
 
-    return handover.Ground(_store(directory).layout, clock.SystemClock(), clock.SystemRandom())
+    return handover.StoreEnv(_store(directory).layout, clock.SystemClock(), clock.SystemRandom())
 
 
 @store.command()

@@ -138,7 +138,7 @@ async def _state(store: etcd.EtcdStore) -> mvcc.State:
 
 
 def share(
-    ground: handover.Ground,
+    ground: handover.StoreEnv,
     used: access.Access,
     wanted: dict[names.ServerName, str],
     output: pathlib.Path | None,

@@ -99,7 +99,7 @@ async def _query(
     here: server_state.Home, clock: effects.Clock, random: effects.Random, place: Place
 ) -> Told | None:
     content = msgspec.structs.replace(here.content, target=None, record=None)
-    shelf = encoding.Shelf()
+    shelf = encoding.BodyCache()
     taking = intake.Intake(
         content, shelf, here.identity.cluster, server_state.check, own=here.identity.server_id
     )
@@ -111,7 +111,7 @@ async def _query(
         if isinstance(output, events.Accepted):
             enough.set()
 
-    used = driver.Driver(machine, driver.Ground(clock, random, here.own), perform)
+    used = driver.Driver(machine, driver.DriverEnv(clock, random, here.own), perform)
     parent = events.Parent(place.server, place.address, limits.PORT_SHELL)
     try:
         used.act(machine.machine.follow((parent,), clock.monotonic()))

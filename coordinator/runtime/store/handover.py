@@ -54,7 +54,7 @@ class _File(msgspec.Struct, frozen=True, array_like=True):
     content: HandOver
 
 
-class Ground(msgspec.Struct, frozen=True):
+class StoreEnv(msgspec.Struct, frozen=True):
     """The server on which the command runs."""
 
     layout: settings.Layout
@@ -85,7 +85,7 @@ def decode(data: bytes) -> HandOver:
 
 
 def hand_over(
-    ground: Ground, wanted: dict[names.ServerName, str], output: pathlib.Path | None
+    ground: StoreEnv, wanted: dict[names.ServerName, str], output: pathlib.Path | None
 ) -> Iterator[str]:
     """Lines. Raises `NotFoundError`, `InUseError`, `RefusedError`, `UsageError`, `NoQuorumError`, `DamagedError`."""
     here = server_state.load(ground.layout, ground.clock)
@@ -122,7 +122,7 @@ def hand_over(
 
 
 async def _sealed(
-    ground: Ground,
+    ground: StoreEnv,
     here: server_state.Home,
     wanted: dict[names.ServerName, str],
     part: pathlib.Path,
@@ -241,7 +241,7 @@ def write(
 
 
 def begin(
-    ground: Ground, cluster: names.ClusterId, member: str, members: tuple[str, ...], data: bytes
+    ground: StoreEnv, cluster: names.ClusterId, member: str, members: tuple[str, ...], data: bytes
 ) -> None:
     """Create the new group's member beside the store. Raises `DamagedError`."""
     shutil.rmtree(ground.next, ignore_errors=True)
@@ -251,7 +251,7 @@ def begin(
         recovery.begin_from(held, journal.Identity(cluster, member, members), ground.random, loaded)
 
 
-def join(ground: Ground, content: HandOver) -> Iterator[str]:
+def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
     """Become the member that the file names for this server; can be repeated.
 
     Lines. Raises `IdentityError` where it names none, `InUseError` where a store exists that was not handed over.
@@ -273,7 +273,7 @@ def join(ground: Ground, content: HandOver) -> Iterator[str]:
     yield f"member    {own.member} of {len(seats)}"
 
 
-def _make_way(ground: Ground, cluster: names.ClusterId, member: str) -> bool:
+def _make_way(ground: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
     """Move a sealed store aside; False where the new member exists already."""
     member_setup.finish(ground.layout.store)
     if not ground.layout.store.exists():
@@ -315,7 +315,7 @@ def keep_authority(here: server_state.Home, given: authority.Authority) -> None:
         given.save(here.root)
 
 
-async def serve(ground: Ground) -> names.Version | None:
+async def serve(ground: StoreEnv) -> names.Version | None:
     """Run the member until a revision places mic on this server, which then runs it; returns that revision."""
     here = server_state.load(ground.layout, ground.clock)
     if placed(here):
@@ -342,3 +342,6 @@ def placed(here: server_state.Home) -> bool:
 
 def _short(member: str) -> str:
     return member.partition("/")[0]
+
+
+Ground = StoreEnv  # the name in release 0.2.0

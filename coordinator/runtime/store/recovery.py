@@ -79,7 +79,7 @@ class Found(msgspec.Struct, frozen=True):
 
 
 def look(
-    ground: handover.Ground,
+    ground: handover.StoreEnv,
     file: pathlib.Path | None,
     addresses: Sequence[str] = (),
     into: access.Access | None = None,
@@ -164,7 +164,7 @@ def _places(best: Source | None, here: server_state.Home) -> list[fleet_query.Pl
 
 
 def _stored(
-    ground: handover.Ground, here: server_state.Home, file: pathlib.Path | None, into: access.Access | None
+    ground: handover.StoreEnv, here: server_state.Home, file: pathlib.Path | None, into: access.Access | None
 ) -> tuple[mvcc.State, log.Position, str]:
     """The state of the snapshot or of the local store; an empty one and the reason where neither can be read."""
     if file is not None:
@@ -218,7 +218,7 @@ def _of_seed(here: server_state.Home) -> tuple[Source, ...]:
     return (Source("the seed of init", bootstrap.content(first, here.identity.cluster), first.body),)
 
 
-def _of_ledgers(ground: handover.Ground, here: server_state.Home) -> Iterator[Source]:
+def _of_ledgers(ground: handover.StoreEnv, here: server_state.Home) -> Iterator[Source]:
     """From the ICs on this server, which mirror the configuration and all admissions."""
     keyring = signing.Keyring.trusting(here.first_trust, here.identity.cluster)
     for head in sorted(ground.layout.state.glob(f"*/{ledger.HEAD}")):
@@ -234,7 +234,7 @@ def _of_ledgers(ground: handover.Ground, here: server_state.Home) -> Iterator[So
 # --- adopting -------------------------------------------------------------------------------------------------------
 
 
-def adopt(ground: handover.Ground, result: Found, into: access.Access | None = None) -> str:
+def adopt(ground: handover.StoreEnv, result: Found, into: access.Access | None = None) -> str:
     """Create a store with the found configuration, in etcd or with one member, and save it as accepted by this
     server; the old store is moved aside.
 
@@ -255,7 +255,7 @@ def adopt(ground: handover.Ground, result: Found, into: access.Access | None = N
         return text
 
 
-def _into_raft(ground: handover.Ground, here: server_state.Home, result: Found, state: mvcc.State) -> str:
+def _into_raft(ground: handover.StoreEnv, here: server_state.Home, result: Found, state: mvcc.State) -> str:
     header = snapshot.Header(snapshot.FORMAT, here.identity.cluster, result.end, ())
     member = ground.random.token(membership.TOKEN_BYTES)
     handover.begin(ground, here.identity.cluster, member, (member,), b"".join(snapshot.encode(header, state)))
@@ -264,7 +264,7 @@ def _into_raft(ground: handover.Ground, here: server_state.Home, result: Found, 
     return text
 
 
-def _put_aside(ground: handover.Ground) -> str:
+def _put_aside(ground: handover.StoreEnv) -> str:
     """Move the files of the built-in engine aside, if there are any."""
     if not ground.layout.store.exists():
         return ""
@@ -276,7 +276,7 @@ def _put_aside(ground: handover.Ground) -> str:
 
 
 def _accepted(
-    ground: handover.Ground, here: server_state.Home, result: Found, held: Mapping[bytes, bytes]
+    ground: handover.StoreEnv, here: server_state.Home, result: Found, held: Mapping[bytes, bytes]
 ) -> None:
     """A server that has lost its own copy would otherwise not start MIC."""
     me = here.identity.server_id
@@ -300,7 +300,7 @@ def _with(state: mvcc.State, operations: tuple[commands.Put, ...]) -> mvcc.State
     return after
 
 
-def _puts(ground: handover.Ground, here: server_state.Home, result: Found) -> tuple[commands.Put, ...]:
+def _puts(ground: handover.StoreEnv, here: server_state.Home, result: Found) -> tuple[commands.Put, ...]:
     best, version = result.best, result.version
     assert best.content.record is not None
     assert best.body is not None

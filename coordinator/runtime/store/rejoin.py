@@ -18,7 +18,7 @@ from coordinator.store.backends.raft.disk import journal
 _WHICH = "the file that `tiercast store members -o` wrote says which members there are"
 
 
-def rejoin(at: handover.Ground, file: pathlib.Path | None) -> Iterator[str]:
+def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
     """Lines. Raises `NotFoundError`, `InUseError` while MIC runs, `RefusedError`, `IdentityError`, `DamagedError`."""
     here = server_state.load(at.layout, at.clock)
     member_setup.finish(at.layout.store)
@@ -41,7 +41,7 @@ def rejoin(at: handover.Ground, file: pathlib.Path | None) -> Iterator[str]:
     yield f"member    {found.member} of {len(found.members)}, without a vote until it has caught up"
 
 
-def _identity(at: handover.Ground) -> journal.Identity:
+def _identity(at: handover.StoreEnv) -> journal.Identity:
     """By the files that are here."""
     try:
         with files.held(at.layout.store) as held:

@@ -28,7 +28,7 @@ class Wire:
         self.frames.append(wire.decode(data[wire.HEADER_BYTES :]))
 
 
-def offer(revision: int, body: bytes, shelf: encoding.Shelf, base: str = "") -> bytes:
+def offer(revision: int, body: bytes, shelf: encoding.BodyCache, base: str = "") -> bytes:
     digest = encoding.digest_of(body)
     shelf.add(digest, body)
     target = objects.Target(
@@ -45,7 +45,7 @@ def test_agents_that_share_the_memory_of_bodies_ack_deltas_too() -> None:
         ends = [Wire() for _ in agents]
         for agent, end in zip(agents, ends, strict=True):
             agent.connection_made(end)  # type: ignore[arg-type]
-        shelf, before = encoding.Shelf(), ""
+        shelf, before = encoding.BodyCache(), ""
         for revision in range(1, 8):
             body = b"".join(b"%d" % (number * number) for number in range(LARGE // 6)) + b"%d" % revision
             data = offer(revision, body, shelf, before)

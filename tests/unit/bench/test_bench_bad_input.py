@@ -220,7 +220,7 @@ class Broken:
 async def test_a_peer_that_fails_is_said_once_and_left_out_of_the_other_rounds(
     tmp_path: pathlib.Path,
 ) -> None:
-    wish = run.Wish(
+    wish = run.ChangeRequest(
         sites=1, agents=1, document_bytes=4096, changes=("full",), revisions=4, mode="propagation", tls=False,
         processes=1, directory=tmp_path,
     )  # fmt: skip

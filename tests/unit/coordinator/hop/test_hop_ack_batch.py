@@ -78,7 +78,7 @@ class Transport:
 def linked(machine: Machine, count: int) -> tuple[driver.Driver, list[link.Link]]:
     """Its driver, and so many children that have been authenticated."""
     made = driver.Driver(
-        machine, driver.Ground(clock.SystemClock(), clock.SystemRandom(), None), lambda _output: None
+        machine, driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), None), lambda _output: None
     )
     links = []
     for number in range(count):

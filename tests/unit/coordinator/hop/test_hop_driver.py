@@ -65,7 +65,7 @@ class Own:
 def test_a_dial_that_breaks_in_an_unforeseen_way_has_failed() -> None:
     async def dial() -> list[object]:
         machine = Machine()
-        ground = driver.Ground(clock.SystemClock(), clock.SystemRandom(), Own())
+        ground = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), Own())
         one = driver.Driver(machine, ground, lambda _output: None)
         one.start()
         with anyio.fail_after(5.0):
@@ -94,7 +94,10 @@ class FullDisk(disk.MemoryDisk):
 
 def driven(machine: Machine, book: ledger.Ledger | None = None) -> driver.Driver:
     return driver.Driver(
-        machine, driver.Ground(clock.SystemClock(), clock.SystemRandom(), Own()), lambda _output: None, book
+        machine,
+        driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), Own()),
+        lambda _output: None,
+        book,
     )
 
 
@@ -171,7 +174,7 @@ def test_nothing_follows_what_failed_within_another_output() -> None:
             performed.append(output)
             one.act((events.Store(1, {}, None, ()),))
 
-        ground = driver.Ground(clock.SystemClock(), clock.SystemRandom(), Own())
+        ground = driver.DriverEnv(clock.SystemClock(), clock.SystemRandom(), Own())
         one = driver.Driver(Machine(), ground, perform, ledger.Ledger(FullDisk(errno.EIO)))
         one.act(("first", "second"))
         told = performed, one.failed.done()

@@ -23,14 +23,14 @@ class Tier:
     """Takes offers, and answers its own pulls by what its parent has; `disk` is what a ledger keeps that keeps no more than it is told."""
 
     def __init__(self) -> None:
-        shelf = encoding.Shelf()
+        shelf = encoding.BodyCache()
         shelf.add(MADE.digest, MADE.body)
         self.disk = {MADE.digest}
         self.room = True
         self.stores: list[events.Store] = []
         self.judging: list[events.Judge] | None = None
         """Where a test wants to answer itself."""
-        self.parent = encoding.Shelf()
+        self.parent = encoding.BodyCache()
         self.intake = intake.Intake(MADE.content, shelf, cluster.CLUSTER, lambda _body: None)
         self.intake.hold()
         assert MADE.content.target is not None

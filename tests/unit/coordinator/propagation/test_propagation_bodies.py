@@ -18,14 +18,14 @@ def touched(old: bytes) -> bytes:
     return old[:100] + b"another" + old[107:]
 
 
-def shelved(*held: bytes) -> encoding.Shelf:
-    shelf = encoding.Shelf()
+def shelved(*held: bytes) -> encoding.BodyCache:
+    shelf = encoding.BodyCache()
     for one in held:
         shelf.add(encoding.digest_of(one), one)
     return shelf
 
 
-def whole(shelf: encoding.Shelf, wanted: bytes, base: bytes) -> messages.Chunk:
+def whole(shelf: encoding.BodyCache, wanted: bytes, base: bytes) -> messages.Chunk:
     chunk = shelf.chunk(encoding.digest_of(wanted), encoding.digest_of(base), 0)
     assert chunk is not None
     return chunk

@@ -26,7 +26,7 @@ class Parent:
     def __init__(self) -> None:
         trust = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ()))
         own = names.ServerId("parent")
-        self.publisher = publisher.Publisher(CLUSTER, own, mirror.Content(trust), encoding.Shelf(), admit)
+        self.publisher = publisher.Publisher(CLUSTER, own, mirror.Content(trust), encoding.BodyCache(), admit)
         self.links = 0
 
     def greet(
@@ -107,7 +107,7 @@ def test_many_children_that_come_again_now_and_then_are_no_twins() -> None:
 
 def test_a_dial_that_is_never_answered_is_not_the_last_one() -> None:
     trust = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ()))
-    taking = intake.Intake(mirror.Content(trust), encoding.Shelf(), CLUSTER, lambda _body: None)
+    taking = intake.Intake(mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None)
     me = subscriber.Me(CLUSTER, messages.ChildKind.NODE, "hello1", names.ServerId(""))
     one = subscriber.Subscriber(me, taking, 1)
     (first,) = one.follow((events.Parent(names.ServerName("s1"), "socket", 0),), 0.0)
@@ -122,7 +122,7 @@ def test_a_dial_that_is_never_answered_is_not_the_last_one() -> None:
 
 def test_a_parent_that_closes_without_a_greeting_is_told_as_one_that_refuses() -> None:
     trust = mirror.SignedTrust(b"", signing.TrustBody(1, 1, (), ()))
-    taking = intake.Intake(mirror.Content(trust), encoding.Shelf(), CLUSTER, lambda _body: None)
+    taking = intake.Intake(mirror.Content(trust), encoding.BodyCache(), CLUSTER, lambda _body: None)
     me = subscriber.Me(CLUSTER, messages.ChildKind.SHELL, "", names.ServerId("s1"))
     one = subscriber.Subscriber(me, taking, 1)
     (first,) = one.follow((events.Parent(names.ServerName("c1"), "10.0.0.1", 7401),), 0.0)

@@ -115,7 +115,7 @@ def without_its_document(made: cluster.Cluster, floor: names.Version, name: str 
     """A ServerShell that starts beside its running node and finds the stored document damaged."""
     me = subscriber.Me(cluster.CLUSTER, cluster.KINDS.SHELL, "", cluster.sid(name))
     left = msgspec.structs.replace(made.own(name), target=None, record=None)
-    shell = core.Shell(me, left, encoding.Shelf(), 2, (), floor)
+    shell = core.Shell(me, left, encoding.BodyCache(), 2, (), floor)
     shell.handle(shell_events.NodeAdopted(cluster.NODE, PROCESS), 0.0)
     return shell
 

@@ -95,7 +95,7 @@ class Stand:
         machine = self.made.shell()
         machine.handle(shell_events.Begin(), 0.0)
         own = credentials.Credentials(authority.Identity.load(self.disk), self.clock)
-        ground = driver.Ground(self.clock, mic_world.Random(), own)
+        ground = driver.DriverEnv(self.clock, mic_world.Random(), own)
         acting = cast("Any", Acting(machine))
         used = servershell_certificate_renewal.Renewing(self.layout, ground, machine, acting, self.ask)
         if new_key is not None:
@@ -273,7 +273,7 @@ async def test_a_clock_that_is_minutes_away_from_mics_is_told(
     machine.handle(events.Heard(link, beat), stand.clock.monotonic())
     stand.clock.ahead_s = ahead_s
     own = credentials.Credentials(authority.Identity.load(stand.disk), stand.clock)
-    ground = driver.Ground(stand.clock, mic_world.Random(), own)
+    ground = driver.DriverEnv(stand.clock, mic_world.Random(), own)
     used = servershell_certificate_renewal.Renewing(
         stand.layout, ground, machine, cast("Any", Acting(machine)), stand.ask
     )
