@@ -1,4 +1,4 @@
-# Prometheus: what to scrape of a system, with a token and the system's CA. docs/operations/monitoring.md tells how.
+# Prometheus: what to scrape of a system, with a token and the system's CA. docs/how-to/monitoring.md tells how.
 global:
   scrape_interval: 15s
 

@@ -1,4 +1,4 @@
-"""A test kit for authors of role types: a worker node that runs one role without a system. docs/roles.md explains it.
+"""A test kit for authors of role types: a worker node that runs one role without a system. docs/reference/roles.md explains it.
 
     with testing.Node(TYPE, tmp_path) as node:
         node.start({"port": 9000})

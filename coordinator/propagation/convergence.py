@@ -9,7 +9,7 @@ servers never block.
 
 Laws: an ack for another version or digest never counts; `ready <= reachable <= asked`; rows and link losses in any order
 that keeps each link's own order end in the same picture.
-Sync words are those of docs/glossary.md; counts are kept as rows come in, so that a row costs the same at ten
+Sync words are those of docs/reference/glossary.md; counts are kept as rows come in, so that a row costs the same at ten
 servers and at ten thousand.
 """
 

@@ -1,4 +1,4 @@
-"""The words for the state of a server and of a rollout, as docs/glossary.md describes them."""
+"""The words for the state of a server and of a rollout, as docs/reference/glossary.md describes them."""
 
 import enum
 from collections.abc import Mapping

@@ -1,7 +1,7 @@
 """Our state machine and our etcd backend answer as etcd does: generated histories, and leases by scripted cases.
 
 What etcd's own client is told (in a process of its own, see `tests/support/etcd_reference.py`) is told to `mvcc` and to the backend
-too; results, revisions, versions and refusals must be the same. The differences that are kept stand in docs/store.md.
+too; results, revisions, versions and refusals must be the same. The differences that are kept stand in docs/design/store.md.
 """
 
 import base64

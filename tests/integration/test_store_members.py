@@ -1,6 +1,6 @@
 """Three MICs over one store, as real processes: handed over from one member, the active one frozen and killed, two of three lost.
 
-Whatever an operator does is typed as docs/operations/store.md has it.
+Whatever an operator does is typed as docs/how-to/store.md has it.
 """
 
 import os

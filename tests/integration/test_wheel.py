@@ -94,7 +94,7 @@ def test_the_demo_of_the_wheel_has_its_document_there(installed: pathlib.Path) -
 
 @pytest.mark.timeout(480)
 def test_the_tour_works_outside_of_a_checkout(installed: pathlib.Path, short: pathlib.Path) -> None:
-    found = TOUR.search((tree.ROOT / "docs" / "tour.md").read_text(encoding="utf-8"))
+    found = TOUR.search((tree.ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8"))
     assert found is not None
     lines = [line for line in found[1].splitlines() if not line.startswith(". .venv/bin/activate")]
     assert len(lines) > 15

@@ -1,4 +1,4 @@
-"""What must be true at every moment (docs/reliability.md, I1 to I8), checked where the world sees it happen.
+"""What must be true at every moment (docs/design/reliability.md, I1 to I8), checked where the world sees it happen.
 
 A violation raises `ViolationError` at the event that shows it, so that the run ends there.
 """

@@ -1,4 +1,4 @@
-"""One member to three, to five, and back to one, on servers that run; typed as docs/operations/store.md has it."""
+"""One member to three, to five, and back to one, on servers that run; typed as docs/how-to/store.md has it."""
 
 import pathlib
 import time

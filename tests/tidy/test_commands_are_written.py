@@ -1,4 +1,4 @@
-"""Commands and pages agree: every command and option stands in docs/commands.md, and no page names one that does not exist.
+"""Commands and pages agree: every command and option stands in docs/reference/commands.md, and no page names one that does not exist.
 
 The page below its line of `MARK` is what the commands say of themselves. After a change that is meant:
 `TIERCAST_REWRITE_GOLDEN=1 pytest tests/tidy/test_commands_are_written.py`, then read the difference.
@@ -16,7 +16,7 @@ import click
 from coordinator.cli import main
 from tests.tidy import tree
 
-PAGE = tree.ROOT / "docs" / "commands.md"
+PAGE = tree.ROOT / "docs" / "reference" / "commands.md"
 MARK = "<!-- from here on: what the commands say of themselves -->\n"
 BENCH = "bench"
 """Told in a page of its own, by name."""

@@ -1,4 +1,4 @@
-"""docs/document.md holds: its tables of fields are what the code says, and every example does what the page says of it.
+"""docs/reference/document.md holds: its tables of fields are what the code says, and every example does what the page says of it.
 
 After a change of fields that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/tidy/test_document_page.py`.
 """
@@ -19,7 +19,7 @@ from coordinator.config.reading import yaml_text
 from coordinator.host import role_types
 from tests.tidy import tree
 
-PAGE = tree.ROOT / "docs" / "document.md"
+PAGE = tree.ROOT / "docs" / "reference" / "document.md"
 TEXT = PAGE.read_text(encoding="utf-8")
 TABLES = re.compile(r"(<!-- fields: ([\w ]+) -->\n)(.*?)(<!-- end -->)", re.DOTALL)
 BLOCKS = re.compile(r"^```yaml\n(.*?)^```", re.MULTILINE | re.DOTALL)

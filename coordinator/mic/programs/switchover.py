@@ -67,7 +67,7 @@ def _contest(ctx: context.RequestContext, caller: context.Caller, group: str) ->
     if any(one.group == group for one in roles):
         raise errors.RefusedError(
             f"the group {group} has no second instance to switch to",
-            hint="two of its roles need a `standby` command and a server, see docs/programs.md",
+            hint="two of its roles need a `standby` command and a server, see docs/reference/programs.md",
         )
     named = next((one for one in roles if one.name == group), None)
     if named is None:
