@@ -1,0 +1,16 @@
+"""Computes the delays between repeated attempts. Callers add their own jitter, so this module stays deterministic."""
+
+import itertools
+from collections.abc import Iterator
+
+_DOUBLINGS_MAX = 64  # enough to reach any limit, and far below the exponent at which a float overflows
+
+
+def delay_s(failures: int, first_s: float, limit_s: float) -> float:
+    """Return `first_s`, doubled once for each earlier failure, but at most `limit_s`."""
+    return min(limit_s, first_s * 2.0 ** min(failures, _DOUBLINGS_MAX))
+
+
+def delays_s(first_s: float, limit_s: float) -> Iterator[float]:
+    """Yield the delay before each further attempt, without end."""
+    return (delay_s(failures, first_s, limit_s) for failures in itertools.count())

@@ -1,0 +1,33 @@
+"""Formats counts and lists of names for messages and command output."""
+
+from collections.abc import Iterable
+
+NAMES_LISTED = 5
+"""The number of names that a message lists before it only counts the rest."""
+
+
+def count(number: int, singular: str, plural: str = "") -> str:
+    """Return a number with its noun, such as `1 server` or `1,200 servers`."""
+    return f"{number:,} {singular if number == 1 else plural or f'{singular}s'}"
+
+
+def and_more(omitted: int, singular: str = "") -> str:
+    """Return `and 3 more` or `and 3 more lines`, or an empty string if nothing was omitted."""
+    if omitted <= 0:
+        return ""
+    return f"and {count(omitted, f'more {singular}')}" if singular else f"and {omitted:,} more"
+
+
+def listing(
+    items: Iterable[str], limit: int = NAMES_LISTED, *, total: int | None = None, separator: str = ", "
+) -> str:
+    """Join the first `limit` items and count the rest, as in `a, b and 3 more`.
+
+    Pass `total` if `items` is already a sample of a longer list.
+    """
+    everything = list(items)
+    listed = everything[:limit]
+    rest = and_more((len(everything) if total is None else total) - len(listed))
+    if not rest or not listed:
+        return separator.join(listed) or rest
+    return separator.join(listed) + (" " if separator == ", " else separator) + rest
