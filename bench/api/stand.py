@@ -106,7 +106,7 @@ class Stand:
 
     def everyone(self, *, linked: bool) -> None:
         """Rows of one IC: all servers ready and linked, or all disconnected."""
-        picture, content = self.served.ctx.master.convergence, self.served.ctx.past.content
+        picture, content = self.served.ctx.master.convergence, self.served.ctx.state.content
         self._epochs += 1
         epoch = names.Epoch(1, self._epochs)
         ack = messages.AckState(
@@ -115,11 +115,11 @@ class Stand:
         self._ready = linked
         rows = [messages.Row(server_id, linked, ack) for server_id in picture.asked]
         picture.rows(LINK, True, rows, CLOCK.monotonic())
-        self.served.ctx.news.notify()
+        self.served.ctx.notifier.notify()
 
     def one_changes(self) -> None:
         """Send one server's ack."""
-        picture, content = self.served.ctx.master.convergence, self.served.ctx.past.content
+        picture, content = self.served.ctx.master.convergence, self.served.ctx.state.content
         self._epochs += 1
         self._ready = not self._ready
         level = messages.Level.READY if self._ready else messages.Level.APPLIED
@@ -127,11 +127,11 @@ class Stand:
             content.version, content.digest, level, messages.Outcome.OK, names.Epoch(1, self._epochs)
         )
         picture.row(LINK, messages.Row(next(iter(picture.asked)), True, ack), CLOCK.monotonic())
-        self.served.ctx.news.notify()
+        self.served.ctx.notifier.notify()
 
     def some_change(self, count: int) -> None:
         """Send acks of so many servers: the next ones each time, each in another state than before."""
-        picture, content = self.served.ctx.master.convergence, self.served.ctx.past.content
+        picture, content = self.served.ctx.master.convergence, self.served.ctx.state.content
         servers = tuple(picture.asked)
         self._epochs += 1
         epoch = names.Epoch(1, self._epochs)
@@ -142,7 +142,7 @@ class Stand:
             rows.append(messages.Row(servers[at % len(servers)], True, ack))
         self._next += count
         picture.rows(LINK, False, rows, CLOCK.monotonic())
-        self.served.ctx.news.notify()
+        self.served.ctx.notifier.notify()
 
     async def ask(self, verb: base.Verb, request: msgspec.Struct) -> bytes:
         """Send a request as WS does. Raises `AssertionError` where MIC refuses."""
@@ -164,7 +164,7 @@ async def standing_mic(active: model.Document) -> AsyncIterator[Stand]:
     held = authority.create_authority(CLUSTER, CLOCK.wall())
     token = tokens.new_token(RANDOM)
     first = bootstrap.first_objects(held, bootstrap.First(FIRST, C1), active, token, CLOCK.wall())
-    means = context.Means(CLUSTER, FIRST, C1, held, role_types.load, CLOCK, RANDOM)
+    means = context.Dependencies(CLUSTER, FIRST, C1, held, role_types.load, CLOCK, RANDOM)
     remembered = startup.Memory(high_water_mark.HighWater(Disk()), first, None)
     opened = await startup.open_mic(means, memory.MemoryStore(CLOCK), remembered)
     opened.attach(_nobody)

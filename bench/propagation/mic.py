@@ -40,11 +40,11 @@ class RequestContext(context.RequestContext):
 
     def __init__(self, ctx: context.RequestContext, participants: roster.Roster) -> None:
         self._expanded, self._everyone = participants.expanded(), dict(participants.must_ack())
-        super().__init__(ctx.means, ctx.store, ctx.office, ctx.past, "")
+        super().__init__(ctx.deps, ctx.store, ctx.office, ctx.state, "")
         self.mark = ctx.mark
 
     def served(self) -> master.Served:
-        return master.Served(self.past.content, self._expanded, self.past.rollout, self._everyone)
+        return master.Served(self.state.content, self._expanded, self.state.rollout, self._everyone)
 
 
 class Watched:
@@ -55,7 +55,7 @@ class Watched:
         self._ctx = ctx
         self.converged = asyncio.Event()
         self.converged_at = 0.0
-        self._wanted = ctx.past.version
+        self._wanted = ctx.state.version
 
     @property
     def deadline(self) -> float:
@@ -92,7 +92,7 @@ class Watched:
 
 async def opened(participants: roster.Roster, directory: pathlib.Path) -> RequestContext:
     """An active MIC with a new store and an admission for every agent."""
-    means = context.Means(
+    means = context.Dependencies(
         participants.cluster,
         roster.MIC_ID,
         roster.MIC,
@@ -114,14 +114,14 @@ async def opened(participants: roster.Roster, directory: pathlib.Path) -> Reques
     ctx = RequestContext((await startup.open_mic(means, held, memory)).ctx, participants)
     admissions = participants.admissions()
     for start in range(0, len(admissions), _SEATS_AT_ONCE):
-        async with ctx.turn:
+        async with ctx.write_lock:
             await ctx.commit(servers_admissions.change(ctx, admissions[start : start + _SEATS_AT_ONCE]))
     return ctx
 
 
 def activation(ctx: context.RequestContext, body: bytes, document: expansion.Expanded) -> context.Change:
     """The transaction of an apply: record, target, body, rollout, notes and audit, conditional on the target."""
-    past, digest = ctx.past, model.digest(body)
+    past, digest = ctx.state, model.digest(body)
     before = past.content.target
     assert before is not None
     version = names.Version(past.version.generation, past.version.revision + 1)
@@ -192,9 +192,9 @@ def prepared(path: str) -> Prepared:
 async def publish(ctx: RequestContext, watched: Watched, ready: Prepared) -> dict[str, object]:
     """Publish one revision; measures from the document in memory to the last ack."""
     body, document = ready
-    watched.want(names.Version(ctx.past.version.generation, ctx.past.version.revision + 1))
+    watched.want(names.Version(ctx.state.version.generation, ctx.state.version.revision + 1))
     began = drivers.CLOCK.monotonic()
-    async with ctx.turn:
+    async with ctx.write_lock:
         await ctx.commit(activation(ctx, body, document))
     published = drivers.CLOCK.monotonic()
     await watched.until()
@@ -219,7 +219,7 @@ def acks(judged: convergence.Convergence) -> int:
 async def rested(ctx: RequestContext) -> int:
     """Commits so far, including the one with the result of the last rollout. Raises `TimeoutError`."""
     async with asyncio.timeout(RESTED_S):
-        while (last := ctx.past.rollouts.get(ctx.past.rollout)) is not None and last.converged_ms is None:  # noqa: ASYNC110 that commit has no event
+        while (last := ctx.state.rollouts.get(ctx.state.rollout)) is not None and last.converged_ms is None:  # noqa: ASYNC110 that commit has no event
             await asyncio.sleep(LOOK_S)
     return (await ctx.store.status()).revision
 

@@ -26,7 +26,7 @@ class PassingOn:
     """The state machine for a driver, and what its outputs need."""
 
     def __init__(
-        self, cluster: names.ClusterId, server: names.ServerId, past: state.Past, clock: effects.Clock
+        self, cluster: names.ClusterId, server: names.ServerId, past: state.State, clock: effects.Clock
     ) -> None:
         shelf = encoding.BodyCache()
         shelf.add(past.content.digest, past.body)

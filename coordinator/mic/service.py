@@ -69,9 +69,9 @@ class _Noticing:
         if picture.index == index:
             return outputs
         if picture.summary.state is state:
-            self._ctx.news.progressed()
+            self._ctx.notifier.progressed()
         else:
-            self._ctx.news.notify()
+            self._ctx.notifier.notify()
         return outputs
 
     def drained(self, link: names.LinkId, now: float) -> tuple[object, ...]:
@@ -101,7 +101,7 @@ class Mic:
     @property
     def fallen(self) -> errors.TiercastError | None:
         """The reason why this MIC is ending; None while it is not."""
-        return self.ctx.fallen
+        return self.ctx.step_down_reason
 
     def attach(self, act: Act) -> None:
         """Attach the driver: outputs of the state machine go to `act` from here on."""
@@ -132,8 +132,8 @@ class Mic:
         _LOG.error("needs recovery", reason=reason)
         self.ctx.recovery = reason
         if self.ctx.mark is not None:
-            self.ctx.mark.raise_to(high_water_mark.outdated(self.ctx.past.content, version, reason))
-        self.ctx.news.notify()
+            self.ctx.mark.raise_to(high_water_mark.outdated(self.ctx.state.content, version, reason))
+        self.ctx.notifier.notify()
 
     async def drain(self) -> None:
         """Serve until every linked server has accepted the newest configuration, at most `limits.DRAIN_S`."""
@@ -162,8 +162,8 @@ class Mic:
             tasks.start_soon(self.active_roles.run)
             tasks.start_soon(self.followers.run)
             tasks.start_soon(rollout_trace.keep, self.ctx)
-            while (problem := self.ctx.fallen) is None:
-                await self.ctx.news.changed()
+            while (problem := self.ctx.step_down_reason) is None:
+                await self.ctx.notifier.changed()
             self._dismiss()
             tasks.cancel_scope.cancel()
         assert problem is not None
@@ -182,23 +182,23 @@ class Mic:
         """Wait for the servers of the former MIC: until all are linked, or have had the time for it."""
         with anyio.move_on_after(limits.SILENT_S):
             while not returning.all_linked(self.ctx.master.convergence):
-                await self.ctx.news.wait()
+                await self.ctx.notifier.wait()
                 await anyio.sleep(SETTLE_LOOK_S)  # thousands report within a second
         self.ctx.settled = True
-        self.ctx.news.notify()
+        self.ctx.notifier.notify()
 
     async def _renew(self) -> None:
         """Renew the lease; if that fails in time, this MIC is no longer the active one."""
         held = self.ctx.office
-        while held is not None and self.ctx.fallen is None:
+        while held is not None and self.ctx.step_down_reason is None:
             await anyio.sleep(leadership.RENEW_S)
             try:
                 with anyio.fail_after(held.left_s):
                     await self._renewed(held)
             except TimeoutError:
-                self.ctx.fall(leadership.DeposedError("the lease could not be renewed in time"))
+                self.ctx.step_down(leadership.DeposedError("the lease could not be renewed in time"))
             except errors.TiercastError as problem:
-                self.ctx.fall(problem)
+                self.ctx.step_down(problem)
 
     async def _renewed(self, held: leadership.Office) -> None:
         while True:
@@ -222,9 +222,9 @@ class Mic:
     async def _depart(self) -> None:
         """End once the store moves, and the caller who made it move has the answer."""
         while not self.ctx.moving:
-            await self.ctx.news.changed()
+            await self.ctx.notifier.changed()
         await anyio.sleep(ANSWERED_S)
-        self.ctx.fall(leadership.MovedError("the store moves to other members"))
+        self.ctx.step_down(leadership.MovedError("the store moves to other members"))
 
     async def _count(self) -> None:
         """Count how much of their quota the users' keys use."""
@@ -235,7 +235,7 @@ class Mic:
     async def _freshen(self) -> None:
         count = 0
         while True:
-            held, content = self.ctx.office, self.ctx.past.content
+            held, content = self.ctx.office, self.ctx.state.content
             if held is not None and held.left_s and not self.ctx.recovery:
                 count += 1
                 numbers = content.numbers
@@ -258,10 +258,10 @@ class Mic:
         watcher, rest_s = last_seen.Watcher(self.ctx), limits.SEEN_COMMIT_S
         while True:
             while not watcher.has_news:
-                await self.ctx.news.wait()
+                await self.ctx.notifier.wait()
             with anyio.move_on_after(rest_s):
                 while not rollout.ended(self.ctx):
-                    await self.ctx.news.changed()
+                    await self.ctx.notifier.changed()
             began = self.ctx.clock.monotonic()
             try:
                 await watcher.commit()

@@ -40,7 +40,7 @@ class Memory(msgspec.Struct, frozen=True):
     ledger_body: bytes | None = None
 
 
-async def open_mic(means: context.Means, store: port.Store, memory: Memory) -> service.Mic:
+async def open_mic(means: context.Dependencies, store: port.Store, memory: Memory) -> service.Mic:
     """Acquire leadership over the store, or find that it needs recovery.
 
     Raises `HeldError` where another MIC is active, `NoSpaceError`, what the store raises, `DamagedError`,
@@ -99,7 +99,7 @@ async def _keep(held: leadership.Office) -> None:
 
 def _check_key(ctx: context.RequestContext) -> None:
     """Raises `IdentityError` where children would not trust this server's key."""
-    body = ctx.past.content.trust.content
+    body = ctx.state.content.trust.content
     if ctx.signer.key_id not in {key.id for key in body.keys}.difference(body.retired):
         raise errors.IdentityError(
             "the signing key here is not one that the cluster trusts",
@@ -108,7 +108,7 @@ def _check_key(ctx: context.RequestContext) -> None:
 
 
 def _recovering(
-    means: context.Means, store: port.Store, memory: Memory, past: state.Past | None, reason: str
+    means: context.Dependencies, store: port.Store, memory: Memory, past: state.State | None, reason: str
 ) -> service.Mic:
     """Serve the newest known configuration read-only; the store is not changed."""
     _LOG.error("needs recovery", reason=reason)

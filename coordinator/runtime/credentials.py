@@ -153,13 +153,13 @@ async def rotated(
     ctx: context.RequestContext, what: str, store: port.Store, identity: authority.Identity
 ) -> rotate_keys.Progress:
     """Run `rotate-ca` or `rotate-keys`, or neither, and return the progress. Raises as `rotate_keys` does."""
-    caller = context.Caller("root", f"{ctx.means.server}, local", f"server.{what}", "")
+    caller = context.Caller("root", f"{ctx.deps.server}, local", f"server.{what}", "")
     if what == "rotation":
         return rotate_keys.progress(ctx)
     seats = [membership.seat(member.member) for member in (await store.status()).members]
     members = [seat.server for seat in seats if seat is not None]
-    live = state_membership.by_name(ctx.past.content)
-    placed = (parent.server for parent in topology.services(ctx.past.expanded, core_params.MIC))
+    live = state_membership.by_name(ctx.state.content)
+    placed = (parent.server for parent in topology.services(ctx.state.expanded, core_params.MIC))
     members += [live[name].server_id for name in placed if name in live]
     publics = await rotate_keys.publics(ctx, members, certificates.public_pem(identity.key_pem))
     act = rotate_keys.rotate_ca if what == "rotate-ca" else rotate_keys.rotate_keys

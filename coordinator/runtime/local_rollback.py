@@ -29,13 +29,13 @@ class Undone(msgspec.Struct, frozen=True):
 async def rollback(ctx: context.RequestContext, request: base.Rollback) -> Undone:
     """Roll back. Raises what `apply.rollback` raises."""
     caller = context.Caller(
-        NAME, f"{ctx.means.server}, this machine", VERB, "", entry=document_pair.Entry(local=True)
+        NAME, f"{ctx.deps.server}, this machine", VERB, "", entry=document_pair.Entry(local=True)
     )
     meant = msgspec.structs.replace(request, to=request.to or request_rollout.back(ctx))
     try:
         return Undone(await apply.rollback(ctx, caller, meant), meant.to)
     except errors.TiercastError as refused:
-        if not request.dry_run and ctx.fallen is None and not ctx.recovery:
+        if not request.dry_run and ctx.step_down_reason is None and not ctx.recovery:
             await ctx.audit_refusal(caller, refused.code, refused.message)
         raise
 

@@ -189,11 +189,11 @@ def test_a_hostile_document_is_refused_with_code_and_hint_and_leaves_nothing(
     name: str, verb: str, running: Running
 ) -> None:
     body, kind, status, code = BOMBS[name]
-    before = (len(running.served.ctx.past.drafts), running.served.ctx.past.version)
+    before = (len(running.served.ctx.state.drafts), running.served.ctx.state.version)
     got, told = running.post(f"{CFG}/{verb}", body, kind=kind)
     assert (got, told.code) == (status, code)
     assert told.hint or all(one.message for one in told.errors)
-    assert (len(running.served.ctx.past.drafts), running.served.ctx.past.version) == before
+    assert (len(running.served.ctx.state.drafts), running.served.ctx.state.version) == before
 
 
 FILE = {"name": "a.yaml", "text": "schema: tiercast/1\n"}
@@ -245,7 +245,7 @@ def test_a_source_that_is_not_there_is_told_so(
 
 def test_two_administrators_at_once_do_not_overwrite_each_other(running: Running) -> None:
     """Both saw the same revision; the second is told that its base has moved."""
-    version = running.served.ctx.past.version
+    version = running.served.ctx.state.version
     etag = f'"{version.generation}.{version.revision}"'
     first, second = (
         builders.bent(lambda plain, n=n: plain["sites"]["central"].update(description=f"by {n}"))  # type: ignore[misc]
@@ -270,20 +270,20 @@ def test_a_key_with_another_body_is_refused_and_with_the_same_repeated(path: str
         "revisions": [builders.document(), mic_world.basic()],
     }
     if path == "rollback":
-        back = running.served.ctx.past.version.revision
+        back = running.served.ctx.state.version.revision
         said = [b'{"to": %d}' % back, b'{"to": %d, "message": "other"}' % back]
         change = builders.bent(lambda plain: plain["sites"]["central"].update(description="to go back from"))
         running.post(f"{CFG}/apply", mic_world.file(change).text.encode(), kind="application/json")
     else:
         said = [mic_world.file(one).text.encode() for one in bodies[path]]
     headers = {"Idempotency-Key": f"key-of-{path}", "kind": "application/json"}
-    version = running.served.ctx.past.version.revision
+    version = running.served.ctx.state.version.revision
     first = running.post(f"{CFG}/{path}", said[0], **headers)
     again = running.post(f"{CFG}/{path}", said[0], **headers)
     assert first[0] == again[0] in {200, 201, 202}
     got, told = running.post(f"{CFG}/{path}", said[1], **headers)
     assert (got, told.code, bool(told.hint)) == (422, "reused_key", True)
-    assert running.served.ctx.past.version.revision <= version + 2
+    assert running.served.ctx.state.version.revision <= version + 2
 
 
 def test_every_verb_that_is_described_is_one_of_mic() -> None:

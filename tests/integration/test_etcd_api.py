@@ -125,7 +125,7 @@ async def opened(directory: pathlib.Path) -> AsyncIterator[Shop]:
             world.authority, certificates.public_pem(key), ["127.0.0.1"], ["localhost"], world.clock.wall()
         )
         made = listener.Listener(served)
-        roots = b"".join(served.ctx.past.content.trust.content.roots)
+        roots = b"".join(served.ctx.state.content.trust.content.roots)
         port = await made.listen("127.0.0.1", port, lambda: listener.Tls(cert, key, roots))
         try:
             shop = Shop(world, served, directory, port)

@@ -284,19 +284,19 @@ def test_a_mic_that_comes_back_goes_on_where_it_was_and_a_lost_store_is_served_r
                 leaf.follow("c1", C1, 7401)
                 async with c1.running("mic1", mic.MicRole(), core_params.MicParams()) as first:
                     at = first._running.mic.ctx
-                    await mic_world.until(lambda: at.past.rollouts[at.past.rollout].state == "converged")
+                    await mic_world.until(lambda: at.state.rollouts[at.state.rollout].state == "converged")
                 async with c1.running("mic1", mic.MicRole(), core_params.MicParams()) as second:
                     at = second._running.mic.ctx
                     assert at.office.term == 2
-                    assert at.past.rollouts[at.past.rollout].state == "converged"
-                    assert at.past.seen["central"].servers
+                    assert at.state.rollouts[at.state.rollout].state == "converged"
+                    assert at.state.seen["central"].servers
                     await mic_world.until(lambda: at.master.convergence.summary.ready == 1)
             for file in (c1.directory / "store").iterdir():
                 file.unlink()
             async with c1.running("mic1", mic.MicRole(), core_params.MicParams()) as third:
                 assert third.report().health is role.Health.DEGRADED
                 assert third.report().code == "needs_recovery"
-                assert third._running.mic.ctx.past.version == names.Version(1, 1)
+                assert third._running.mic.ctx.state.version == names.Version(1, 1)
 
     anyio.run(main)
 

@@ -133,6 +133,6 @@ def test_each_number_is_given_once_and_memory_is_what_the_store_gives_anew(acts:
             await play.act(act)
         in_office = max(play.masters, key=lambda one: one.ctx.office.term if one.ctx.office else 0)
         assert in_office.fallen is None
-        assert await state.load(play.world.store, mic_world.CLUSTER) == in_office.ctx.past
+        assert await state.load(play.world.store, mic_world.CLUSTER) == in_office.ctx.state
 
     anyio.run(main)

@@ -76,7 +76,7 @@ class Told:
         token = self.tokens[-8:][which % len(self.tokens[-8:])]
         if verb is Verb.TOKEN_REVOKE:
             asked = apitypes_people.RevokeToken(self.tokens[which % len(self.tokens)].split("_")[1])
-        before, numbered = await self.held(), self.served.ctx.past.audit_next
+        before, numbered = await self.held(), self.served.ctx.state.audit_next
         self.world.clock.now += 40.0  # nobody is slowed down here
         code, answer = await self.world.ask(self.served, verb, asked, token=token)
         after = await self.held()
@@ -84,7 +84,7 @@ class Told:
             assert after == before, "what was refused has changed nothing"
         if isinstance(answer, dict) and "token" in answer:
             self.tokens.append(answer["token"])
-        assert self.served.ctx.past.audit_next - numbered in ({1} if code or after != before else {0, 1})
+        assert self.served.ctx.state.audit_next - numbered in ({1} if code or after != before else {0, 1})
         await self.somebody_enters(after)
         await self.tokens_follow_their_people(after)
 

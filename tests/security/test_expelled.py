@@ -55,12 +55,12 @@ async def test_nothing_that_it_signs_is_heeded_once_the_command_has_returned() -
         code, _ = await world.ask(served, base.Verb.EXPEL, servers.Expel(server="n1"))
         assert code == ""
         assert link not in served.ctx.master.publisher.children
-        before = served.ctx.past.content
+        before = served.ctx.state.content
         for verb, word in _words(server):
             code, data = await served.answered(verb, messages.ChildKind.SHELL, word)
             told = msgspec.json.decode(data)
             assert code == "unauthenticated" or told.get("name") == "n1", (verb, told)
-        assert served.ctx.past.content == before
+        assert served.ctx.state.content == before
         assert await served.ctx.ask(server, "status") == (requests.UNREACHABLE, b"")
         assert server not in {one.id for one in unplaced.views(served.ctx)}
         await _ic_speaks_for(served, tree, server)

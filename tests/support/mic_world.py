@@ -164,7 +164,7 @@ class Tree:
         """Connect the server's ServerShell."""
         self._made += 1
         link = names.LinkId(self._made)
-        admission = self._mic.ctx.past.content.admissions[server]
+        admission = self._mic.ctx.state.content.admissions[server]
         hello = messages.Hello(
             1, CLUSTER, messages.ChildKind.SHELL, "", 1, objects.Numbers(), "", admission.raw, None
         )
@@ -176,7 +176,7 @@ class Tree:
         """Connect the IC of that server, with the links of the given servers."""
         self._made += 1
         link = names.LinkId(self._made)
-        admission = self._mic.ctx.past.content.admissions[server]
+        admission = self._mic.ctx.state.content.admissions[server]
         hello = messages.Hello(
             1, CLUSTER, messages.ChildKind.IC, role, 1, objects.Numbers(), "", admission.raw, None
         )
@@ -194,7 +194,7 @@ class Tree:
     ) -> None:
         """Send a server's ack of the active revision; `roles` are the unhealthy ones."""
         self._epochs += 1
-        content, epoch = self._mic.ctx.past.content, names.Epoch(1, self._epochs)
+        content, epoch = self._mic.ctx.state.content, names.Epoch(1, self._epochs)
         state = messages.AckState(content.version, content.digest, level, outcome, epoch, roles=roles)
         self.feed(events.Heard(self.links[server], messages.Ack(state)))
 
@@ -224,8 +224,10 @@ class World:
         self.requests = 0
 
     @property
-    def means(self) -> context.Means:
-        return context.Means(CLUSTER, FIRST, C1, self.authority, catalogue, self.clock, self.random, CHEAP)
+    def means(self) -> context.Dependencies:
+        return context.Dependencies(
+            CLUSTER, FIRST, C1, self.authority, catalogue, self.clock, self.random, CHEAP
+        )
 
     async def open(self) -> tuple[service.Mic, Tree]:
         remembered = startup.Memory(high_water_mark.HighWater(self.disk), self.seed, self.ledger)
@@ -287,4 +289,4 @@ async def until(holds: Callable[[], object]) -> None:
 
 
 def state_of(served: service.Mic, name: str) -> objects.AdmissionState:
-    return membership.by_name(served.ctx.past.content)[names.ServerName(name)].state
+    return membership.by_name(served.ctx.state.content)[names.ServerName(name)].state

@@ -59,7 +59,7 @@ class Shops:
 
     def checked(self, *troubles: str) -> None:
         """What servers answer when they are asked about the prepared revision."""
-        prepared = self.at.ctx.past.prepared
+        prepared = self.at.ctx.state.prepared
         digest = "" if prepared is None else prepared.record.digest
         told = [{"role": "web1", "code": "port", "message": message} for message in troubles]
         stage = "refused" if troubles else "held"
@@ -68,7 +68,7 @@ class Shops:
 
     @property
     def target(self) -> objects.Target:
-        held = self.at.ctx.past.content.target
+        held = self.at.ctx.state.content.target
         assert held is not None
         return held.content
 

@@ -90,7 +90,7 @@ class User:
     @property
     def uses(self) -> str:
         """The server of the instance that its program is given."""
-        expanded = self.world.ctx.past.expanded
+        expanded = self.world.ctx.state.expanded
         (wanted,) = follower.wanted_roles(expanded, names.ServerName("u1"), self.node, self.active)
         address = wanted.params["command"][1]
         return next(
@@ -99,7 +99,7 @@ class User:
 
     @property
     def node(self) -> names.NodeName:
-        (node,) = topology.nodes(self.world.ctx.past.expanded, names.ServerName("u1"))
+        (node,) = topology.nodes(self.world.ctx.state.expanded, names.ServerName("u1"))
         return node.name
 
 
@@ -177,18 +177,18 @@ class World:
 
         self.ctx: Any = types.SimpleNamespace(
             clock=clock,
-            past=past,
+            state=past,
             recovery="",
-            fallen=None,
+            step_down_reason=None,
             migration=None,
             instances={},
             instance_waits={},
             switchovers={},
             master=types.SimpleNamespace(convergence=types.SimpleNamespace(index=0)),
-            news=types.SimpleNamespace(notify=lambda: None),
+            notifier=types.SimpleNamespace(notify=lambda: None),
             office=types.SimpleNamespace(term=1, left_s=1.0),
             signer=types.SimpleNamespace(sign=lambda _kind, payload: payload),
-            turn=anyio.Lock(),
+            write_lock=anyio.Lock(),
             ask=ask,
             commit=commit,
             store=types.SimpleNamespace(scan=scan),
@@ -213,7 +213,7 @@ class World:
     def move(self) -> None:
         """Another document, in which the other server is the right place."""
         self.best = "n2" if self.best == "n1" else "n1"
-        self.ctx.past.expanded = expansion.expand(self.document())
+        self.ctx.state.expanded = expansion.expand(self.document())
 
     async def step(self) -> None:
         self.now += STEP_S

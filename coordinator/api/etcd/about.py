@@ -57,9 +57,9 @@ async def defragment(call: service.Call) -> Any:
 async def member_list(call: service.Call) -> Any:
     """List every MIC of the document, with the address of its `etcd_port`: clients use them as their endpoints."""
     ctx = call.ctx
-    known = membership.by_name(ctx.past.content)
+    known = membership.by_name(ctx.state.content)
     members = []
-    for placed in topology.instances(ctx.past.expanded, core_params.MIC):
+    for placed in topology.instances(ctx.state.expanded, core_params.MIC):
         assert placed.server is not None, "instances are placed"
         admission = known.get(placed.server)
         port = placed.params.get("etcd_port")

@@ -58,7 +58,7 @@ class ClientCertificates:
             raise errors.NotAllowedError(f"{error.message} (token {identifier})") from error
 
     def _check_server(self, shown: peers.PeerIdentity) -> None:
-        content, server = self._at.past.content, shown.server_id
+        content, server = self._at.state.content, shown.server_id
         own = content.admissions.get(server)
         known = own is not None and own.content.state is not objects.AdmissionState.EXPELLED
         if own is None or not known or server in content.trust.content.revoked:
@@ -68,7 +68,7 @@ class ClientCertificates:
         self._check_issuer(shown.issuer, f"server {server}")
 
     def _check_issuer(self, issuer: str, owner: str) -> None:
-        if issuer not in _issuers(self._at.past.content.trust.content.roots):
+        if issuer not in _issuers(self._at.state.content.trust.content.roots):
             raise errors.NotAllowedError(f"the certificate is of a retired CA ({owner})")
 
 
@@ -80,8 +80,8 @@ def _identified(
     except certificates.UNREADABLE:
         program = None
     if program is None:
-        return tls.identified_pem(pem, ctx.means.cluster, ctx.clock.wall())
-    if program.cluster != ctx.means.cluster:
+        return tls.identified_pem(pem, ctx.deps.cluster, ctx.clock.wall())
+    if program.cluster != ctx.deps.cluster:
         raise errors.IdentityError(f"the certificate is of another cluster (got {program.cluster})")
     return program
 

@@ -212,8 +212,8 @@ async def header(ctx: request_context.RequestContext, make: Any, revision: int =
     """The header of an answer; with `revision` 0 it has the current revision of the store."""
     status: port.StoreStatus = await ctx.store.status()
     return make(
-        cluster_id=number(ctx.means.cluster),
-        member_id=number(ctx.means.server_id),
+        cluster_id=number(ctx.deps.cluster),
+        member_id=number(ctx.deps.server_id),
         revision=revision or status.revision,
         raft_term=status.term or (0 if ctx.office is None else ctx.office.term),
     )

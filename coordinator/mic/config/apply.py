@@ -78,7 +78,7 @@ async def apply(
     if before is not None:
         return before
     ready = await document_source.prepared(ctx, arguments.source)
-    async with ctx.turn:
+    async with ctx.write_lock:
         return await made_active(ctx, caller, wish(ready, arguments, request))
 
 
@@ -102,7 +102,7 @@ async def rollback(
 ) -> apitypes_base.Applied:
     """Create a revision with the document of an old one, through the same plan. Raises what `apply` raises."""
     request = idempotency.digest(caller, arguments)
-    async with ctx.turn:
+    async with ctx.write_lock:
         before = repeated(ctx, caller, request)
         if before is not None:
             return before
@@ -145,7 +145,7 @@ async def plan_of(
 ) -> apitypes_base.Planned:
     """The plan for making this document active; `standing` chooses the refusals that it names."""
     back = bool(request.source.revision)
-    made, base = await planned(ctx, caller, ready, back=back), ctx.past
+    made, base = await planned(ctx, caller, ready, back=back), ctx.state
     if standing is not None:
         made = msgspec.structs.replace(made, refusals=standing(made.refusals))
     if made.verdict != "unchanged" and (reason := freezes.forbidden(ctx, made.difference, ready.document)):
@@ -200,7 +200,7 @@ async def made_active(
     before = repeated(ctx, caller, wish.request)
     if before is not None:
         return before
-    past, ready = ctx.past, wish.prepared
+    past, ready = ctx.state, wish.prepared
     made = await permitted(ctx, caller, wish)
     page = await config_plan.beside(ready, functools.partial(rendering.plan_page, made))
     report = functools.partial(
@@ -214,7 +214,7 @@ async def made_active(
         warnings += tuple(f"{one.rule}: {one.message}" for one in under_way.warnings(past, back=wish.back))
         return report(version=past.version, rollout="", unchanged=False, warnings=warnings)
     await activate(ctx, caller, wish, made)
-    new = ctx.past
+    new = ctx.state
     traceparent = trace_context.of_rollout(caller.trace, new.rollout)
     return report(
         version=new.version, rollout=new.rollout, unchanged=False, warnings=warnings, traceparent=traceparent
@@ -233,7 +233,7 @@ async def activate(
         wish.prepared, functools.partial(change_summary.summary, made.difference)
     )
     change = await _change(ctx, caller, wish, summary)
-    decided = await prepare.decision(ctx, change.past.expanded)
+    decided = await prepare.decision(ctx, change.after.expanded)
     moving = prepare.leaves(decided)
     operations, publish = change.operations + decided, change.publish and not moving
     await ctx.commit(msgspec.structs.replace(change, operations=operations, publish=publish))
@@ -246,7 +246,7 @@ async def permitted(
     ctx: context.RequestContext, caller: context.Caller, wish: ChangeRequest
 ) -> transition.Plan:
     """The plan, where its base is the expected one and no rule refuses it. Raises `ConflictError`, `RefusedError`."""
-    check_base(ctx.past, wish)
+    check_base(ctx.state, wish)
     made = await planned(ctx, caller, wish.prepared, back=wish.back)
     if made.verdict != "unchanged":
         freezes.check(ctx, made, wish.prepared.document)
@@ -257,7 +257,7 @@ async def permitted(
     return made
 
 
-def check_base(past: state.Past, wish: ChangeRequest) -> None:
+def check_base(past: state.State, wish: ChangeRequest) -> None:
     """Raises `ConflictError` where the base is not the expected one."""
     base = past.version
     moved = wish.if_revision and wish.if_revision != base.revision
@@ -301,7 +301,7 @@ def _warned(made: transition.Plan) -> tuple[str, ...]:
     return (*lines, f"and {left} more warnings") if left else tuple(lines)
 
 
-def _missing(past: state.Past, document: model.Document) -> tuple[str, ...]:
+def _missing(past: state.State, document: model.Document) -> tuple[str, ...]:
     """One warning for all servers that are not enrolled yet."""
     known = membership.by_name(past.content)
     missing = sorted(server for server in topology.places(document) if server not in known)
@@ -319,7 +319,7 @@ async def _change(
     ctx: context.RequestContext, caller: context.Caller, wish: ChangeRequest, summary: change_summary.Summary
 ) -> context.Change:
     """The whole transaction of a new revision."""
-    past, ready = ctx.past, wish.prepared
+    past, ready = ctx.state, wish.prepared
     expanded = expansion.expand(ready.document)
     content, rollout = _signed(ctx, caller, wish, expanded)
     assert content.record is not None
@@ -370,7 +370,7 @@ def _trial(
     if not wish.confirm_s:
         return None
     until = ctx.clock.wall() + wish.confirm_s
-    return state_records.Trial(version, ctx.past.version, wish.confirm_s, until, caller.name)
+    return state_records.Trial(version, ctx.state.version, wish.confirm_s, until, caller.name)
 
 
 def _takes_away(expanded: expansion.Expanded, caller: context.Caller) -> bool:
@@ -384,7 +384,7 @@ def _signed(
     ctx: context.RequestContext, caller: context.Caller, wish: ChangeRequest, expanded: expansion.Expanded
 ) -> tuple[mirror.Content, state_records.Rollout]:
     """The signed record, target and admissions of the next revision, and its rollout."""
-    past, ready = ctx.past, wish.prepared
+    past, ready = ctx.state, wish.prepared
     target, wall, held = past.content.target, ctx.clock.wall(), ctx.may_change()
     assert target is not None
     made = record(ctx, caller, wish)
@@ -420,10 +420,10 @@ def _signed(
 
 def new_rollout(ctx: context.RequestContext, revision: int) -> names.RolloutId:
     """An id for the rollout of a revision."""
-    return names.RolloutId(f"r{revision}-{ctx.means.random.token(ROLLOUT_BYTES)}")
+    return names.RolloutId(f"r{revision}-{ctx.deps.random.token(ROLLOUT_BYTES)}")
 
 
-def _prepared(past: state.Past, ready: document_source.Prepared) -> objects.Record | None:
+def _prepared(past: state.State, ready: document_source.Prepared) -> objects.Record | None:
     """The record of the prepared revision, where this document is the prepared one: it keeps its number."""
     held = past.prepared
     return held.record if held is not None and held.record.digest == ready.digest else None
@@ -433,7 +433,7 @@ def record(ctx: context.RequestContext, caller: context.Caller, wish: ChangeRequ
     """The record of the new revision. A prepared one keeps its number, and its message where the request has none;
     author and time are those of the activation.
     """
-    past, ready = ctx.past, wish.prepared
+    past, ready = ctx.state, wish.prepared
     held = _prepared(past, ready)
     return objects.Record(
         past.version.generation,
@@ -468,7 +468,7 @@ async def body(ctx: context.RequestContext, ready: document_source.Prepared) -> 
     return () if there.items else chunks.split(prefix, ready.body)
 
 
-def _overtaken(ctx: context.RequestContext, past: state.Past) -> tuple[state_records.Rollout, ...]:
+def _overtaken(ctx: context.RequestContext, past: state.State) -> tuple[state_records.Rollout, ...]:
     """The rollout that the new one supersedes, if it has not converged before, or was never confirmed."""
     before, trial = past.rollouts.get(past.rollout), past.trial
     unconfirmed = (

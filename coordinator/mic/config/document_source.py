@@ -84,7 +84,7 @@ async def read(ctx: context.RequestContext, files: Sequence[base.File]) -> readi
     data = tuple((file.name, file.text.encode(errors="surrogatepass")) for file in files)
     if sum(len(item) for _, item in data) < INLINE_BYTES:
         return judged(data, lambda: ctx.catalogue)
-    return await anyio.to_process.run_sync(judged, data, ctx.means.catalogues, cancellable=True)
+    return await anyio.to_process.run_sync(judged, data, ctx.deps.catalogues, cancellable=True)
 
 
 def _check_names(called: Sequence[str]) -> None:
@@ -113,7 +113,7 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
 
 def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:
     """With the addresses of the active document as that writes them: another notation is no change."""
-    document = addresses.kept(ctx.past.document, ready.document)
+    document = addresses.kept(ctx.state.document, ready.document)
     if document is ready.document:
         return ready
     body = model.canonical(document)
@@ -138,7 +138,7 @@ async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
     Raises `NotFoundError`, `InvalidError`.
     """
     files = await draft(ctx, draft_id)
-    held = ctx.past.drafts[draft_id]
+    held = ctx.state.drafts[draft_id]
     body = await chunks.read(ctx.store, keys.draft_body(draft_id)) if held.valid else None
     if body is None or model.digest(body) != held.digest:
         return valid(await read(ctx, files))
@@ -152,7 +152,7 @@ async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
 
 async def draft(ctx: context.RequestContext, draft_id: str) -> tuple[base.File, ...]:
     """The files of a draft. Raises `NotFoundError`."""
-    if draft_id not in ctx.past.drafts:
+    if draft_id not in ctx.state.drafts:
         raise errors.NotFoundError(
             f"there is no draft {draft_id[:64]}", hint="upload it again: the oldest drafts go"
         )
@@ -186,8 +186,8 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
         raise errors.NotFoundError(
             f"there is no revision {revision}, or it is not kept any more", hint="tiercast history"
         )
-    held = ctx.past.prepared
-    if revision > ctx.past.version.revision and (held is None or held.record.revision != revision):
+    held = ctx.state.prepared
+    if revision > ctx.state.version.revision and (held is None or held.record.revision != revision):
         raise errors.NotFoundError(
             f"revision {revision} was prepared and withdrawn", hint="apply its document anew"
         )

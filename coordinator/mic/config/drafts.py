@@ -31,7 +31,7 @@ async def upload(
     body = model.canonical(read.document)
     texts = tuple(records.Text(name, text) for name, text in read.texts.items())
     request = idempotency.digest(caller, arguments)
-    async with ctx.turn:
+    async with ctx.write_lock:
         draft = _repeated(ctx, caller, request)
         if draft is None:
             draft = records.Draft(
@@ -48,7 +48,7 @@ def _repeated(ctx: context.RequestContext, caller: context.Caller, request: str)
     """
     if not caller.request:
         return None
-    for draft in ctx.past.drafts.values():
+    for draft in ctx.state.drafts.values():
         if (draft.request, draft.author) == (caller.request, caller.name):
             if draft.request_digest != request:
                 raise idempotency.reused(f"it made {draft.id}")
@@ -59,7 +59,7 @@ def _repeated(ctx: context.RequestContext, caller: context.Caller, request: str)
 def _draft_id(ctx: context.RequestContext) -> names.DraftId:
     """A short id, because people type it; longer where short ones are taken."""
     size = DRAFT_BYTES
-    while (draft_id := names.DraftId(f"d-{ctx.means.random.token(size)}")) in ctx.past.drafts:
+    while (draft_id := names.DraftId(f"d-{ctx.deps.random.token(size)}")) in ctx.state.drafts:
         size += 1
     return draft_id
 
@@ -72,8 +72,8 @@ def _saved(
 ) -> context.Change:
     """`items` is the uploaded text and its canonical form."""
     texts, body = items
-    drafts = {**ctx.past.drafts, draft.id: draft}
-    oldest = sorted(ctx.past.drafts.values(), key=lambda item: item.saved)
+    drafts = {**ctx.state.drafts, draft.id: draft}
+    oldest = sorted(ctx.state.drafts.values(), key=lambda item: item.saved)
     gone = [item.id for item in oldest[: max(0, len(drafts) - DRAFTS_KEPT)]]
     operations: list[commands.Operation] = [
         commands.put(keys.draft(draft.id), records.encode(draft)),
@@ -87,7 +87,7 @@ def _saved(
             commands.delete_prefix(keys.draft_body(old)),
         ]
         del drafts[old]
-    past = msgspec.structs.replace(ctx.past, drafts=drafts)
+    past = msgspec.structs.replace(ctx.state, drafts=drafts)
     return context.Change(tuple(operations), past, caller=caller, detail=f"draft {draft.id}")
 
 
@@ -104,12 +104,12 @@ async def history(
     """Revisions, newest first, by page."""
     await long_poll.until_above(ctx, request.index, request.wait_s)
     limit = min(max(request.limit, 1), PAGE)
-    result = sorted((n for n in ctx.past.records if not request.before or n < request.before), reverse=True)
+    result = sorted((n for n in ctx.state.records if not request.before or n < request.before), reverse=True)
     if request.server:
         return await _history_of(ctx, request.server, result, limit)
     page = result[:limit]
     following = page[-1] if len(result) > limit else 0
-    shown = tuple(_revision(ctx, ctx.past.records[n]) for n in page)
+    shown = tuple(_revision(ctx, ctx.state.records[n]) for n in page)
     return base.HistoryView(shown, following, rollout.back(ctx), long_poll.index(ctx))
 
 
@@ -127,7 +127,7 @@ async def _history_of(
         if len(shown) == limit:
             following = shown[-1].version.revision
             break
-        view = _revision(ctx, ctx.past.records[number])
+        view = _revision(ctx, ctx.state.records[number])
         shown.append(msgspec.structs.replace(view, changed=changed))
     if not shown:
         revision_changes.check_server(ctx, server)
@@ -151,7 +151,7 @@ def _revision(ctx: context.RequestContext, record: objects.Record) -> base.Revis
 
 def _in_stages(ctx: context.RequestContext, version: names.Version) -> str:
     """How a revision stands, or ended, that has only been let out in stages."""
-    held = ctx.past.staged
+    held = ctx.state.staged
     return held.state if held is not None and held.version == version else ""
 
 
@@ -159,19 +159,19 @@ def _state(ctx: context.RequestContext, version: names.Version) -> str:
     """The state of a revision in one word; one that was prepared and withdrawn, or lost by a recovery, may have no
     newer revision.
     """
-    if version == ctx.past.version:
+    if version == ctx.state.version:
         return "active"
-    prepared = ctx.past.prepared
+    prepared = ctx.state.prepared
     if prepared is not None and prepared.record.revision == version.revision:
         return "prepared"
-    return "withdrawn" if version.revision > ctx.past.version.revision else "superseded"
+    return "withdrawn" if version.revision > ctx.state.version.revision else "superseded"
 
 
 async def drafts(
     ctx: context.RequestContext, _caller: context.Caller, _request: views.Drafts
 ) -> views.DraftsView:
     """Drafts, newest first, at most `DRAFTS_KEPT`."""
-    newest = sorted(ctx.past.drafts.values(), key=lambda draft: (-draft.saved, draft.id))
+    newest = sorted(ctx.state.drafts.values(), key=lambda draft: (-draft.saved, draft.id))
     return views.DraftsView(tuple(_draft(draft) for draft in newest))
 
 
@@ -179,9 +179,9 @@ async def show(ctx: context.RequestContext, _caller: context.Caller, request: ba
     """A revision or a draft, with its uploaded text on request. Raises `NotFoundError`."""
     if request.draft:
         files = await document_source.draft(ctx, request.draft)
-        return base.Shown(None, files if request.document else (), _draft(ctx.past.drafts[request.draft]))
-    number = request.revision or ctx.past.version.revision
-    record = ctx.past.records.get(number)
+        return base.Shown(None, files if request.document else (), _draft(ctx.state.drafts[request.draft]))
+    number = request.revision or ctx.state.version.revision
+    record = ctx.state.records.get(number)
     if record is None:
         raise errors.NotFoundError(
             f"there is no revision {number}, or it is not kept any more", hint="tiercast history"
@@ -216,7 +216,7 @@ async def schema(
 async def whoami(ctx: context.RequestContext, caller: context.Caller, _request: kv.Nothing) -> base.Who:
     person = caller.person
     return base.Who(
-        person.name, person.rank.word, ctx.means.cluster, person.domain, ctx.master_domain,
+        person.name, person.rank.word, ctx.deps.cluster, person.domain, ctx.master_domain,
         tuple(map(str, person.scopes)), person.expires, person.first,
     )  # fmt: skip
 

@@ -56,7 +56,7 @@ def _oldest(ctx: context.RequestContext, facts: convergence.Facts, *, leaving: b
             return None
         if ack.outcome is not messages.Outcome.REFUSED:
             oldest = ack.version
-    return oldest.revision if oldest.generation == ctx.past.version.generation else 0
+    return oldest.revision if oldest.generation == ctx.state.version.generation else 0
 
 
 async def held(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
@@ -64,7 +64,7 @@ async def held(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerN
     range.
     """
     result: dict[int, frozenset[names.ServerName]] = {}
-    active, kept = ctx.past.version.revision, sorted(ctx.past.records)
+    active, kept = ctx.state.version.revision, sorted(ctx.state.records)
     for oldest, servers in ranges(ctx).items():
         outlines: set[names.Digest] = set()
         for revision in [n for n in kept if min(oldest, active) <= n <= active]:
@@ -77,7 +77,7 @@ async def held(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerN
 
 async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest | None:
     """The outline of a revision; None where its document has been pruned."""
-    digest = ctx.past.records[revision].digest
+    digest = ctx.state.records[revision].digest
     if digest not in ctx.outlines:
         document = await ctx.document(revision)
         if document is None:
@@ -88,7 +88,7 @@ async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest |
 
 async def live(ctx: context.RequestContext, target: model.Document) -> tuple[transition.Live, ...]:
     """The active document first, then one document per outline, with all servers that may hold one of that outline."""
-    past = ctx.past
+    past = ctx.state
     active = await _outline(ctx, past.version.revision)
     assert active is not None
     revisions, servers = {active: past.version.revision}, {active: frozenset[names.ServerName]()}
@@ -118,10 +118,10 @@ def absent(ctx: context.RequestContext, target: model.Document) -> frozenset[nam
     linked = {server for server, facts in ctx.master.convergence.facts.items() if facts.links}
     there = {
         admission.content.name
-        for admission in ctx.past.content.admissions.values()
+        for admission in ctx.state.content.admissions.values()
         if admission.content.server_id in linked
     }
-    return frozenset({*topology.places(target), *topology.places(ctx.past.document)} - there)
+    return frozenset({*topology.places(target), *topology.places(ctx.state.document)} - there)
 
 
 def older(ctx: context.RequestContext) -> dict[names.ServerName, int]:
@@ -144,9 +144,9 @@ async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
     """
     move = await prepare.ready(ctx)
     if move is not None:
-        return frozenset(ctx.past.content.admissions[seat.server].content.name for seat in move.seats)
+        return frozenset(ctx.state.content.admissions[seat.server].content.name for seat in move.seats)
     status = await ctx.store.status()
-    admissions = ctx.past.content.admissions
+    admissions = ctx.state.content.admissions
     if status.shared:
         return await _placed(ctx)
     seats = [membership.seat(member.member) for member in status.members]
@@ -154,7 +154,7 @@ async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
     for seat in seats:
         admitted = None if seat is None else admissions.get(seat.server)
         if seat is None:
-            result.add(ctx.means.server)
+            result.add(ctx.deps.server)
         else:
             result.add(names.ServerName(seat.server) if admitted is None else admitted.content.name)
     return frozenset(result)
@@ -162,13 +162,13 @@ async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
 
 async def _placed(ctx: context.RequestContext) -> frozenset[names.ServerName]:
     """Servers that have the settings of the external engine; this one alone, where they were never distributed."""
-    admissions = ctx.past.content.admissions
+    admissions = ctx.state.content.admissions
     result = {
         names.ServerId(item.key.removeprefix(keys.MEMBERS).decode())
         for item in (await ctx.store.scan(keys.MEMBERS)).items
     }
     known = {server: admission.content.name for server, admission in admissions.items()}
-    return frozenset({known.get(server, names.ServerName(server)) for server in result} or {ctx.means.server})
+    return frozenset({known.get(server, names.ServerName(server)) for server in result} or {ctx.deps.server})
 
 
 async def plan(
@@ -182,7 +182,7 @@ async def plan(
         ready.document,
         ctx.catalogue,
         absent=away,
-        unenrolled=away.difference(state_membership.by_name(ctx.past.content)),
+        unenrolled=away.difference(state_membership.by_name(ctx.state.content)),
         members=await members(ctx),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
         entry=entry or document_pair.Entry(),
@@ -192,6 +192,6 @@ async def plan(
     return await beside(ready, make)
 
 
-async def beside(ready: document_source.Prepared | state.Past, make: Callable[[], _Made]) -> _Made:
+async def beside(ready: document_source.Prepared | state.State, make: Callable[[], _Made]) -> _Made:
     """Compute a value from a document; for a large one in a thread."""
     return make() if len(ready.body) < LARGE_BYTES else await anyio.to_thread.run_sync(make)

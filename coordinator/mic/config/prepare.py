@@ -43,7 +43,7 @@ async def _prepare(
         return repeated
     ready = await document_source.prepared(ctx, arguments.source)
     wish = apply.wish(ready, arguments, request)
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         repeated = _repeated(
             ctx, caller, request
@@ -51,7 +51,7 @@ async def _prepare(
         if repeated is not None:
             return repeated
         under_way.check_steps(ctx)
-        past = ctx.past
+        past = ctx.state
         apply.check_base(past, wish)
         if past.prepared is not None and past.prepared.record.digest == ready.digest:
             return _answer(ctx, past.prepared.record, _NO_TEXT, unchanged=True)
@@ -65,8 +65,8 @@ async def _prepare(
             )
         under_way.check(ctx)
         await ctx.commit(await change(ctx, caller, wish))
-        assert ctx.past.prepared is not None
-        return _answer(ctx, ctx.past.prepared.record, page, unchanged=False)
+        assert ctx.state.prepared is not None
+        return _answer(ctx, ctx.state.prepared.record, page, unchanged=False)
 
 
 def _repeated(
@@ -92,13 +92,13 @@ async def withdraw(
     Raises `NotFoundError`, `ConflictError`, `ReusedKeyError`, and what a commit raises.
     """
     request = idempotency.digest(caller, arguments)
-    async with ctx.turn:
+    async with ctx.write_lock:
         held = ctx.may_change()
         idempotency.activation(ctx, caller, request)
         repeated = idempotency.preparation(ctx, caller, request)
         if repeated is not None:
             return apitypes_prepare.Withdrawn(repeated.version.revision)
-        past = ctx.past
+        past = ctx.state
         if past.prepared is None or past.content.target is None:
             raise errors.NotFoundError("no revision is prepared")
         if arguments.revision not in {0, past.prepared.record.revision}:
@@ -130,11 +130,11 @@ async def look(
     ctx: context.RequestContext, _caller: context.Caller, _request: apitypes_prepare.Look
 ) -> apitypes_prepare.PreparedView:
     """The progress of the prepared revision at every server, and the problems found. Raises `NotFoundError`."""
-    prepared = ctx.past.prepared
+    prepared = ctx.state.prepared
     if prepared is None:
         raise errors.NotFoundError("no revision is prepared", hint="tiercast apply --prepare FILES")
     await prepare_status.ask(ctx, prepared)
-    if ctx.past.prepared is not prepared:
+    if ctx.state.prepared is not prepared:
         raise errors.NotFoundError(
             f"revision {prepared.record.revision} is not prepared any more", hint="tiercast history"
         )
@@ -147,7 +147,7 @@ async def look(
 async def change(
     ctx: context.RequestContext, caller: context.Caller, wish: apply.ChangeRequest
 ) -> context.Change:
-    past, ready, target = ctx.past, wish.prepared, ctx.past.content.target
+    past, ready, target = ctx.state, wish.prepared, ctx.state.content.target
     assert target is not None
     record = apply.record(ctx, caller, wish)
     noted, past = idempotency.remembered(past, caller, wish.request, _version(record), record.digest)
@@ -187,7 +187,7 @@ def _answer(
     ctx: context.RequestContext, record: objects.Record, page: rendering.Rendered, *, unchanged: bool
 ) -> apitypes_prepare.Prepared:
     return apitypes_prepare.Prepared(
-        _version(record), record.digest, ctx.past.version, unchanged, page.text, page.left_out
+        _version(record), record.digest, ctx.state.version, unchanged, page.text, page.left_out
     )
 
 

@@ -97,7 +97,7 @@ def view(ctx: context.RequestContext, prepared: state_state.Prepared) -> prepare
     return prepare.PreparedView(
         version=names.Version(record.generation, record.revision),
         digest=digest,
-        base=ctx.past.version,
+        base=ctx.state.version,
         counts=counts,
         servers=tuple(worst[:NAMED]),
         left_out=max(0, len(worst) - NAMED),

@@ -66,7 +66,7 @@ async def waited(ctx: context.RequestContext) -> bool:
     with anyio.move_on_after(PATIENCE_S):
         while missing & present(ctx):
             with anyio.move_on_after(LOOK_S):
-                await ctx.news.wait()
+                await ctx.notifier.wait()
     return True
 
 

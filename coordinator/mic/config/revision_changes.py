@@ -26,7 +26,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> change_summ
     noted = await chunks.read(ctx.store, keys.changes(revision))
     if noted is not None:
         return _SUMMARY.decode(noted)
-    if revision not in ctx.past.records:
+    if revision not in ctx.state.records:
         return None
     before, after = await ctx.body(rollout.parent(ctx, revision)), await ctx.body(revision)
     if before is None or after is None or len(after) > plan.LARGE_BYTES:
@@ -37,7 +37,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> change_summ
 
 def check_server(ctx: context.RequestContext, name: str) -> None:
     """Raises `NotFoundError` where no server has that name, or had it in a document that is known here."""
-    known = {*membership.by_name(ctx.past.content), *ctx.past.document.servers}
+    known = {*membership.by_name(ctx.state.content), *ctx.state.document.servers}
     if names.ServerName(name) not in known:
         raise errors.NotFoundError(
             f"there is no server {name[:64]}", hint=findings.near(name[:64], list(known), "tiercast servers")

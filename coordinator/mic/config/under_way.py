@@ -27,18 +27,18 @@ def check(ctx: context.RequestContext, *, back: bool = False) -> None:
 
     `back`: the change is a rollback, which may end a revision that needs a confirmation.
     """
-    reason, hint = _found(ctx.past, back=back)
+    reason, hint = _found(ctx.state, back=back)
     if reason:
         raise errors.ConflictError(reason, hint=hint)
 
 
-def warnings(past: state.Past, *, back: bool = False) -> tuple[transition.Warned, ...]:
+def warnings(past: state.State, *, back: bool = False) -> tuple[transition.Warned, ...]:
     """For a plan: one where `check` would refuse the change."""
     reason, hint = _found(past, back=back)
     return (transition.Warned("waits", f"{reason}: {hint}"),) if reason else ()
 
 
-def _found(past: state.Past, *, back: bool) -> tuple[str, str]:
+def _found(past: state.State, *, back: bool) -> tuple[str, str]:
     """The change that is under way, and what to do; both are empty where there is none."""
     held, trial = past.staged, past.trial
     if held is not None and held.under_way:
@@ -53,7 +53,7 @@ def _found(past: state.Past, *, back: bool) -> tuple[str, str]:
     return "", ""
 
 
-def unconfirmed(past: state.Past) -> tuple[str, ...]:
+def unconfirmed(past: state.State) -> tuple[str, ...]:
     """A warning where the active revision goes back without a confirmation."""
     if past.trial is None or not past.trial.under_way:
         return ()
@@ -75,8 +75,8 @@ def check_steps(ctx: context.RequestContext) -> None:
 
 
 def ended(
-    past: state.Past, version: names.Version, trial: records.Trial | None
-) -> tuple[tuple[commands.Operation, ...], state.Past]:
+    past: state.State, version: names.Version, trial: records.Trial | None
+) -> tuple[tuple[commands.Operation, ...], state.State]:
     """What the next revision ends, and the trial that it begins; `past` is the state after it."""
     staged, before, operations = past.staged, past.trial, list[commands.Operation]()
     if staged is not None and staged.under_way and staged.version == version:

@@ -21,7 +21,7 @@ async def warnings(
 ) -> tuple[transition.Warned, ...]:
     """One for each revision."""
     found: dict[int, undone.Found] = {}
-    number, past = ctx.past.version.revision, ctx.past
+    number, past = ctx.state.version.revision, ctx.state
     for _ in range(LOOKED_AT):
         parent = request_rollout.parent(ctx, number)
         before, after = await ctx.body(parent), await ctx.body(number)
@@ -59,7 +59,7 @@ def _settled(known: undone.Found, held: frozenset[undone.Place]) -> undone.Found
 
 
 def _told(ctx: context.RequestContext, number: int, places: tuple[undone.Place, ...]) -> transition.Warned:
-    record = ctx.past.records[number]
+    record = ctx.state.records[number]
     more = f" and {len(places) - NAMED} more" if len(places) > NAMED else ""
     why = f" ({record.message})" if record.message else ""
     told = ", ".join(map(undone.told, places[:NAMED]))

@@ -35,13 +35,13 @@ def _found(
     ctx: context.RequestContext, difference: diff.Difference, document: model.Document
 ) -> tuple[str, str]:
     """The reason, and the frozen site; both are empty where nothing forbids it, the site where everything is frozen."""
-    current = holds.in_force(ctx.past.holds, ctx.clock.wall(), holds.FREEZE)
+    current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
     for one in current:
         if not one.site:
             return f"all changes are frozen {holds.told(one)}", ""
     if not current:
         return "", ""
-    found = reached(ctx.past.document, document, difference)
+    found = reached(ctx.state.document, document, difference)
     for one in current:
         what = found.get(names.SiteName(one.site), found.get(None))
         if what:

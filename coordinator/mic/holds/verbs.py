@@ -31,7 +31,7 @@ async def listed(
 
 def views(ctx: context.RequestContext) -> tuple[apitypes_holds.Hold, ...]:
     """The first to end first."""
-    current = sorted(holds.in_force(ctx.past.holds, ctx.clock.wall()), key=lambda one: one.until)
+    current = sorted(holds.in_force(ctx.state.holds, ctx.clock.wall()), key=lambda one: one.until)
     return tuple(msgspec.convert(msgspec.structs.asdict(one), apitypes_holds.Hold) for one in current)
 
 
@@ -42,7 +42,7 @@ async def maintain(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.Maintain
 ) -> apitypes_holds.Holds:
     """Begin or prolong the maintenance of servers and sites. Raises `UsageError`, `NotFoundError`, `NoSpaceError`."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         until, message = _lasting(ctx, request.until, request.seconds, request.message)
         meant = _meant(ctx, request.names)
@@ -60,11 +60,11 @@ async def end_maintenance(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.EndMaintenance
 ) -> apitypes_holds.Holds:
     """End it before its time. Raises `NotFoundError` where there is none."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         current = {
             (one.server, one.site)
-            for one in holds.in_force(ctx.past.holds, ctx.clock.wall(), holds.MAINTENANCE)
+            for one in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.MAINTENANCE)
         }
         meant = [_held(name, current) for name in dict.fromkeys(request.names)]
         if not meant:
@@ -89,8 +89,8 @@ def _held(name: str, current: Iterable[_Subject]) -> _Subject:
 
 def _meant(ctx: context.RequestContext, words: Iterable[str]) -> list[_Subject]:
     """Raises `UsageError`, `NotFoundError`."""
-    document = ctx.past.document
-    servers = {*membership.by_name(ctx.past.content), *document.servers}
+    document = ctx.state.document
+    servers = {*membership.by_name(ctx.state.content), *document.servers}
     known: Mapping[str, frozenset[str]] = {
         "server": frozenset(servers),
         "site": frozenset([*document.sites, *document.structure]),
@@ -126,7 +126,7 @@ async def freeze(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.Freeze
 ) -> apitypes_holds.Holds:
     """Refuse changes of a site, or all, until a moment. Raises `UsageError`, `NotFoundError`, `NoSpaceError`."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         until, message = _lasting(ctx, request.until, request.seconds, request.message)
         if not message:
@@ -144,9 +144,9 @@ async def thaw(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.Thaw
 ) -> apitypes_holds.Holds:
     """End a freeze before its time. Raises `NotFoundError` where there is none."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
-        current = holds.in_force(ctx.past.holds, ctx.clock.wall(), holds.FREEZE)
+        current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
         if not any(one.site == request.site for one in current):
             sites = [one.site for one in current if one.site]
             hint = f"tiercast thaw --site {sites[0]}" if sites else "tiercast freeze"
@@ -187,12 +187,12 @@ async def _commit(
     """`turn` must be held. Raises `NoSpaceError`, and what a commit raises."""
     added = tuple(new)
     gone = {*ended, *(one.subject for one in added)}
-    current = holds.in_force(ctx.past.holds, ctx.clock.wall())
+    current = holds.in_force(ctx.state.holds, ctx.clock.wall())
     kept = (*(one for one in current if one.subject not in gone), *added)
     if len(kept) > limits.HOLDS:
         raise errors.NoSpaceError(f"there are too many (got {len(kept)}, at most {limits.HOLDS})")
     put = commands.put(keys.HOLDS, msgspec.msgpack.encode(kept)) if kept else commands.delete(keys.HOLDS)
-    after = msgspec.structs.replace(ctx.past, holds=kept)
+    after = msgspec.structs.replace(ctx.state, holds=kept)
     change = context.Change((put,), after, caller=caller, detail=detail, publish=True)
     by = "" if caller is None else caller.name
     told = [(one.subject, f"{_begun(one)} {holds.told(one)}") for one in added]
@@ -218,10 +218,10 @@ def _event(
     ctx: context.RequestContext, author: str, subject: tuple[str, str, str], reason: str
 ) -> records.Event:
     _, server, site = subject
-    known = topology.places(ctx.past.document) if server else {}
+    known = topology.places(ctx.state.document) if server else {}
     site = site or known.get(names.ServerName(server), "")
     return records.Event(
-        ctx.clock.wall(), KIND, ctx.past.version, site=site, server=server, reason=reason, author=author
+        ctx.clock.wall(), KIND, ctx.state.version, site=site, server=server, reason=reason, author=author
     )
 
 
@@ -229,10 +229,10 @@ async def expire(ctx: context.RequestContext) -> None:
     """Remove holds as they end, until cancelled: from then on their servers count as before."""
     while True:
         await anyio.sleep(LOOK_S)
-        if ctx.recovery or len(holds.in_force(ctx.past.holds, ctx.clock.wall())) == len(ctx.past.holds):
+        if ctx.recovery or len(holds.in_force(ctx.state.holds, ctx.clock.wall())) == len(ctx.state.holds):
             continue
         try:
-            async with ctx.turn:
+            async with ctx.write_lock:
                 await _commit(ctx, None, (), "")
         except errors.TiercastError as problem:
             _LOG.warning("ended maintenance not removed yet", reason=problem.message)

@@ -56,7 +56,7 @@ async def finish(ctx: context.RequestContext, *, late: bool = False) -> tuple[st
         return waits
     gone = [commands.delete(keys.sealed(server)) for server in move.former]
     gone += [commands.delete(keys.member(server)) for server in move.former if move.external]
-    async with ctx.turn:
-        await ctx.commit(context.Change((commands.delete(keys.MOVE), *gone), ctx.past))
+    async with ctx.write_lock:
+        await ctx.commit(context.Change((commands.delete(keys.MOVE), *gone), ctx.state))
     _LOG.info("the store has moved", members=len(move.members), former=len(move.former))
     return ()

@@ -56,7 +56,7 @@ async def prepare(
     ctx.may_change()
     if len(wanted) not in {1, 3, 5}:
         raise errors.RefusedError(f"a store has 1, 3 or 5 members (got {len(wanted)})")
-    live = membership.by_name(ctx.past.content)
+    live = membership.by_name(ctx.state.content)
     missing = sorted(name for name in wanted if name not in live)
     if missing:
         return tuple(f"{name} is not enrolled" for name in missing)
@@ -84,9 +84,9 @@ async def cancel(ctx: context.RequestContext) -> None:
     if any([await left(ctx, server) for server in servers]):
         return
     gone = [commands.delete(keys.sealed(server)) for server in servers]
-    async with ctx.turn:
+    async with ctx.write_lock:
         if await record(ctx) == move:  # it may have been decided meanwhile
-            await ctx.commit(context.Change((commands.delete(keys.MOVE), *gone), ctx.past))
+            await ctx.commit(context.Change((commands.delete(keys.MOVE), *gone), ctx.state))
 
 
 async def ready(ctx: context.RequestContext) -> moves.Move | None:
@@ -105,7 +105,7 @@ async def decision(
     Afterwards `ctx.moving` is what `leaves` says. Raises `RefusedError` where mic would be without a member
     of the store.
     """
-    live, wanted = membership.by_name(ctx.past.content), _placed(expanded)
+    live, wanted = membership.by_name(ctx.state.content), _placed(expanded)
     by_id = {live[name].server_id: address for name, address in wanted.items() if name in live}
     present = await _present(ctx)
     if _same(present, by_id):
@@ -151,11 +151,11 @@ async def _present(ctx: context.RequestContext) -> _Present:
     if status.shared:
         held = (await ctx.store.scan(keys.MEMBERS)).items
         servers = {names.ServerId(item.key.removeprefix(keys.MEMBERS).decode()): "" for item in held}
-        return _Present(servers or {ctx.means.server_id: ""}, status)
+        return _Present(servers or {ctx.deps.server_id: ""}, status)
     addresses: dict[names.ServerId, str] = {}
     for member in status.members:
         seat = seats.seat(member.member)
-        addresses[ctx.means.server_id if seat is None else seat.server] = "" if seat is None else seat.address
+        addresses[ctx.deps.server_id if seat is None else seat.server] = "" if seat is None else seat.address
     return _Present(addresses, status)
 
 
@@ -178,7 +178,7 @@ def _leads_to(move: moves.Move, wanted: Mapping[names.ServerId, str]) -> bool:
 
 async def _sealed(ctx: context.RequestContext, servers: Sequence[names.ServerId]) -> tuple[commands.Put, ...]:
     """The authority's keys for each of these servers. Raises `UnreachableError`, `IdentityError`."""
-    publics, data = await rotate_keys.publics(ctx, servers, b""), ctx.means.authority.encode()
+    publics, data = await rotate_keys.publics(ctx, servers, b""), ctx.deps.authority.encode()
     return tuple(commands.put(keys.sealed(one), sealing.sealed(publics[one], data, one)) for one in servers)
 
 
@@ -192,7 +192,7 @@ async def _begun(
 ) -> moves.Move:
     """`abandoned`: servers that have something of a move before this one; they drop it as former members do."""
     made = [
-        seats.Seat(ctx.means.random.token(seats.TOKEN_BYTES), server, address)
+        seats.Seat(ctx.deps.random.token(seats.TOKEN_BYTES), server, address)
         for server, address in sorted(wanted.items())
     ]
     former = tuple(server for server in (*present.addresses, *abandoned) if server not in wanted)
@@ -200,10 +200,10 @@ async def _begun(
     puts: tuple[commands.Put, ...] = (commands.put(keys.MOVE, msgspec.msgpack.encode(move)),)
     if move.external:  # there the store itself is not copied, and the keys go first
         puts += await _sealed(ctx, [server for server in wanted if server not in present.addresses])
-    known = ctx.past.content.admissions
+    known = ctx.state.content.admissions
     detail = f"the store is copied to {', '.join(known[server].content.name for server in wanted)}"
-    async with ctx.turn:
-        await ctx.commit(context.Change(puts, ctx.past, caller=caller, detail=detail))
+    async with ctx.write_lock:
+        await ctx.commit(context.Change(puts, ctx.state, caller=caller, detail=detail))
     return move
 
 
@@ -215,11 +215,11 @@ async def _waits(ctx: context.RequestContext, move: moves.Move, present: _Presen
     result = []
     heard = {_server(one): one for one in present.status.members}
     for seat in move.seats:
-        name = ctx.past.content.admissions[seat.server].content.name
+        name = ctx.state.content.admissions[seat.server].content.name
         known = present.addresses.get(seat.server)
         if known is None or (known not in {"", seat.address} and len(move.members) > 1):
             waits = await _copying(ctx, seat)
-        elif seat.server == ctx.means.server_id:
+        elif seat.server == ctx.deps.server_id:
             waits = await _own(ctx, move, seat)
         else:
             waits = "" if move.external else _standing(present.status, heard.get(seat.server))
@@ -234,9 +234,9 @@ async def followers(ctx: context.RequestContext, move: moves.Move, *, late: bool
     """
     if move.external:
         return ()
-    known, result = ctx.past.content.admissions, []
+    known, result = ctx.state.content.admissions, []
     for seat in move.seats:
-        if seat.server != ctx.means.server_id and not _runs_mic(ctx, seat.server):
+        if seat.server != ctx.deps.server_id and not _runs_mic(ctx, seat.server):
             name = known[seat.server].content.name if seat.server in known else seat.server
             problem = await order(ctx, seat.server, seat.address) if late else ""
             result.append(f"{name} does not run its member yet" + (f": it {problem}" if problem else ""))
@@ -246,9 +246,9 @@ async def followers(ctx: context.RequestContext, move: moves.Move, *, late: bool
 def _runs_mic(ctx: context.RequestContext, server: names.ServerId) -> bool:
     """A MIC is only well with a majority of its own group, which the store's leader may know and this MIC may not."""
     ack = unplaced.ack(ctx, server)
-    if ack is None or ack.version != ctx.past.version or ack.level < messages.Level.ACCEPTED:
+    if ack is None or ack.version != ctx.state.version or ack.level < messages.Level.ACCEPTED:
         return False
-    mics = {placed.name for placed in topology.instances(ctx.past.expanded, core_params.MIC)}
+    mics = {placed.name for placed in topology.instances(ctx.state.expanded, core_params.MIC)}
     return ack.level >= messages.Level.READY or (
         bool(ack.roles) and mics.isdisjoint(role.role for role in ack.roles)
     )
@@ -298,9 +298,9 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
     if ack is None:
         return "has not said anything yet"
     ctx.orders += 1
-    number = orders.Number(ctx.past.version.generation, ctx.may_change().term, ctx.orders)
+    number = orders.Number(ctx.state.version.generation, ctx.may_change().term, ctx.orders)
     known = sorted(
-        topology.coordinator_parents(ctx.past.expanded), key=lambda one: one.server != ctx.means.server
+        topology.coordinator_parents(ctx.state.expanded), key=lambda one: one.server != ctx.deps.server
     )
     parents = tuple((one.address, one.port) for one in known) if address else ()
     made = orders.StoreOrder(server, ack.epoch.boot, number, address, parents)
@@ -314,7 +314,7 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
 
 async def left(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Order the server to drop store and keys; why it still has them. Empty where it does not, or is expelled."""
-    seat = ctx.past.content.admissions.get(server)
+    seat = ctx.state.content.admissions.get(server)
     if seat is None or seat.content.state is objects.AdmissionState.EXPELLED:
         return ""
     problem = await order(ctx, server)
@@ -335,6 +335,6 @@ async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[st
     held = present.addresses if move is None else {seat.server: seat.address for seat in move.seats}
     if present.status.shared:
         held = dict.fromkeys(held, "")
-    known = ctx.past.content.admissions
+    known = ctx.state.content.admissions
     by_name = {known[one].content.name: address for one, address in held.items() if one in known}
     return {mic.FACT: mic.told(by_name)}

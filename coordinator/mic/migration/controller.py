@@ -35,7 +35,7 @@ async def run(ctx: context.RequestContext) -> None:
         held, standing = ctx.migration, _standing(ctx)
         before, pause_s = standing, FIRST_S if standing != before else min(LOOK_S, 2 * pause_s)
         if held is None or held.head.state != migrations.State.RUNNING or not ctx.settled or ctx.recovery:
-            await ctx.news.changed()
+            await ctx.notifier.changed()
             continue
         unseen = held.problem or any(gate.closed for gate in held.gates)  # the picture does not show its end
         now = (standing, unseen and ctx.clock.monotonic(), ctx.master.convergence.index)
@@ -44,7 +44,7 @@ async def run(ctx: context.RequestContext) -> None:
             seen = now
         with anyio.move_on_after(max(pause_s, COST * ctx.planning_s)):
             while _standing(ctx) == standing:
-                await ctx.news.changed()
+                await ctx.notifier.changed()
 
 
 def _standing(ctx: context.RequestContext) -> object:
@@ -52,7 +52,7 @@ def _standing(ctx: context.RequestContext) -> object:
     held = ctx.migration
     followed_at = ctx.followed_at if held is not None and ways_in.is_waited_for(held.gates) else 0.0
     state = ctx.master.convergence.summary.state
-    return None if held is None else held.head, ctx.past.version, state, ctx.asked_at, followed_at
+    return None if held is None else held.head, ctx.state.version, state, ctx.asked_at, followed_at
 
 
 async def judge(ctx: context.RequestContext) -> None:
@@ -68,14 +68,14 @@ async def judge(ctx: context.RequestContext) -> None:
 
 async def look(ctx: context.RequestContext) -> None:
     """Take the next step, or note what it waits for. Raises what a commit and an action raise."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         held = ctx.migration
         if held is None or held.head.state != migrations.State.RUNNING:
             return
         observed = await observe.observe(ctx, held.target, frozenset(held.head.stranded))
         began = ctx.clock.monotonic()
         outcome = await plan.beside(
-            ctx.past, functools.partial(steps.next_step, ctx.past.document, held.target, observed)
+            ctx.state, functools.partial(steps.next_step, ctx.state.document, held.target, observed)
         )
         ctx.planning_s = ctx.clock.monotonic() - began
         if held.acting and not (isinstance(outcome, steps.Step) and outcome.action):
@@ -106,7 +106,7 @@ async def _act(ctx: context.RequestContext, migration: str, action: kinds.Action
     if waits := await actions.ACTIONS[action.name](ctx, action.arguments):
         _show(ctx, gates=(kinds.Gate(action.text, closed="; ".join(waits)),), acting=True)
         return
-    async with ctx.turn:
+    async with ctx.write_lock:
         held = ctx.migration
         if held is not None and held.head.id == migration and held.head.is_under_way:
             await _commit(ctx, held, next_head(held.head))
@@ -179,7 +179,7 @@ async def save(
 ) -> None:
     """Commit its state; `turn` must be held. Raises what a commit raises."""
     operations = migrations.puts(ctx.migration, held)
-    await ctx.commit(context.Change(operations, ctx.past, caller=caller, detail=detail))
+    await ctx.commit(context.Change(operations, ctx.state, caller=caller, detail=detail))
     keep(ctx, held)
 
 
@@ -187,7 +187,7 @@ def keep(ctx: context.RequestContext, held: migrations.Held) -> None:
     """Show its new state, also to those who wait for a change."""
     ctx.migration = held
     ctx.master.convergence.index += 1
-    ctx.news.notify()
+    ctx.notifier.notify()
 
 
 def _show(

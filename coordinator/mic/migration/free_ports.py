@@ -23,8 +23,8 @@ ASK_S = 3.0
 
 async def fact(ctx: context.RequestContext, goal: model.Document) -> Mapping[str, str]:
     """`ports.n2=10.2.0.12:7402` is `nginx (pid 812) listens there`; nothing for a server that does not answer."""
-    places = await plan.beside(ctx.past, functools.partial(_needed, ctx, goal))
-    known, result = membership.by_name(ctx.past.content), dict[str, str]()
+    places = await plan.beside(ctx.state, functools.partial(_needed, ctx, goal))
+    known, result = membership.by_name(ctx.state.content), dict[str, str]()
 
     async def ask(server: names.ServerName, wanted: frozenset[endpoints.Endpoint]) -> None:
         with anyio.move_on_after(ASK_S):
@@ -40,7 +40,7 @@ async def fact(ctx: context.RequestContext, goal: model.Document) -> Mapping[str
 
 
 def _needed(ctx: context.RequestContext, goal: model.Document) -> free_ports.Places:
-    active = ctx.past.document
+    active = ctx.state.document
     left_out = reduction.of((active, goal))
     before, after = (expansion.expand(left_out.reduced(one)) for one in (active, goal))
     return free_ports.needed(before, after, ctx.catalogue)

@@ -52,9 +52,9 @@ async def apply(
     ctx: context.RequestContext, caller: context.Caller, wish: config_apply.ChangeRequest
 ) -> base.Applied:
     """Make an ordinary change. Raises `ConflictError`, `InvalidError`, and what `config.apply.apply` raises."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         held = under_way(ctx)
-        config_apply.check_base(ctx.past, wish)
+        config_apply.check_base(ctx.state, wish)
         after, ready = await merged(ctx, held, wish.prepared)
         changed = msgspec.structs.replace(
             wish, prepared=ready, if_digest=("", ""), also=migrations.puts(held, after)
@@ -78,7 +78,7 @@ async def strand(
     ctx: context.RequestContext, caller: context.Caller, servers: frozenset[names.ServerName]
 ) -> None:
     """Do not wait for these servers any more: they may have to join again."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         held = under_way(ctx)
         every = servers.union(held.head.stranded)
         if every == set(held.head.stranded):
@@ -94,7 +94,7 @@ async def merged(
 ) -> tuple[migrations.Held, document_source.Prepared]:
     """The migration after the change, and the document that becomes active."""
     other = held.goal if held.head.back else held.base
-    make = functools.partial(merge.merge, ctx.past.document, held.target, other, new.document)
+    make = functools.partial(merge.merge, ctx.state.document, held.target, other, new.document)
     try:
         made = await config_plan.beside(new, make)
     except merge.DisagreementError as places:
@@ -126,7 +126,7 @@ async def rollback(
 
     Raises `ConflictError` for any older target.
     """
-    async with ctx.turn:
+    async with ctx.write_lock:
         held = under_way(ctx)
         to = arguments.to or held.head.base.revision
         if to < held.head.base.revision:
@@ -139,7 +139,7 @@ async def rollback(
             after = msgspec.structs.replace(held, head=head, gates=(), problem="")
             await controller.save(ctx, after, caller, f"migration {head.id}: cancel")
         told = f"{described(held)} goes back to revision {held.head.base.revision}"
-        past = ctx.past
+        past = ctx.state
         return base.Applied(
             past.version, past.content.digest, past.rollout, False, warnings=(told,), migration=held.head.id
         )
@@ -156,7 +156,7 @@ async def changed(ctx: context.RequestContext, held: migrations.Held, act: str) 
         raise errors.ConflictError(f"{described(held)} is on its way back already", hint="tiercast migration")
     observed = await observe.observe(ctx, held.base, frozenset(head.stranded))
     way = await config_plan.beside(
-        ctx.past, functools.partial(steps.way, ctx.past.document, held.base, observed)
+        ctx.state, functools.partial(steps.way, ctx.state.document, held.base, observed)
     )
     if way.refusals:
         raise config_apply.RuledOutError(way.refusals)

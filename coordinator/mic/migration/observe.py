@@ -46,7 +46,7 @@ async def observe(
         catalogue=ctx.catalogue,
         live=tuple(_without(stranded, live)),
         absent=away,
-        unenrolled=away.difference(membership.by_name(ctx.past.content)),
+        unenrolled=away.difference(membership.by_name(ctx.state.content)),
         unready=_unready(ctx),
         members=await plan.members(ctx),
         stranded=stranded,

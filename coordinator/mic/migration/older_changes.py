@@ -21,20 +21,18 @@ async def take(ctx: context.RequestContext, office: leadership.Office) -> None:
     if held is None or not held.head.is_under_way:
         return
     known = await _last_known(ctx, held.head.base.revision)
-    before = None if known == ctx.past.version.revision else await ctx.document(known)
+    before = None if known == ctx.state.version.revision else await ctx.document(known)
     if before is None:
         return
     other = held.goal if held.head.back else held.base
     made, places = await plan.beside(
-        ctx.past, functools.partial(merge.merged, before, held.target, other, ctx.past.document)
+        ctx.state, functools.partial(merge.merged, before, held.target, other, ctx.state.document)
     )
     goal, base = (made.base, made.goal) if held.head.back else (made.goal, made.base)
     after = migrations.changed(held, goal, base, held.texts if goal == held.goal else ())
     if places:
         named = ", ".join(places[:PLACES])
-        problem = (
-            f"revision {ctx.past.version.revision}, by a coordinator of an older version, changes {named} too"
-        )
+        problem = f"revision {ctx.state.version.revision}, by a coordinator of an older version, changes {named} too"
         head = msgspec.structs.replace(after.head, state=migrations.State.PAUSED)
         after = msgspec.structs.replace(after, head=head, problem=problem)
     if after.head != held.head:
@@ -44,8 +42,8 @@ async def take(ctx: context.RequestContext, office: leadership.Office) -> None:
 
 async def _last_known(ctx: context.RequestContext, base: int) -> int:
     """The newest revision that a MIC of this version issued: 0.1.0 keeps no traces."""
-    for revision in sorted(ctx.past.records, reverse=True):
-        if revision > ctx.past.version.revision:
+    for revision in sorted(ctx.state.records, reverse=True):
+        if revision > ctx.state.version.revision:
             continue  # prepared
         if revision <= base or await revision_traces.of_revision(ctx, revision) is not None:
             return revision

@@ -18,7 +18,7 @@ async def told(
     """Of contexts that were written under `base`, and of every join line that can still be used."""
     result = await _join_lines(ctx, goal)
     if base is not None:
-        result += await plan.beside(ctx.past, lambda: list(outdated.contexts(base, goal)))
+        result += await plan.beside(ctx.state, lambda: list(outdated.contexts(base, goal)))
     return tuple(result)
 
 
@@ -44,10 +44,10 @@ async def _join_address(ctx: context.RequestContext, revision: int, goal: model.
     made = await ctx.document(revision)
     if made is None:
         return ""
-    return await plan.beside(ctx.past, functools.partial(outdated.join_address, made, goal))
+    return await plan.beside(ctx.state, functools.partial(outdated.join_address, made, goal))
 
 
 def _active_at(ctx: context.RequestContext, wall: float) -> int:
     """The revision that was active at this time, or the oldest that is kept."""
-    issued = sorted(ctx.past.records)
-    return max((one for one in issued if ctx.past.records[one].issued <= wall), default=issued[0])
+    issued = sorted(ctx.state.records)
+    return max((one for one in issued if ctx.state.records[one].issued <= wall), default=issued[0])

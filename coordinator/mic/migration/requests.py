@@ -65,7 +65,7 @@ async def _way(
 ) -> steps.Way:
     observed = await observe.observe(ctx, ready.document, stranded, caller.entry)
     return await config_plan.beside(
-        ready, functools.partial(steps.way, ctx.past.document, ready.document, observed)
+        ready, functools.partial(steps.way, ctx.state.document, ready.document, observed)
     )
 
 
@@ -174,9 +174,9 @@ async def _rollback(
 async def _end_what_is_there(ctx: context.RequestContext) -> None:
     """End a migration whose goal is active already: the controller has not looked since."""
     held = ctx.migration
-    if held is None or not held.head.is_under_way or held.target != ctx.past.document:
+    if held is None or not held.head.is_under_way or held.target != ctx.state.document:
         return
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         if ctx.migration is held:
             await controller.finish(ctx, held)
@@ -192,19 +192,21 @@ def _repeated(ctx: context.RequestContext, caller: context.Caller, request: str)
         return None
     if head.request_digest != request:
         raise idempotency.reused(f"it began the migration {head.id}")
-    return base.Applied(ctx.past.version, ctx.past.content.digest, ctx.past.rollout, False, migration=head.id)
+    return base.Applied(
+        ctx.state.version, ctx.state.content.digest, ctx.state.rollout, False, migration=head.id
+    )
 
 
 async def _begin(
     ctx: context.RequestContext, caller: context.Caller, wish: config_apply.ChangeRequest, choice: _Choice
 ) -> base.Applied:
     """Start the migration and take its first step, where nothing must be waited for."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
-        config_apply.check_base(ctx.past, wish)
+        config_apply.check_base(ctx.state, wish)
         meanwhile.check(ctx)
         under_way.check(ctx)
-        ready, past = wish.prepared, ctx.past
+        ready, past = wish.prepared, ctx.state
         stranded = _named(ctx, choice.strand)
         way = await _way(ctx, caller, ready, stranded)
         if way.refusals:
@@ -218,7 +220,7 @@ async def _begin(
         if wish.dry_run:
             return base.Applied(past.version, ready.digest, "", False, plan_text=told.text)
         head = migrations.Migration(
-            id=f"m{past.version.revision}-{ctx.means.random.token(ID_BYTES)}",
+            id=f"m{past.version.revision}-{ctx.deps.random.token(ID_BYTES)}",
             author=caller.name,
             message=wish.message,
             begun=ctx.clock.wall(),
@@ -235,13 +237,13 @@ async def _begin(
         first, traceparent = way.steps[0], ""
         if first.action is None and all(gate.is_open for gate in first.gates):
             await controller.issue(ctx, held, first, caller)
-            traceparent = trace_context.of_rollout(caller.trace, ctx.past.rollout)
+            traceparent = trace_context.of_rollout(caller.trace, ctx.state.rollout)
         else:
             await controller.save(ctx, held, caller, f"migration {head.id}: {head.message}")
         return base.Applied(
-            ctx.past.version,
+            ctx.state.version,
             ready.digest,
-            ctx.past.rollout,
+            ctx.state.rollout,
             False,
             plan_text=told.text,
             traceparent=traceparent,
@@ -251,7 +253,7 @@ async def _begin(
 
 def _named(ctx: context.RequestContext, given: tuple[str, ...]) -> frozenset[names.ServerName]:
     """Raises `UsageError` where a name is no server's."""
-    known = ctx.past.document.servers
+    known = ctx.state.document.servers
     wrong = sorted(name for name in given if name not in known)
     if wrong:
         raise errors.UsageError(f"no server is called {wrong[0][:64]!r}", hint="tiercast servers")
@@ -280,7 +282,7 @@ async def act(
 async def _act(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_migration.Act
 ) -> apitypes_migration.MigrationView:
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         held = meanwhile.under_way(ctx)
         if request.id not in {"", held.head.id}:

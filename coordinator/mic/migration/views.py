@@ -26,14 +26,14 @@ async def page(ctx: context.RequestContext, way: steps.Way, *, full: bool) -> re
 
 
 async def _outdated(ctx: context.RequestContext, way: steps.Way) -> tuple[str, ...]:
-    return await outdated.told(ctx, ctx.past.document, way.steps[-1].document)
+    return await outdated.told(ctx, ctx.state.document, way.steps[-1].document)
 
 
 async def _page(
     ctx: context.RequestContext, way: steps.Way, old: tuple[str, ...], *, full: bool
 ) -> rendering.Rendered:
     shown = await plan.beside(
-        ctx.past, functools.partial(way_rendering.page, way, full=full, room=limits.PLAN_TEXT_BYTES)
+        ctx.state, functools.partial(way_rendering.page, way, full=full, room=limits.PLAN_TEXT_BYTES)
     )
     if not old:
         return shown
@@ -47,7 +47,7 @@ async def with_steps(
     """The plan of a change that one step cannot make, with its steps."""
     old = await _outdated(ctx, way)
     shown = await _page(ctx, way, old, full=full)
-    listed = await plan.beside(ctx.past, functools.partial(listed_steps.listed, way, full=full))
+    listed = await plan.beside(ctx.state, functools.partial(listed_steps.listed, way, full=full))
     return msgspec.structs.replace(
         planned, text=shown.text, left_out=shown.left_out, steps=listed, outdated=old
     )
@@ -65,8 +65,8 @@ async def view(ctx: context.RequestContext, held: migrations.Held) -> apitypes_m
     if head.is_under_way:
         old = await outdated.told(ctx, held.base, held.target)
     else:
-        old = await outdated.told(ctx, await ctx.document(head.base.revision), ctx.past.document)
-    known = membership.by_name(ctx.past.content)
+        old = await outdated.told(ctx, await ctx.document(head.base.revision), ctx.state.document)
+    known = membership.by_name(ctx.state.content)
     waited = [
         name
         for name in sorted({server for gate in held.gates for server in gate.servers})
@@ -86,8 +86,8 @@ async def view(ctx: context.RequestContext, held: migrations.Held) -> apitypes_m
         message=head.message,
         begun=head.begun,
         base=head.base,
-        version=ctx.past.version,
-        rollout=ctx.past.rollout,
+        version=ctx.state.version,
+        rollout=ctx.state.rollout,
         done=head.done,
         total=head.total,
         back=head.back,

@@ -15,23 +15,23 @@ def note(ctx: context.RequestContext, caller: context.Caller) -> None:
     person, through = caller.person, caller.entry.through
     if through is None or person.rank < accounts.Rank.ADMINISTRATOR or person.domain != ctx.master_domain:
         return
-    place = ways_in.place(ctx.past.expanded, through)
+    place = ways_in.place(ctx.state.expanded, through)
     if place is not None and place not in ctx.asked_at:
         ctx.asked_at |= {place}
-        ctx.news.notify()
+        ctx.notifier.notify()
 
 
 def followed(ctx: context.RequestContext) -> None:
     """A client has been told how the migration goes, and the present address of the `ws` that it asked."""
     ctx.followed_at = ctx.clock.monotonic()
-    ctx.news.notify()
+    ctx.notifier.notify()
 
 
 async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
     """`ways_in.10.1.0.12:8443` is `answered`; `ways_in.followed` is `https://10.1.0.12:8443` while a client may not know it."""
     result = {ways_in.fact(place): ways_in.ANSWERED for place in ctx.asked_at}
-    now, known = ctx.clock.monotonic(), membership.by_name(ctx.past.content)
-    for way in admin_access.ways(ctx.past.expanded):
+    now, known = ctx.clock.monotonic(), membership.by_name(ctx.state.content)
+    for way in admin_access.ways(ctx.state.expanded):
         admission = known.get(way.server) if way.former else None
         facts = admission and ctx.master.convergence.facts.get(admission.server_id)
         if not facts or facts.sync is not convergence.Sync.CONVERGED:

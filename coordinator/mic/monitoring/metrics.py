@@ -147,13 +147,13 @@ def _is_heard(facts: convergence.Facts) -> bool:
 
 
 def _of_rollout(ctx: context.RequestContext) -> Iterator[measurements.Family]:
-    picture, target = ctx.master.convergence, ctx.past.version
+    picture, target = ctx.master.convergence, ctx.state.version
     linked = (picture.facts[server] for server in picture.asked)
     known = [one.ack.version.revision for one in linked if one.links and one.ack is not None]
     yield _value("revision_active", "The active revision: what servers should run", target.revision)
     running = min(known, default=target.revision)
     yield _value("revision_running", "The oldest revision that a linked server follows", running)
-    held = ctx.past.rollouts.get(ctx.past.rollout)
+    held = ctx.state.rollouts.get(ctx.state.rollout)
     if held is None:
         return
     shown = request_rollout.now(ctx, held)
@@ -177,7 +177,7 @@ def _of_roles(roles: views.RolesView) -> measurements.Family:
 def _of_programs(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     text = "Restarts of roles' programs by reason, since this MIC is active"
     yield _values("program_restarts_total", text, "reason", dict(ctx.counts.restarts))
-    ends = {"authority": certificates.validity(ctx.means.authority.ca_pem)[1]}
+    ends = {"authority": certificates.validity(ctx.deps.authority.ca_pem)[1]}
     if first := ctx.counts.certificate_until(ctx.master.convergence.asked):
         ends["server"] = first
     text = "When the authority's certificate ends, and the first of the servers'"

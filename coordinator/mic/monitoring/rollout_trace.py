@@ -82,7 +82,7 @@ async def keep(ctx: context.RequestContext) -> None:
     """Until cancelled: keep the trace of each rollout that ends, and again where absent servers have come since."""
     kept: tuple[str, str] = "", ""
     while True:
-        held = ctx.past.rollouts.get(ctx.past.rollout)
+        held = ctx.state.rollouts.get(ctx.state.rollout)
         if held is not None and _is_seen(ctx, held):
             state = str(request_rollout.now(ctx, held).state)
             complete = state == convergence.RolloutState.CONVERGED
@@ -90,7 +90,7 @@ async def keep(ctx: context.RequestContext) -> None:
                 kept = held.id, state
                 await _keep(ctx, held)
                 continue
-        await ctx.news.changed()
+        await ctx.notifier.changed()
 
 
 async def _keep(ctx: context.RequestContext, held: records.Rollout) -> None:
@@ -98,10 +98,10 @@ async def _keep(ctx: context.RequestContext, held: records.Rollout) -> None:
     try:
         begun = await revision_traces.of_revision(ctx, revision) or records.Trace()
         view = await _traced(ctx, held, begun)
-        async with ctx.turn:
-            if revision in ctx.past.records:
+        async with ctx.write_lock:
+            if revision in ctx.state.records:
                 put = revision_traces.ended(revision, begun, view)
-                await ctx.commit(context.Change((put,), ctx.past))
+                await ctx.commit(context.Change((put,), ctx.state))
     except errors.TiercastError as problem:  # an error of the store ends this MIC elsewhere
         _LOG.warning("trace not kept", revision=revision, reason=problem.message)
 
@@ -122,9 +122,9 @@ async def _traced(
         msgspec.structs.replace(site, steps=steps(ways[site.slowest])) if site.slowest in ways else site
         for site in sites
     ]
-    first: tuple[traces.Step, ...] = (traces.Step("mic", ctx.means.server, "commit", commit_ms),)
+    first: tuple[traces.Step, ...] = (traces.Step("mic", ctx.deps.server, "commit", commit_ms),)
     if begun.plan_ms >= 0:
-        first = (traces.Step("mic", ctx.means.server, "plan", begun.plan_ms), *first)
+        first = (traces.Step("mic", ctx.deps.server, "plan", begun.plan_ms), *first)
     critical = first + (sites[0].steps if sites else ())
     return traces.TraceView(
         rollout=held.id,

@@ -35,8 +35,8 @@ def domain_meant(ctx: context.RequestContext, caller: context.Caller, domain: st
             f"{meant[:64]!r} is kept by its own administrators and those of the master domain (got {own}, have {master})",
             hint=f"ask an administrator of {master}",
         )
-    if meant not in {master, *ctx.past.document.domains}:
-        have = ", ".join(sorted(ctx.past.document.domains))
+    if meant not in {master, *ctx.state.document.domains}:
+        have = ", ".join(sorted(ctx.state.document.domains))
         raise errors.NotFoundError(f"there is no domain {meant[:64]!r} in the document (have {have})")
     return meant
 
@@ -102,7 +102,7 @@ async def commit(
     ctx: context.RequestContext, caller: context.Caller, operations: Iterable[commands.Operation], detail: str
 ) -> None:
     """`turn` must be held. Raises what `RequestContext.commit` raises."""
-    await ctx.commit(context.Change(tuple(operations), ctx.past, caller=caller, detail=detail))
+    await ctx.commit(context.Change(tuple(operations), ctx.state, caller=caller, detail=detail))
 
 
 def puts(
@@ -157,7 +157,7 @@ async def add(
     plain = passwords.checked(request.password, name) if request.password else b""
     ctx.may_change()
     stored = await ctx.password_workers.hashed(plain) if plain else ""
-    async with ctx.turn:
+    async with ctx.write_lock:
         there = await accounts.find(ctx.store, domain, name)
         if there is not None:
             if caller.request and (there.request, there.by, there.rank) == (
@@ -185,7 +185,7 @@ async def remove(
     `NotAllowedError`.
     """
     domain = domain_kept(ctx, caller, request.domain)
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         person = await find(ctx, domain, request.name)
         check_reach(caller, person.rank)
@@ -202,7 +202,7 @@ async def set_role(
 ) -> apitypes_people.Done:
     """Takes effect at once, for every token. Raises as `remove`, and `UsageError`."""
     domain, rank = domain_meant(ctx, caller, request.domain), accounts.rank(request.role)
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         person = await find(ctx, domain, request.name)
         check_reach(caller, rank, person.rank)
@@ -241,7 +241,7 @@ async def set_password(
     if own and person.password:
         await proven(ctx, caller, person, request.present)
     stored = await ctx.password_workers.hashed(plain)
-    async with ctx.turn:
+    async with ctx.write_lock:
         now = await find(ctx, domain, name)
         if not own:
             check_reach(caller, now.rank)

@@ -28,9 +28,9 @@ async def listed(
     """Newest first and below `before`; or oldest first and above `after`, waiting until there is an entry."""
     if request.oldest_first and request.wait_s > 0:
         with anyio.move_on_after(min(request.wait_s, WAIT_S)):
-            while ctx.past.audit_next <= request.after + 1 and ctx.fallen is None:
-                await ctx.news.wait()
-    first, last = max(0, ctx.past.audit_next - limits.AUDIT_ENTRIES), ctx.past.audit_next - 1
+            while ctx.state.audit_next <= request.after + 1 and ctx.step_down_reason is None:
+                await ctx.notifier.wait()
+    first, last = max(0, ctx.state.audit_next - limits.AUDIT_ENTRIES), ctx.state.audit_next - 1
     start = _start(request, first, last)
     shown, ahead = await _page(
         ctx, request, range(start, last + 1) if request.oldest_first else range(start, first - 1, -1)

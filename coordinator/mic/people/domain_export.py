@@ -31,7 +31,7 @@ async def export(
 ) -> apitypes_people.Carried:
     """Raises `NotAllowedError`, and what a commit raises: the export is audited, because it contains hashes."""
     domain = keeping.domain_kept(ctx, caller, request.domain)
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         held, entities = await accounts.known(ctx.store, domain), await accounts.entities(ctx.store, domain)
         keeping.check_reach(caller, *(item.rank for item in held))  # the hashes allow offline guessing
@@ -39,7 +39,7 @@ async def export(
     file = apitypes_people.Carried(
         format=FORMAT,
         domain=domain,
-        cluster=ctx.means.cluster,
+        cluster=ctx.deps.cluster,
         exported=ctx.clock.wall(),
         people=tuple(
             apitypes_people.CarriedPerson(person.name, person.rank.word, person.password, person.note)
@@ -59,7 +59,7 @@ async def take(
     """Raises `UsageError` on a file that cannot be used, `ConflictError` on conflicts, `NotAllowedError`."""
     domain = keeping.domain_meant(ctx, caller, request.domain or request.file.domain)
     new = _read(request.file, domain, ctx.clock.wall(), caller.name)
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         judged = await _judged(ctx, domain, new)
         if judged.conflicts and not request.replace and not request.dry_run:
@@ -126,7 +126,7 @@ async def _judged(ctx: context.RequestContext, domain: str, new: list[_Record]) 
     for entity in (*added, *different):
         if (
             isinstance(entity, accounts.EntityRecord)
-            and names.RoleName(entity.role) not in ctx.past.expanded.roles
+            and names.RoleName(entity.role) not in ctx.state.expanded.roles
         ):
             raise errors.NotFoundError(
                 f"{entity.name} is attached to the role {entity.role}, which is not here",

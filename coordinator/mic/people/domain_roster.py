@@ -22,7 +22,7 @@ async def roster(ctx: context.RequestContext, child: children.Child | None) -> a
     """Raises `NotAllowedError`, and what the store raises."""
     if child is None or child.hello.kind not in OVER:
         raise errors.NotAllowedError(f"{apitypes_people.ROSTER} is asked by a dc role alone")
-    placed = ctx.past.expanded.roles.get(names.RoleName(child.hello.name))
+    placed = ctx.state.expanded.roles.get(names.RoleName(child.hello.name))
     if placed is None or placed.server != child.admit.server or placed.type != core_params.DC:
         raise errors.NotAllowedError(f"the document places no such dc role on {child.admit.server}")
     master = ctx.master_domain
@@ -30,4 +30,4 @@ async def roster(ctx: context.RequestContext, child: children.Child | None) -> a
     caller = context.Caller(centre.name, child.peer, apitypes_people.ROSTER, "", centre)
     domains = await people_domains.listed(ctx, caller, apitypes_people.ListDomains())
     everyone = await keeping.listed(ctx, caller, apitypes_people.ListPeople())
-    return apitypes_people.Roster(ctx.clock.wall(), ctx.past.version, domains.domains, everyone.people)
+    return apitypes_people.Roster(ctx.clock.wall(), ctx.state.version, domains.domains, everyone.people)

@@ -23,7 +23,7 @@ async def listed(
     ctx: context.RequestContext, caller: context.Caller, _request: apitypes_people.ListDomains
 ) -> apitypes_people.DomainsView:
     """All domains for accounts of the master domain, else the caller's own."""
-    own, master, document = caller.person.domain, ctx.master_domain, ctx.past.document
+    own, master, document = caller.person.domain, ctx.master_domain, ctx.state.document
     people, entities = await accounts.known(ctx.store), await accounts.entities(ctx.store)
     kept = {item.domain for item in people} | {item.domain for item in entities}
     shown = sorted({*document.domains, *kept}) if own == master else [own]
@@ -47,7 +47,7 @@ async def listed(
 
 
 def _shown(ctx: context.RequestContext, entity: accounts.EntityRecord) -> apitypes_people.EntityView:
-    placed = ctx.past.expanded.roles.get(names.RoleName(entity.role))
+    placed = ctx.state.expanded.roles.get(names.RoleName(entity.role))
     server = placed.server if placed is not None and placed.running else None
     return apitypes_people.EntityView(
         entity.name, entity.role, server or "", entity.note, entity.made, entity.by
@@ -60,7 +60,7 @@ async def attach(
     """Attach an entity to a role. Raises `NotFoundError`, `UsageError`, `NotAllowedError`, `NoSpaceError`."""
     domain = keeping.domain_meant(ctx, caller, request.domain)
     name, note = keeping.name_meant(request.name, "an entity"), keeping.note_meant(request.note)
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         _running(ctx, caller, request.role)
         held = {entity.name: entity for entity in await accounts.entities(ctx.store, domain)}
@@ -80,11 +80,11 @@ async def attach(
 
 def _running(ctx: context.RequestContext, caller: context.Caller, role: str) -> None:
     """Raises `NotFoundError` where no such role runs that the caller may see."""
-    placed = ctx.past.expanded.roles.get(names.RoleName(role))
+    placed = ctx.state.expanded.roles.get(names.RoleName(role))
     seen = visibility.sites(ctx, caller.person)
     there = placed is not None and (seen is None or placed.site in seen)
     if placed is None or not there:
-        known = [item for item, held in ctx.past.expanded.roles.items() if seen is None or held.site in seen]
+        known = [item for item, held in ctx.state.expanded.roles.items() if seen is None or held.site in seen]
         raise errors.NotFoundError(
             f"there is no role {role[:64]!r}", hint=findings.near(role[:64], known, "tiercast roles")
         )
@@ -97,7 +97,7 @@ async def detach(
 ) -> apitypes_people.Done:
     """Detach an entity. Raises `NotFoundError`, `NotAllowedError`."""
     domain = keeping.domain_kept(ctx, caller, request.domain)
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         held = {entity.name: entity for entity in await accounts.entities(ctx.store, domain)}
         if request.name not in held:

@@ -25,11 +25,11 @@ async def login(
     domain = request.domain or ctx.master_domain
     account = keeping.account(request.name, domain)
     person = await accounts.find(ctx.store, domain, request.name)
-    if person is not None and domain not in ctx.past.document.domains:
+    if person is not None and domain not in ctx.state.document.domains:
         person = None
     await keeping.proven(ctx, caller, person, request.password, account)
     assert person is not None
-    async with ctx.turn:
+    async with ctx.write_lock:
         now = await accounts.find(ctx.store, domain, request.name)
         if now is None or now.password != person.password:
             raise errors.UnauthenticatedError(f"wrong name or password (for {account!r})")
@@ -73,7 +73,7 @@ async def claim(
     ctx.may_change()
     stored = await ctx.password_workers.hashed(plain)
     domain = ctx.master_domain
-    async with ctx.turn:
+    async with ctx.write_lock:
         if await accounts.find(ctx.store, domain, name) is not None:
             raise errors.ConflictError(
                 f"there is {name} in {domain} already",
@@ -102,7 +102,7 @@ async def logout(
         raise errors.RefusedError(
             "the one-time secret of init would be lost", hint="`tiercast login` creates an account with it"
         )
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         held = await accounts.tokens_of(ctx.store, caller.person.domain, caller.person.name)
         own = [token for token in held if token.id == caller.person.token]
@@ -122,7 +122,7 @@ async def reset_administrator(ctx: context.RequestContext, name: str, password: 
     stored = await ctx.password_workers.hashed(plain)
     caller = context.Caller("root", "this machine", "server.reset-admin", "")
     domain = ctx.master_domain
-    async with ctx.turn:
+    async with ctx.write_lock:
         there = await accounts.find(ctx.store, domain, name)
         person = there or accounts.PersonRecord(
             domain, name, accounts.Rank.ADMINISTRATOR, "", "", ctx.clock.wall(), "root"

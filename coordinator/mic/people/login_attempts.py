@@ -39,7 +39,7 @@ async def recall(ctx: context.RequestContext) -> None:
 async def keep(ctx: context.RequestContext) -> None:
     """Save attempts while this MIC is active."""
     written = ctx.password_workers.tries.marks
-    while ctx.office is not None and ctx.fallen is None:
+    while ctx.office is not None and ctx.step_down_reason is None:
         await anyio.sleep(KEEP_S)
         marks = ctx.password_workers.tries.marks
         if marks == written or ctx.recovery:
@@ -56,5 +56,5 @@ async def _write(ctx: context.RequestContext) -> None:
     put = commands.put(
         keys.TRIES, msgspec.msgpack.encode(records.Tried(ctx.clock.wall(), held.spent, held.entered))
     )
-    async with ctx.turn:
-        await ctx.commit(context.Change((put,), ctx.past))
+    async with ctx.write_lock:
+        await ctx.commit(context.Change((put,), ctx.state))

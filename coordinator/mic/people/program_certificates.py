@@ -24,7 +24,7 @@ def issue(ctx: context.RequestContext, record: accounts.TokenRecord, public: byt
     """PEM."""
     wall = ctx.clock.wall()
     span = certificates.Span(wall, (record.expires - wall) / DAY_S)
-    return authority.issue_program(ctx.means.authority, record.id, record.name, public, span).decode()
+    return authority.issue_program(ctx.deps.authority, record.id, record.name, public, span).decode()
 
 
 async def renew(
@@ -37,7 +37,7 @@ async def renew(
             "this is not the certificate of the token that asks",
             hint="tiercast admin token create NAME --certificate DIR makes a token with one",
         )
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         item = await ctx.store.get(accounts.token_key(caller.person.token))
         if item is None:
@@ -46,18 +46,18 @@ async def renew(
         renewed = msgspec.structs.replace(held, made=wall, expires=wall + held.expires - held.made)
         report = f"token {held.id} of {held.name} of {held.domain} renewed"
         await keeping.commit(ctx, caller, keeping.puts(renewed), report)
-    ca_pem = ctx.means.authority.ca_pem.decode()
+    ca_pem = ctx.deps.authority.ca_pem.decode()
     return apitypes_people.Renewed(renewed.id, renewed.expires, issue(ctx, renewed, public), ca_pem)
 
 
 def _has(ctx: context.RequestContext, token: str, pem: str) -> bool:
     """Whether MIC issued this certificate for the token: by its mark, or after a change of the signing key by its CA."""
-    data, roots = pem.encode(errors="replace"), ctx.past.content.trust.content.roots
+    data, roots = pem.encode(errors="replace"), ctx.state.content.trust.content.roots
     try:
         result = certificates.program(x509.load_pem_x509_certificate(data))
         if result is None or result.token != token:
             return False
-        marked = hmac.compare_digest(result.mark, authority.program_mark(ctx.means.authority, token))
+        marked = hmac.compare_digest(result.mark, authority.program_mark(ctx.deps.authority, token))
         return marked or any(certificates.is_of(data, root) for root in roots)
     except certificates.UNREADABLE:
         return False

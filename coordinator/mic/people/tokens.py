@@ -47,7 +47,7 @@ async def made(
     ctx: context.RequestContext, caller: context.Caller, wanted: Wanted
 ) -> tuple[accounts.TokenRecord, tokens.Token, list[commands.Operation]]:
     """A new token and the operations to commit with it. Raises `NoSpaceError`, `RefusedError`."""
-    person, wall, new = wanted.person, ctx.clock.wall(), tokens.new_token(ctx.means.random)
+    person, wall, new = wanted.person, ctx.clock.wall(), tokens.new_token(ctx.deps.random)
     every = await accounts.tokens_of(ctx.store)
     expired = [token for token in every if token.expired(wall)][:SWEPT]
     own = sorted(
@@ -112,7 +112,7 @@ async def create(
     held = _scopes(request.scopes, caller.person)
     ttl_s, note = ttl(request.ttl_s, limits.TOKEN_TTL_MAX_S), keeping.note_meant(request.note)
     public = enroll.requested(request.request_pem)[0] if request.request_pem else b""
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         person = await keeping.find(ctx, domain, request.name or caller.person.name)
         if (domain, person.name) != (caller.person.domain, caller.person.name):
@@ -128,7 +128,7 @@ async def create(
     answer = issued(record, token)
     if not public:
         return answer
-    pem, ca_pem = program_certificates.issue(ctx, record, public), ctx.means.authority.ca_pem.decode()
+    pem, ca_pem = program_certificates.issue(ctx, record, public), ctx.deps.authority.ca_pem.decode()
     return msgspec.structs.replace(answer, certificate_pem=pem, ca_pem=ca_pem)
 
 
@@ -180,7 +180,7 @@ async def revoke(
     """Takes effect at once. Raises `NotFoundError`, `RefusedError` for a one-time secret while no administrator has a
     password.
     """
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         mine = caller.person.domain
         every = await accounts.tokens_of(ctx.store, "" if mine == ctx.master_domain else mine)

@@ -64,7 +64,7 @@ class ActiveRoles:
         if ctx.office is None or ctx.recovery:
             return
         await self._recall()
-        while ctx.fallen is None:
+        while ctx.step_down_reason is None:
             try:
                 changing = await self.turn()
             except errors.TiercastError as problem:
@@ -75,13 +75,13 @@ class ActiveRoles:
     def number(self, held: leadership.Office) -> orders.Number:
         """Of the next message to a server."""
         self._count += 1
-        return orders.Number(self._ctx.past.version.generation, held.term, self._count)
+        return orders.Number(self._ctx.state.version.generation, held.term, self._count)
 
     async def _pause(self, longest_s: float) -> None:
         """Shorter where another document becomes active."""
         with anyio.move_on_after(longest_s):
-            while self._known is None or self._known[0] is self._ctx.past.expanded:
-                await self._ctx.news.changed()
+            while self._known is None or self._known[0] is self._ctx.state.expanded:
+                await self._ctx.notifier.changed()
 
     async def turn(self) -> bool:
         """Ask and decide once; returns whether something is changing."""
@@ -106,7 +106,7 @@ class ActiveRoles:
         if (seen, self.waits) != (self._ctx.instances, self._ctx.instance_waits):
             self._ctx.instances, self._ctx.instance_waits = seen, self.waits
             self._ctx.master.convergence.index += 1
-            self._ctx.news.notify()
+            self._ctx.notifier.notify()
 
     # --- what there is ----------------------------------------------------------------------------------------------
 
@@ -121,7 +121,7 @@ class ActiveRoles:
 
     def _contests(self) -> Mapping[str, standby.Contest]:
         """Those of the document, and those that a former document has left."""
-        expanded = self._ctx.past.expanded
+        expanded = self._ctx.state.expanded
         if self._known is None or self._known[0] is not expanded:
             self._known = expanded, standby.contests(expanded)
         result = dict(self._known[1])
@@ -145,7 +145,7 @@ class ActiveRoles:
         """Servers that are expelled, or that the migration under way may leave behind."""
         held = self._ctx.migration
         stranded = held.head.stranded if held is not None and held.head.is_under_way else ()
-        known = membership.by_name(self._ctx.past.content)
+        known = membership.by_name(self._ctx.state.content)
         holders = {one.server for one in self.holders.values()}
         return frozenset((*stranded, *(holders - known.keys())))
 
@@ -214,7 +214,7 @@ class ActiveRoles:
 
     def _reached(self, server: names.ServerName) -> tuple[names.ServerId, int] | None:
         """The id of a server and the run of its ServerShell; None where it has not said anything."""
-        admission = membership.by_name(self._ctx.past.content).get(server)
+        admission = membership.by_name(self._ctx.state.content).get(server)
         facts = None if admission is None else self._ctx.master.convergence.facts.get(admission.server_id)
         if admission is None or facts is None or facts.ack is None:
             return None
@@ -239,8 +239,8 @@ class ActiveRoles:
             else commands.put(keys.active(name), records.encode(holder))
             for name, holder in sorted(changed.items())
         )
-        async with self._ctx.turn:
-            await self._ctx.commit(context.Change(operations, self._ctx.past))
+        async with self._ctx.write_lock:
+            await self._ctx.commit(context.Change(operations, self._ctx.state))
         for name, holder in changed.items():
             _LOG.info(
                 "active instance",

@@ -64,7 +64,7 @@ def _described(
         server=found.server or "",
         site=found.site or "",
         node=node,
-        version=ctx.past.version,
+        version=ctx.state.version,
         state=state,
         reason=reason,
         began=history.began,
@@ -77,7 +77,7 @@ def _described(
 
 def _instances(ctx: context.RequestContext, found: expansion.PlacedRole) -> Iterator[programs.Instance]:
     """Those of the same set, sorted."""
-    contest = standby.contest_of(ctx.past.expanded, found)
+    contest = standby.contest_of(ctx.state.expanded, found)
     for one in () if contest is None else contest.instances:
         does = ctx.instances.get((one.server, one.role), "unknown")
         yield programs.Instance(one.role, one.server, does)

@@ -48,7 +48,7 @@ class Followers:
 
     async def run(self) -> None:
         """Run while this MIC is in office."""
-        while self._ctx.office is not None and not self._ctx.recovery and self._ctx.fallen is None:
+        while self._ctx.office is not None and not self._ctx.recovery and self._ctx.step_down_reason is None:
             await self.turn()
             await anyio.sleep(LOOK_S)
 
@@ -70,7 +70,7 @@ class Followers:
 
     def _look_at_document(self) -> bool:
         """Whether it is another one."""
-        past = self._ctx.past
+        past = self._ctx.state
         if self._known[0] is past.expanded and self._known[1] is past.content:
             return False
         self._known = (past.expanded, past.content)

@@ -44,7 +44,7 @@ async def read(
 
 def _check_rank(ctx: context.RequestContext, caller: context.Caller, place: places.Place) -> None:
     """The system's own logs tell who was refused what, as the audit does. Raises `NotAllowedError`."""
-    known = ctx.past.expanded.roles.get(place.role)
+    known = ctx.state.expanded.roles.get(place.role)
     ours = known is not None and known.type in model.CORE_TYPES
     if ours and caller.person.rank < accounts.Rank.ADMINISTRATOR:
         raise errors.NotAllowedError(
@@ -54,7 +54,7 @@ def _check_rank(ctx: context.RequestContext, caller: context.Caller, place: plac
 
 def _refuse(ctx: context.RequestContext, place: places.Place, code: str) -> None:
     if code == requests.NO_LOG:
-        placed = ctx.past.expanded.roles.get(place.role)
+        placed = ctx.state.expanded.roles.get(place.role)
         if placed is not None and placed.server == place.server and not placed.enabled:
             raise errors.NotFoundError(
                 f"{place.role} is disabled and has never run on {place.server}",

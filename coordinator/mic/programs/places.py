@@ -23,11 +23,11 @@ class Place(msgspec.Struct, frozen=True):
 
 def role(ctx: context.RequestContext, caller: context.Caller, name: str) -> expansion.PlacedRole:
     """Of the active document, where the caller sees it. Raises `NotFoundError`."""
-    seen, known = visibility.sites(ctx, caller.person), ctx.past.expanded.roles
+    seen, known = visibility.sites(ctx, caller.person), ctx.state.expanded.roles
     found = known.get(names.RoleName(name))
     if found is None or (seen is not None and found.site not in seen):
         visible = [one.name for one in known.values() if seen is None or one.site in seen]
-        hint = other_names.hint(ctx.past.document, name, seen) or findings.near(
+        hint = other_names.hint(ctx.state.document, name, seen) or findings.near(
             name[:SHOWN], visible, "tiercast roles"
         )
         raise errors.NotFoundError(f"there is no role {name[:SHOWN]}", hint=hint)
@@ -39,10 +39,10 @@ def server(ctx: context.RequestContext, name: names.ServerName) -> names.ServerI
     for server_id, asked in ctx.master.convergence.asked.items():
         if asked.name == name:
             return server_id
-    held = membership.by_name(ctx.past.content).get(name)
+    held = membership.by_name(ctx.state.content).get(name)
     if held is None:
-        hint = other_names.hint(ctx.past.document, name, None) or findings.near(
-            name[:SHOWN], list(topology.places(ctx.past.document)), "tiercast servers"
+        hint = other_names.hint(ctx.state.document, name, None) or findings.near(
+            name[:SHOWN], list(topology.places(ctx.state.document)), "tiercast servers"
         )
         raise errors.NotFoundError(f"there is no server {name[:SHOWN]}", hint=hint)
     return held.server_id

@@ -43,9 +43,9 @@ async def _order(ctx: context.RequestContext, caller: context.Caller, place: pla
         raise errors.UnreachableError(
             f"{place.server} has not said anything yet", hint=f"tiercast describe {place.server}"
         )
-    async with ctx.turn:
+    async with ctx.write_lock:
         held = ctx.may_change()
         detail = f"restart of {place.role} on {place.server}"
-        await ctx.commit(context.Change((), ctx.past, caller=caller, detail=detail))
-        number = orders.Number(ctx.past.version.generation, held.term, ctx.past.audit_next)
+        await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
+        number = orders.Number(ctx.state.version.generation, held.term, ctx.state.audit_next)
     return orders.Order(place.server_id, facts.ack.epoch.boot, number, place.role)

@@ -22,7 +22,7 @@ async def switch(
     contest = _contest(ctx, caller, asked.group)
     with anyio.move_on_after(SYNCED_WITHIN_S):
         while not _some_synced(ctx, contest, asked.to):
-            await ctx.news.wait()
+            await ctx.notifier.wait()
     does = {one: ctx.instances.get((one.server, one.role), activity.UNKNOWN) for one in contest.instances}
     if not any((one.server, one.role) in ctx.instances for one in contest.instances):
         raise errors.ConflictError(
@@ -39,14 +39,14 @@ async def switch(
     result = programs.Switching(asked.group, active.role, active.server, to.role, to.server)
     if asked.rehearse:
         return result
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         detail = (
             f"switchover of {asked.group} from {active.role} on {active.server} to {to.role} on {to.server}"
         )
-        await ctx.commit(context.Change((), ctx.past, caller=caller, detail=detail))
+        await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
     ctx.switchovers[contest.name] = context.Switchover(to, ctx.clock.monotonic() + PENDING_S)
-    ctx.news.notify()
+    ctx.notifier.notify()
     return result
 
 
@@ -59,7 +59,7 @@ def _some_synced(ctx: context.RequestContext, contest: standby.Contest, role: st
 
 def _contest(ctx: context.RequestContext, caller: context.Caller, group: str) -> standby.Contest:
     """The instances of a group that the caller sees."""
-    seen, expanded = visibility.sites(ctx, caller.person), ctx.past.expanded
+    seen, expanded = visibility.sites(ctx, caller.person), ctx.state.expanded
     roles = [one for one in expanded.roles.values() if seen is None or one.site in seen]
     contest = standby.contests(expanded).get(f"{standby.GROUP}{group}")
     if contest is not None and {one.role for one in contest.instances} <= {one.name for one in roles}:

@@ -46,7 +46,7 @@ class Reception:
             person = await accounts.of_certificate(ctx.store, certified, wall)
         else:
             person = await accounts.authenticate(ctx.store, token, wall, ctx.fallback)
-        master, domains = ctx.master_domain, ctx.past.document.domains
+        master, domains = ctx.master_domain, ctx.state.document.domains
         if person.domain != master and person.domain not in domains:
             raise errors.UnauthenticatedError(
                 f"the domain {person.domain} is not in the document any more",
@@ -60,7 +60,7 @@ class Reception:
         if caller.name and not mutates and not isinstance(error, errors.NotAllowedError):
             return
         more = self._more(_kind(caller, error))
-        if more is None or self._ctx.recovery or self._ctx.fallen is not None:
+        if more is None or self._ctx.recovery or self._ctx.step_down_reason is not None:
             return
         with contextlib.suppress(errors.TiercastError):
             await self._ctx.audit_refusal(caller, error.code, error.message + more)

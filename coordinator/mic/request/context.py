@@ -2,7 +2,7 @@
 both.
 
 Law: a commit writes the store first, then the high-water mark outside it, then memory, then publishes; a caller whose
-change was confirmed finds it in all of them. One change at a time: `turn` is held from reading the base to the
+change was confirmed finds it in all of them. One change at a time: `write_lock` is held from reading the base to the
 commit.
 """
 
@@ -49,7 +49,7 @@ BODIES_SERVED = 4  # bases of deltas: the active one and those before it
 _Authority = authority.Authority  # from Python 3.14 on, a field hides the module of its name
 
 
-class Means(msgspec.Struct, frozen=True):
+class Dependencies(msgspec.Struct, frozen=True):
     """The dependencies that MIC gets from its process."""
 
     cluster: names.ClusterId
@@ -86,7 +86,7 @@ class Change(msgspec.Struct, frozen=True):
     """One transaction, and the history after it."""
 
     operations: tuple[commands.Operation, ...]
-    past: state.Past
+    after: state.State
     compare: tuple[commands.Compare, ...] = ()
     caller: Caller | None = None
     """The audited caller; None for changes that MIC makes by itself."""
@@ -103,7 +103,7 @@ class Switchover(msgspec.Struct, frozen=True):
     """Monotonic second after which the present one stays active, if it still is."""
 
 
-class News:
+class Notifier:
     """Wakes the tasks that wait for a change of the state.
 
     While a revision spreads, hundreds of reports arrive that only count more servers: they wake `wait` alone.
@@ -170,34 +170,39 @@ class RequestContext:
     """By set of instances, why another one is not active yet."""
 
     def __init__(
-        self, means: Means, store: port.Store, held: leadership.Office | None, past: state.Past, recovery: str
+        self,
+        deps: Dependencies,
+        store: port.Store,
+        held: leadership.Office | None,
+        past: state.State,
+        recovery: str,
     ) -> None:
         """`held` is None exactly where `recovery` gives the reason why nothing may be issued."""
-        self.means = means
+        self.deps = deps
         self.store = store
         self.office = held
-        self.past = past
+        self.state = past
         self.recovery = recovery
-        self.turn = anyio.Lock()
-        self.news = News()
+        self.write_lock = anyio.Lock()
+        self.notifier = Notifier()
         self.book = event_log.Book()
         self.laid_out: tuple[expansion.Expanded, Any] | None = None
         """The index of the active document that `placement_index` has computed."""
-        self.password_workers = password_workers.PasswordWorkers(means.password_cost, means.random)
+        self.password_workers = password_workers.PasswordWorkers(deps.password_cost, deps.random)
         self.begun: dict[names.RolloutId, float] = {}
         """By rollout, the monotonic second of its activation by this process."""
         self.outlines: dict[names.Digest, names.Digest] = {}
         """By digest of a document, the digest of its outline, which the rules of change read."""
-        self.shelf = encoding.BodyCache()
+        self.bodies = encoding.BodyCache()
         if past.body:
-            self.shelf.add(past.content.digest, past.body)
-        self.master = master.Master(means.cluster, means.server_id, self.served(), self.shelf)
+            self.bodies.add(past.content.digest, past.body)
+        self.master = master.Master(deps.cluster, deps.server_id, self.served(), self.bodies)
         self.act: Callable[[Iterable[object]], None] = _nowhere
         self.settled = False
         """Whether the servers of the former MIC are linked, or have had time for it; before that, none counts as absent."""
         self.before = 0.0
         """Wall second until which the MIC before this one was in office, as far as this is known."""
-        self.fallen: errors.TiercastError | None = None
+        self.step_down_reason: errors.TiercastError | None = None
         """The reason why this MIC must end."""
         self.owed = False
         """A committed change that is published after its request has been answered."""
@@ -206,7 +211,7 @@ class RequestContext:
         self.mark: high_water_mark.HighWater | None = None
         self.keep: Callable[[authority.Authority], None] = _forgotten
         """Makes a newer authority durable on this machine."""
-        self.kv = None if held is None else transactions.Keyspace(store, held, means.clock, self.turn)
+        self.kv = None if held is None else transactions.Keyspace(store, held, deps.clock, self.write_lock)
         """Writes the users' keys; None without leadership."""
         self.looks = prepare_answers.Looks()
         """Answers of servers about the prepared revision."""
@@ -217,33 +222,33 @@ class RequestContext:
 
     @property
     def clock(self) -> effects.Clock:
-        return self.means.clock
+        return self.deps.clock
 
     @property
     def master_domain(self) -> str:
         """The domain whose administrators configure the system; where no document is active, that of `init`."""
-        named = self.past.document.general.master_domain
+        named = self.state.document.general.master_domain
         return named or ("" if self.fallback is None else self.fallback.domain)
 
     @functools.cached_property
     def catalogue(self) -> role.Catalogue:
-        return self.means.catalogues()
+        return self.deps.catalogues()
 
     @functools.cached_property
     def signer(self) -> signing.Signer:
-        return self.means.authority.signer()
+        return self.deps.authority.signer()
 
     def rekey(self, held: authority.Authority) -> None:
         """Replace the authority; it is saved before it signs anything."""
         self.keep(held)
-        self.means = msgspec.structs.replace(self.means, authority=held)
+        self.deps = msgspec.structs.replace(self.deps, authority=held)
         self.__dict__.pop("signer", None)
 
     def sign(self, kind: objects.Kind, content: msgspec.Struct) -> bytes:
         return self.signer.sign(kind, objects.encode(content))
 
     def served(self) -> master.Served:
-        past = self.past
+        past = self.state
         request = self._last_asked.of(past.content, past.expanded) if past.content.target is not None else {}
         excused = holds.maintained(past.holds, request, self.clock.wall())
         return master.Served(past.content, past.expanded, past.rollout, request, excused)
@@ -254,10 +259,10 @@ class RequestContext:
         return None if data is None else model.decode(data)
 
     async def body(self, revision: int) -> bytes | None:
-        record = self.past.records.get(revision)
+        record = self.state.records.get(revision)
         if record is None:
             return None
-        shelved = self.shelf.get(record.digest)
+        shelved = self.bodies.get(record.digest)
         return shelved if shelved is not None else await state.body(self.store, record.digest)
 
     @functools.cached_property
@@ -278,7 +283,7 @@ class RequestContext:
     def queues(self) -> dict[str, float]:
         """How many wait: changes for their turn, requests to servers for an answer, logins for a worker."""
         return {
-            "changes": self.turn.statistics().tasks_waiting,
+            "changes": self.write_lock.statistics().tasks_waiting,
             "servers": len(self._answers),
             "logins": self.password_workers.inside,
         }
@@ -289,50 +294,52 @@ class RequestContext:
         """Raises `NeedsRecoveryError`, `NoCoordinatorError`."""
         if self.recovery or self.office is None:
             raise high_water_mark.refuse(self.recovery)
-        if self.fallen is not None:
-            raise errors.NoCoordinatorError(f"this MIC is ending: {self.fallen.message}", hint="try again")
+        if self.step_down_reason is not None:
+            raise errors.NoCoordinatorError(
+                f"this MIC is ending: {self.step_down_reason.message}", hint="try again"
+            )
         if self.moving:
             raise errors.NoCoordinatorError("MIC moves to another server", hint="try again in a few seconds")
         return self.office
 
     async def commit(self, change: Change) -> None:
-        """Commit the change to the store, then update everything else; `turn` must be held. Raises what
+        """Commit the change to the store, then update everything else; `write_lock` must be held. Raises what
         `Office.commit` raises, and `NoSpaceError`.
 
         After an `UnknownOutcomeError` this MIC ends.
         """
         held = self.may_change()
         operations = change.operations
-        past = change.past
+        past = change.after
         if change.caller is not None:
             operations += self._audited(change.caller, "ok", change.detail)
-            past = msgspec.structs.replace(past, audit_next=self.past.audit_next + 1)
+            past = msgspec.structs.replace(past, audit_next=self.state.audit_next + 1)
         with anyio.CancelScope(shield=True):
-            if past.content.target != self.past.content.target:
+            if past.content.target != self.state.content.target:
                 await self._prepare_mark(high_water_mark.mark_of(past.content))
             try:
                 revision = await held.commit(operations, change.compare)
             except (leadership.DeposedError, errors.UnknownOutcomeError) as problem:
-                self.fall(problem)
+                self.step_down(problem)
                 raise
-            self.past = await self._issued(past, revision)
+            self.state = await self._issued(past, revision)
             if change.publish:
                 self.publish()
             elif change.caller is not None:
-                self.news.notify()  # wakes requests that follow the audit
+                self.notifier.notify()  # wakes requests that follow the audit
 
     async def audit_refusal(self, caller: Caller, code: str, detail: str) -> None:
         """Audit a refused change."""
-        async with self.turn:
+        async with self.write_lock:
             operations = self._audited(caller, code, detail)
-            past = msgspec.structs.replace(self.past, audit_next=self.past.audit_next + 1)
+            past = msgspec.structs.replace(self.state, audit_next=self.state.audit_next + 1)
             await self.commit(Change(operations, past))
 
     def _audited(self, caller: Caller, outcome: str, detail: str) -> tuple[commands.Operation, ...]:
-        number = self.past.audit_next
+        number = self.state.audit_next
         entry = records.AuditEntry(
             self.clock.wall(), caller.name[: 2 * limits.NAME_CHARACTERS], caller.source[: limits.SOURCE_CHARACTERS],
-            caller.verb, caller.request[:128], outcome, _cut(detail), self.past.version, caller.digest,
+            caller.verb, caller.request[:128], outcome, _cut(detail), self.state.version, caller.digest,
         )  # fmt: skip
         operations: list[commands.Operation] = [
             commands.put(keys.audit(number), records.encode(entry)),
@@ -348,19 +355,19 @@ class RequestContext:
 
     async def expect_revision(self) -> None:
         """Write beforehand what the next revision will need outside the store, so that no child waits for that write."""
-        async with self.turn:
-            content = self.past.content
-            if content.target is None or self.recovery or self.fallen is not None:
+        async with self.write_lock:
+            content = self.state.content
+            if content.target is None or self.recovery or self.step_down_reason is not None:
                 return
             version, target = content.version, content.numbers.target
-            following = names.Version(version.generation, max(self.past.records) + 1)
+            following = names.Version(version.generation, max(self.state.records) + 1)
             after = names.Serial(target.generation, target.seq + 1)
             with contextlib.suppress(errors.NoSpaceError):  # the next change says so
                 await self._prepare_mark(high_water_mark.Mark(following, after))
 
-    async def _issued(self, past: state.Past, revision: int) -> state.Past:
+    async def _issued(self, past: state.State, revision: int) -> state.State:
         """Update memory and mark after a commit. If that fails, memory is behind the store and this MIC must end."""
-        if past.content.target == self.past.content.target:
+        if past.content.target == self.state.content.target:
             return past
         try:
             if self.mark is not None:
@@ -373,7 +380,7 @@ class RequestContext:
                 f"it is in the store, and MIC could not note that outside it: {redaction.reason(wrong)}",
                 hint="look with `tiercast history` before trying again",
             )
-            self.fall(problem)
+            self.step_down(problem)
             raise problem from wrong
         return msgspec.structs.replace(past, target_mod=revision)
 
@@ -381,15 +388,15 @@ class RequestContext:
         """Publish the present history to the tree of servers."""
         if self.moving:
             return  # only once the new members of the store have everything
-        past, now = self.past, self.clock.monotonic()
-        if past.body and past.content.digest not in self.shelf:
-            self.shelf.add(past.content.digest, past.body)
+        past, now = self.state, self.clock.monotonic()
+        if past.body and past.content.digest not in self.bodies:
+            self.bodies.add(past.content.digest, past.body)
             newest = sorted(past.records)[-BODIES_SERVED:]
-            self.shelf.keep(frozenset([past.content.digest, *(past.records[n].digest for n in newest)]))
+            self.bodies.keep(frozenset([past.content.digest, *(past.records[n].digest for n in newest)]))
         if past.prepared is not None:
-            self.shelf.add(past.prepared.record.digest, past.prepared.body)
+            self.bodies.add(past.prepared.record.digest, past.prepared.body)
         self.act(self.master.serve(self.served(), now))
-        self.news.notify()
+        self.notifier.notify()
 
     def publish_owed(self) -> None:
         """Publish a postponed change: the caller's own link may end by it, so it was answered first."""
@@ -400,15 +407,15 @@ class RequestContext:
     def moves(self) -> None:
         """The store moves by what was committed last."""
         self.moving = True
-        self.news.notify()
+        self.notifier.notify()
 
-    def fall(self, problem: errors.TiercastError) -> None:
+    def step_down(self, problem: errors.TiercastError) -> None:
         """Step down: nothing is changed from here on, and the role `mic` ends this MIC."""
-        if self.fallen is None:
-            self.fallen = problem
+        if self.step_down_reason is None:
+            self.step_down_reason = problem
         if self.office is not None:
             self.office.end()
-        self.news.notify()
+        self.notifier.notify()
 
     # --- requests to servers --------------------------------------------------------------------------------------
 
@@ -460,3 +467,6 @@ def _nowhere(outputs: Iterable[object]) -> None:
 
 def _forgotten(_held: authority.Authority) -> None:
     """Does nothing, where there is no place to save it: the store has an encrypted copy."""
+
+
+Means, News = Dependencies, Notifier  # their names in 0.2.0

@@ -35,7 +35,7 @@ def activation(ctx: context.RequestContext, caller: context.Caller, request: str
     """The rollout that the same request of the same caller started before. Raises `ReusedKeyError` where it was
     another request.
     """
-    for rollout in ctx.past.rollouts.values():
+    for rollout in ctx.state.rollouts.values():
         if not caller.request or (rollout.request, rollout.author) != (caller.request, caller.name):
             continue
         if rollout.request_digest not in {"", request}:
@@ -48,7 +48,7 @@ def preparation(
     ctx: context.RequestContext, caller: context.Caller, request: str
 ) -> records.Preparation | None:
     """What the same request prepared or withdrew before. Raises as `activation` does."""
-    for made in ctx.past.preparations:
+    for made in ctx.state.preparations:
         if not caller.request or (made.request, made.author) != (caller.request, caller.name):
             continue
         if made.request_digest != request:
@@ -58,8 +58,8 @@ def preparation(
 
 
 def remembered(
-    past: state.Past, caller: context.Caller, request: str, version: names.Version, digest: names.Digest
-) -> tuple[tuple[commands.Operation, ...], state.Past]:
+    past: state.State, caller: context.Caller, request: str, version: names.Version, digest: names.Digest
+) -> tuple[tuple[commands.Operation, ...], state.State]:
     """The record that `preparation` finds later; the last `PREPARATIONS_KEPT` stay. `past` is the state before the
     change.
     """

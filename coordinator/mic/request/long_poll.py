@@ -21,5 +21,5 @@ def index(ctx: context.RequestContext) -> int:
 async def until_above(ctx: context.RequestContext, given: int, wait_s: float) -> None:
     """Return once the index is above `given`, after `wait_s`, or when this MIC ends."""
     with anyio.move_on_after(min(max(wait_s, 0.0), WAIT_S)):
-        while ctx.fallen is None and index(ctx) <= given:
-            await ctx.news.wait()
+        while ctx.step_down_reason is None and index(ctx) <= given:
+            await ctx.notifier.wait()

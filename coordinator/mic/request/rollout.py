@@ -24,8 +24,8 @@ def find(ctx: context.RequestContext, word: str) -> state_records.Rollout:
     """The rollout with this id, of this revision (`42` or `r42`, the newest where it has several), or the active one
     (`active`). Raises `NotFoundError`.
     """
-    known = ctx.past.rollouts
-    held = known.get(ctx.past.rollout if word == ACTIVE else names.RolloutId(word))
+    known = ctx.state.rollouts
+    held = known.get(ctx.state.rollout if word == ACTIVE else names.RolloutId(word))
     revision = _REVISION.fullmatch(word)
     if held is None and revision is not None:
         of_revision = (one for one in known.values() if one.version.revision == int(revision[1]))
@@ -39,7 +39,7 @@ def find(ctx: context.RequestContext, word: str) -> state_records.Rollout:
 
 
 def is_active(ctx: context.RequestContext, rollout: state_records.Rollout) -> bool:
-    return rollout.id == ctx.past.rollout
+    return rollout.id == ctx.state.rollout
 
 
 def now(ctx: context.RequestContext, rollout: state_records.Rollout) -> state_records.Rollout:
@@ -88,7 +88,7 @@ def elapsed_s(ctx: context.RequestContext, rollout: state_records.Rollout) -> fl
 
 def ended(ctx: context.RequestContext) -> bool:
     """Whether the active rollout has ended and that is not committed yet."""
-    held = ctx.past.rollouts.get(ctx.past.rollout)
+    held = ctx.state.rollouts.get(ctx.state.rollout)
     if held is None or held.state != convergence.RolloutState.RUNNING:
         return False
     return now(ctx, held).state != convergence.RolloutState.RUNNING
@@ -106,7 +106,7 @@ def outcome(ctx: context.RequestContext, revision: int) -> str:
 
     What ran everywhere once has converged, whichever server was in trouble when the next revision came.
     """
-    for rollout in ctx.past.rollouts.values():
+    for rollout in ctx.state.rollouts.values():
         if rollout.version.revision == revision:
             if rollout.overtaken == REVERTED:
                 return REVERTED
@@ -119,8 +119,8 @@ def outcome(ctx: context.RequestContext, revision: int) -> str:
 
 def parent(ctx: context.RequestContext, revision: int) -> int:
     """The revision that this one replaced: the newest older one with the document that its record names; 0: none is kept."""
-    record = ctx.past.records[revision]
-    older = (item for item in ctx.past.records.values() if item.revision < revision)
+    record = ctx.state.records[revision]
+    older = (item for item in ctx.state.records.values() if item.revision < revision)
     return max((item.revision for item in older if item.digest == record.parent), default=0)
 
 
@@ -128,7 +128,7 @@ def _between_steps(ctx: context.RequestContext) -> range:
     """The revisions that the last change in several steps made on its way."""
     if ctx.migration is None or ctx.migration.head.is_under_way:
         return range(0)
-    head, records = ctx.migration.head, ctx.past.records
+    head, records = ctx.migration.head, ctx.state.records
     goal, base = head.before if head.back else head.goal, head.base.revision
     last = max((one for one, record in records.items() if one > base and record.digest == goal), default=0)
     return range(base + 1, last)
@@ -141,8 +141,8 @@ def back(ctx: context.RequestContext) -> int:
     run. Where there is none, the newest one that was not taken back for want of a confirmation, rather with another document.
     Documents between two steps do not count.
     """
-    active, records, between = ctx.past.version.revision, ctx.past.records, _between_steps(ctx)
+    active, records, between = ctx.state.version.revision, ctx.state.records, _between_steps(ctx)
     older = sorted((one for one in records if one < active and one not in between), reverse=True)
-    other = [revision for revision in older if records[revision].digest != ctx.past.content.digest]
+    other = [revision for revision in older if records[revision].digest != ctx.state.content.digest]
     kept = (revision for revision in (*other, *older) if outcome(ctx, revision) != REVERTED)
     return next((revision for revision in other if outcome(ctx, revision) in _GOOD), next(kept, 0))

@@ -24,7 +24,7 @@ async def watch(at: context.RequestContext, recover: Callable[[names.Version, st
         except errors.TiercastError:
             lost = ()  # asked again
         if lost:
-            recover(at.past.version, lost[0])
+            recover(at.state.version, lost[0])
             return
         await anyio.sleep(LOOK_S)
 

@@ -16,7 +16,7 @@ def sites(ctx: context.RequestContext, person: accounts.Person) -> frozenset[nam
     """The sites that this account sees; None for all."""
     if person.domain == ctx.master_domain or person == accounts.NOBODY:
         return None
-    return serving(ctx.past.document, person.domain)
+    return serving(ctx.state.document, person.domain)
 
 
 def serving(document: model.Document, domain: str) -> frozenset[names.SiteName]:

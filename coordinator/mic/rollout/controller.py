@@ -34,10 +34,10 @@ class Controller:
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
-            held = self._ctx.past.staged
+            held = self._ctx.state.staged
             if held is None or held.state != "running" or self._ctx.recovery:
                 self._judge = None
-                await self._ctx.news.changed()
+                await self._ctx.notifier.changed()
                 continue
             try:
                 await self._step(held)
@@ -50,7 +50,7 @@ class Controller:
         if self._ctx.staged_waits != reason:
             self._ctx.staged_waits = reason
             self._ctx.master.convergence.index += 1
-            self._ctx.news.notify()
+            self._ctx.notifier.notify()
 
     async def _step(self, held: records.Staged) -> None:
         ctx, now = self._ctx, self._ctx.clock.monotonic()
@@ -78,7 +78,7 @@ class Controller:
 
     async def _checked(self, held: records.Staged, now: float) -> bool:
         """Whether the servers have checked the revision; the rollout stops before it begins where one cannot run it."""
-        prepared = self._ctx.past.prepared
+        prepared = self._ctx.state.prepared
         if prepared is None or prepared.record.revision != held.version.revision:
             await self._carry_out(judge.Stop("its revision is not prepared any more"))
             return False
@@ -96,7 +96,7 @@ class Controller:
         return True
 
     async def _carry_out(self, output: judge.Output) -> None:
-        ctx, held = self._ctx, self._ctx.past.staged
+        ctx, held = self._ctx, self._ctx.state.staged
         if held is None or held.state != "running":
             return  # a person was faster
         match output:
@@ -106,14 +106,14 @@ class Controller:
                 await self._spread(held)
             case judge.Enter(stage):
                 ctx.staged_waits = ""
-                async with ctx.turn:
-                    if ctx.past.staged is held:
+                async with ctx.write_lock:
+                    if ctx.state.staged is held:
                         await self._commit(msgspec.structs.replace(held, stage=stage))
             case judge.Stop(reason) | judge.Pause(reason):
                 self._judge = None
                 status = "stopped" if isinstance(output, judge.Stop) else "paused"
-                async with ctx.turn:
-                    if ctx.past.staged is held:
+                async with ctx.write_lock:
+                    if ctx.state.staged is held:
                         caller = context.Caller("MIC", "", "cfg.steer", "")
                         await steering.change(ctx, held, caller, (status, reason))
 
@@ -127,9 +127,9 @@ class Controller:
     async def _spread(self, held: records.Staged) -> None:
         ctx = self._ctx
         assert self._judge is not None
-        async with ctx.turn:
-            target = ctx.past.content.target
-            if ctx.past.staged is not held or target is None:
+        async with ctx.write_lock:
+            target = ctx.state.content.target
+            if ctx.state.staged is not held or target is None:
                 return
             sites = {server: item.site for server, item in ctx.master.convergence.asked.items()}
             early = cohorts.early(held, self._judge.running, sites)
@@ -137,13 +137,13 @@ class Controller:
             await ctx.commit(
                 context.Change(
                     (commands.put(keys.TARGET, signed.raw),),
-                    msgspec.structs.replace(ctx.past, content=ctx.past.content.take(signed)),
-                    compare=(commands.compare_mod(keys.TARGET, ctx.past.target_mod),),
+                    msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed)),
+                    compare=(commands.compare_mod(keys.TARGET, ctx.state.target_mod),),
                     publish=True,
                 )
             )
 
     async def _commit(self, held: records.Staged) -> None:
         put = commands.put(keys.STAGED, records.encode(held))
-        after = msgspec.structs.replace(self._ctx.past, staged=held)
+        after = msgspec.structs.replace(self._ctx.state, staged=held)
         await self._ctx.commit(context.Change((put,), after, publish=True))

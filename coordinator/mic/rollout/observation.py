@@ -15,7 +15,7 @@ from coordinator.propagation.protocol import effective
 
 def early(ctx: context.RequestContext, held: records.Staged) -> tuple[names.ServerId, ...]:
     """The servers that the present target lets run the prepared revision."""
-    target = ctx.past.content.target
+    target = ctx.state.content.target
     prepared = None if target is None else target.content.prepared
     if target is None or prepared is None or prepared.revision != held.version.revision:
         return ()
@@ -49,7 +49,7 @@ def look(ctx: context.RequestContext, held: records.Staged) -> judge.Look:
 
 def _blocked(ctx: context.RequestContext, held: records.Staged) -> str:
     """The freeze of everything, or of a site that the rollout has still to reach."""
-    current = holds.in_force(ctx.past.holds, ctx.clock.wall(), holds.FREEZE)
+    current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
     if not current:
         return ""
     asked, running = ctx.master.convergence.asked, frozenset(early(ctx, held))
@@ -68,8 +68,8 @@ def _blocked(ctx: context.RequestContext, held: records.Staged) -> str:
 def _roles(ctx: context.RequestContext, kinds: set[str]) -> tuple[Counter[str], Counter[str]]:
     """Roles by kind: those that are ready, and all."""
     up, total = Counter[str](), Counter[str]()
-    live, facts = membership.by_name(ctx.past.content), ctx.master.convergence.facts
-    for server, counts in _placed(ctx.past.expanded).items():
+    live, facts = membership.by_name(ctx.state.content), ctx.master.convergence.facts
+    for server, counts in _placed(ctx.state.expanded).items():
         counted = {kind: counts[kind] for kind in kinds & counts.keys()}
         if counted:
             total.update(counted)

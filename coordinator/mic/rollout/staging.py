@@ -42,14 +42,14 @@ async def apply(ctx: context.RequestContext, caller: context.Caller, arguments: 
         return before
     ready = await document_source.prepared(ctx, arguments.source)
     wish = config_apply.wish(ready, arguments, request)
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         return _repeated(ctx, caller, request) or await _begin(ctx, caller, wish, arguments)
 
 
 def _repeated(ctx: context.RequestContext, caller: context.Caller, request: str) -> base.Applied | None:
     """The answer to the same request before. Raises `ReusedKeyError`."""
-    held = ctx.past.staged
+    held = ctx.state.staged
     if held is not None and caller.request and (held.request, held.author) == (caller.request, caller.name):
         if held.request_digest != request:
             raise idempotency.reused(f"it made {held.version}")
@@ -66,7 +66,7 @@ def _repeated(ctx: context.RequestContext, caller: context.Caller, request: str)
 
 def _rollout(ctx: context.RequestContext, held: records.Staged) -> str:
     """The id of its rollout, once it is active everywhere."""
-    found = (one.id for one in ctx.past.rollouts.values() if one.version == held.version)
+    found = (one.id for one in ctx.state.rollouts.values() if one.version == held.version)
     return next(found, names.RolloutId(""))
 
 
@@ -81,7 +81,7 @@ async def _begin(
     wish: config_apply.ChangeRequest,
     arguments: base.Apply,
 ) -> base.Applied:
-    past, ready = ctx.past, wish.prepared
+    past, ready = ctx.state, wish.prepared
     if past.staged is not None and past.staged.under_way and past.staged.digest == ready.digest:
         return base.Applied(past.staged.version, ready.digest, "", unchanged=True, staged=True)
     made = await config_apply.permitted(ctx, caller, wish)
@@ -134,7 +134,7 @@ def _staged(
     return records.Staged(
         version=version,
         digest=wish.prepared.digest,
-        base=ctx.past.version,
+        base=ctx.state.version,
         stages=cohorts.divided(
             (*stages, cohorts.REST) if asks else stages, members, version, lenient=arguments.stages_default
         ),
@@ -174,7 +174,7 @@ def _members(ctx: context.RequestContext, difference: diff.Difference) -> list[c
     """The enrolled servers that the change concerns. Those with an older program follow at the end."""
     concerned = {server for _, servers in change_summary.summary(difference).servers for server in servers}
     picture, older = ctx.master.convergence, plan.older(ctx)
-    coordinators = {role.server for role in ctx.past.expanded.by_type.get(names.RoleTypeName("mic"), ())}
+    coordinators = {role.server for role in ctx.state.expanded.by_type.get(names.RoleTypeName("mic"), ())}
     return [
         cohorts.Member(
             server,
@@ -195,7 +195,7 @@ def _restarts(
     ctx: context.RequestContext, difference: diff.Difference, document: model.Document
 ) -> dict[names.ServerId, tuple[str, ...]]:
     """By server, the kinds of its roles that restart."""
-    live, found = membership.by_name(ctx.past.content), dict[names.ServerId, tuple[str, ...]]()
+    live, found = membership.by_name(ctx.state.content), dict[names.ServerId, tuple[str, ...]]()
     for change in difference.roles:
         if change.action is diff.Action.RESTART and change.old is not None and change.old.server in live:
             server = live[change.old.server].server_id
@@ -233,16 +233,16 @@ async def _change(
     writes = (commands.put(keys.STAGED, records.encode(held)), traced)
     trace = revision_traces.told(caller)
     detail = f"revision {held.version.revision}{trace} in stages ({', '.join(one.text for one in held.stages)}): {wish.message}"
-    prepared = ctx.past.prepared
+    prepared = ctx.state.prepared
     if prepared is not None and prepared.record.digest == held.digest:
-        guard = (commands.compare_mod(keys.TARGET, ctx.past.target_mod),)
-        after = msgspec.structs.replace(ctx.past, staged=held)
+        guard = (commands.compare_mod(keys.TARGET, ctx.state.target_mod),)
+        after = msgspec.structs.replace(ctx.state, staged=held)
         return context.Change(writes, after, compare=guard, caller=caller, detail=detail)
     change = await prepare.change(ctx, caller, msgspec.structs.replace(wish, request=""))
     return msgspec.structs.replace(
         change,
         operations=(*change.operations, *writes),
-        past=msgspec.structs.replace(change.past, staged=held),
+        after=msgspec.structs.replace(change.after, staged=held),
         detail=detail,
     )
 
@@ -266,6 +266,6 @@ async def activate(ctx: context.RequestContext, held: records.Staged) -> None:
         ending=True,
         rollout=held.rollout,
     )
-    async with ctx.turn:
-        if ctx.past.staged is held:
+    async with ctx.write_lock:
+        if ctx.state.staged is held:
             await config_apply.made_active(ctx, caller, wish)

@@ -35,18 +35,18 @@ async def look(
 
 
 def _held(ctx: context.RequestContext) -> records.Staged:
-    if ctx.past.staged is None:
+    if ctx.state.staged is None:
         raise errors.NotFoundError(
             "no rollout in stages is under way", hint="tiercast apply FILES --stages 1,10%,rest"
         )
-    return ctx.past.staged
+    return ctx.state.staged
 
 
 async def steer(
     ctx: context.RequestContext, caller: context.Caller, request: stages.Steer
 ) -> stages.StagesView:
     """Pause, resume, retry or abort. Raises `NotFoundError`, `ConflictError` where it is not in that state."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         held = _held(ctx)
         number = held.version.revision
@@ -78,16 +78,16 @@ async def change(
     status, reason = new
     ctx.staged_waits = ""
     after = msgspec.structs.replace(held, state=status, reason=reason)
-    past = msgspec.structs.replace(ctx.past, staged=after)
+    past = msgspec.structs.replace(ctx.state, staged=after)
     operations: tuple[commands.Operation, ...] = (commands.put(keys.STAGED, records.encode(after)),)
     if status == "aborted":
         signed = retargeted(ctx, prepared=None, early=None)
-        past = msgspec.structs.replace(past, content=ctx.past.content.take(signed), prepared=None)
+        past = msgspec.structs.replace(past, content=ctx.state.content.take(signed), prepared=None)
         operations = (*operations, commands.put(keys.TARGET, signed.raw))
     step = context.Change(
         operations,
         past,
-        compare=(commands.compare_mod(keys.TARGET, ctx.past.target_mod),),
+        compare=(commands.compare_mod(keys.TARGET, ctx.state.target_mod),),
         caller=caller,
         detail=f"revision {held.version.revision} in stages, {status}: {reason}",
         publish=True,
@@ -99,12 +99,12 @@ def retargeted(
     ctx: context.RequestContext, *, prepared: objects.Pointer | None, early: objects.Early | None
 ) -> mirror.SignedTarget:
     """The next target, which differs in these two."""
-    target, held = ctx.past.content.target, ctx.may_change()
+    target, held = ctx.state.content.target, ctx.may_change()
     assert target is not None
     moved = msgspec.structs.replace(
         target.content, seq=target.content.seq + 1, prepared=prepared, early=early, term=held.term
     )
-    return signed_revision.sign_target(ctx.signer, moved, ctx.past.content.record)
+    return signed_revision.sign_target(ctx.signer, moved, ctx.state.content.record)
 
 
 # --- the answer -------------------------------------------------------------------------------------------------------
@@ -112,7 +112,7 @@ def retargeted(
 
 def view(ctx: context.RequestContext, held: records.Staged) -> stages.StagesView:
     """All stages with their present numbers."""
-    rollouts = [one.id for one in ctx.past.rollouts.values() if one.version == held.version]
+    rollouts = [one.id for one in ctx.state.rollouts.values() if one.version == held.version]
     running = frozenset(observation.early(ctx, held))
     return stages.StagesView(
         version=held.version,

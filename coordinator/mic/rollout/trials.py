@@ -39,7 +39,7 @@ async def apply(ctx: context.RequestContext, caller: context.Caller, arguments: 
     wish = msgspec.structs.replace(
         config_apply.wish(ready, arguments, request), confirm_s=arguments.confirm_s
     )
-    async with ctx.turn:
+    async with ctx.write_lock:
         _check_programs(ctx)
         return await config_apply.made_active(ctx, caller, wish)
 
@@ -59,19 +59,19 @@ async def confirm(
     ctx: context.RequestContext, caller: context.Caller, request: stages.Confirm
 ) -> stages.Trial:
     """Keep the revision. Raises `NotFoundError` where none waits, and `ConflictError` where it is too late."""
-    async with ctx.turn:
-        held, trial = ctx.may_change(), ctx.past.trial
+    async with ctx.write_lock:
+        held, trial = ctx.may_change(), ctx.state.trial
         if trial is None or request.revision not in {0, trial.version.revision}:
             raise errors.NotFoundError("no revision needs a confirmation", hint="tiercast history")
         if trial.state == "confirmed":
             return view(trial)
-        target, number = ctx.past.content.target, trial.version.revision
+        target, number = ctx.state.content.target, trial.version.revision
         if trial.state == "reverted" or target is None or _is_over(ctx, trial):
             going = trial.state != "reverted"  # servers have noticed the end of the time before MIC
             follows = (
                 f"servers go back to revision {trial.previous.revision}"
                 if going
-                else f"revision {ctx.past.version.revision} is active"
+                else f"revision {ctx.state.version.revision} is active"
             )
             raise errors.ConflictError(
                 f"too late: revision {number} was taken back without a confirmation, and {follows}",
@@ -81,11 +81,11 @@ async def confirm(
         moved = msgspec.structs.replace(
             target.content, seq=target.content.seq + 1, unconfirmed=None, term=held.term
         )
-        signed = signed_revision.sign_target(ctx.signer, moved, ctx.past.content.record)
+        signed = signed_revision.sign_target(ctx.signer, moved, ctx.state.content.record)
         step = context.Change(
             (commands.put(keys.TARGET, signed.raw), commands.put(keys.TRIAL, records.encode(after))),
-            msgspec.structs.replace(ctx.past, content=ctx.past.content.take(signed), trial=after),
-            compare=(commands.compare_mod(keys.TARGET, ctx.past.target_mod),),
+            msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed), trial=after),
+            compare=(commands.compare_mod(keys.TARGET, ctx.state.target_mod),),
             caller=caller,
             detail=f"revision {number} confirmed",
             publish=True,
@@ -100,7 +100,7 @@ def view(trial: records.Trial) -> stages.Trial:
 
 def waiting(ctx: context.RequestContext) -> stages.Trial | None:
     """The revision that needs a confirmation."""
-    trial = ctx.past.trial
+    trial = ctx.state.trial
     return view(trial) if trial is not None and trial.under_way else None
 
 
@@ -110,13 +110,13 @@ async def run(ctx: context.RequestContext) -> None:
     await _serve_previous(ctx)
     while True:
         await anyio.sleep(LOOK_S)
-        trial = ctx.past.trial
+        trial = ctx.state.trial
         if trial is None or not trial.under_way or ctx.recovery:
             continue
         here_s = (
             ctx.clock.monotonic() - began
         )  # where the clock went back, since an earlier MIC began the trial
-        if not _is_over(ctx, trial) and (here_s < trial.seconds or ctx.past.rollout in ctx.begun):
+        if not _is_over(ctx, trial) and (here_s < trial.seconds or ctx.state.rollout in ctx.begun):
             continue
         try:
             await _revert(ctx, trial)
@@ -126,7 +126,7 @@ async def run(ctx: context.RequestContext) -> None:
 
 def _is_over(ctx: context.RequestContext, trial: records.Trial) -> bool:
     """By the monotonic clock, where this MIC began the trial: the wall clock may jump."""
-    begun = ctx.begun.get(ctx.past.rollout)
+    begun = ctx.begun.get(ctx.state.rollout)
     if begun is not None:
         return ctx.clock.monotonic() - begun >= trial.seconds
     return trial.until <= ctx.clock.wall()
@@ -134,19 +134,19 @@ def _is_over(ctx: context.RequestContext, trial: records.Trial) -> bool:
 
 async def _serve_previous(ctx: context.RequestContext) -> None:
     """Another MIC began the trial: a server without the previous revision asks this one for it."""
-    trial = ctx.past.trial
+    trial = ctx.state.trial
     if trial is None or not trial.under_way:
         return
     body = await ctx.body(trial.previous.revision)
     if body is not None:
-        ctx.shelf.add(ctx.past.records[trial.previous.revision].digest, body)
+        ctx.bodies.add(ctx.state.records[trial.previous.revision].digest, body)
 
 
 async def _revert(ctx: context.RequestContext, trial: records.Trial) -> None:
     """The document before, as a new revision. No rule can forbid it: servers have gone back already."""
     caller = context.Caller("MIC", "", base.Verb.ROLLBACK, "")
-    async with ctx.turn:
-        if ctx.past.trial is not trial:
+    async with ctx.write_lock:
+        if ctx.state.trial is not trial:
             return
         ready = await document_source.kept_revision(ctx, trial.previous.revision)
         message = (

@@ -30,7 +30,7 @@ def change(
     caller: context.Caller | None = None,
     detail: str = "",
 ) -> context.Change:
-    """A change of these admissions alone; hold `ctx.turn` until it is committed."""
+    """A change of these admissions alone; hold `ctx.write_lock` until it is committed."""
     seats = signed(ctx, admissions)
-    past = msgspec.structs.replace(ctx.past, content=ctx.past.content.take_all(seats))
+    past = msgspec.structs.replace(ctx.state, content=ctx.state.content.take_all(seats))
     return context.Change(puts(seats), past, caller=caller, detail=detail, publish=True)

@@ -28,9 +28,9 @@ async def enroll(ctx: context.RequestContext, caller: context.Caller, request: b
     name = names.ServerName(request.name)
     check_name(name)
     public, key_digest = requested(request.request_pem)
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
-        held = membership.by_name(ctx.past.content).get(name)
+        held = membership.by_name(ctx.state.content).get(name)
         if held is not None and held.key_digest != key_digest:
             raise errors.ConflictError(f"there is a server {name} already", hint="choose another name")
         if held is None:
@@ -80,8 +80,8 @@ def admission(ctx: context.RequestContext, name: names.ServerName, key_digest: s
     """A new admission: placed where the active document names the server, else parked; without a name, the server
     waits for one.
     """
-    past = ctx.past
-    server_id = names.ServerId(ctx.means.random.token(SERVER_ID_BYTES))
+    past = ctx.state
+    server_id = names.ServerId(ctx.deps.random.token(SERVER_ID_BYTES))
     place = topology.place(past.document, name) if name else None
     state = objects.AdmissionState.PARKED if place is None else objects.AdmissionState.PLACED
     site = names.SiteName("") if place is None else place.site
@@ -93,13 +93,13 @@ def admission(ctx: context.RequestContext, name: names.ServerName, key_digest: s
 
 async def park(ctx: context.RequestContext, server: names.ServerId) -> None:
     """Park a server on which nothing runs any more, until a revision names it. No effect on any other server."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         request = ctx.master.convergence.asked.get(server)
-        held = ctx.past.content.admissions.get(server)
+        held = ctx.state.content.admissions.get(server)
         if request is None or not request.leaving or held is None:
             return
         if held.content.state is objects.AdmissionState.PLACED:
-            await ctx.commit(admissions.change(ctx, membership.parked(ctx.past.content, server)))
+            await ctx.commit(admissions.change(ctx, membership.parked(ctx.state.content, server)))
 
 
 async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None:
@@ -107,8 +107,8 @@ async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None
 
     The server never accepts a lower number, so it gets a higher one, with the place that the active document says.
     """
-    async with ctx.turn:
-        past, server = ctx.past, shown.server_id
+    async with ctx.write_lock:
+        past, server = ctx.state, shown.server_id
         held = past.content.admissions.get(server)
         named = membership.by_name(past.content).get(shown.name)
         if (
@@ -123,7 +123,7 @@ async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None
 
 
 def _answer(ctx: context.RequestContext, name: names.ServerName, public: bytes) -> base.Enrolled:
-    content, means = ctx.past.content, ctx.means
+    content, means = ctx.state.content, ctx.deps
     held = membership.by_name(content)[name]
     certificate = authority.issue(means.authority, held.server_id, public, ctx.clock.wall())
     return base.Enrolled(

@@ -21,7 +21,7 @@ REASON_CHARACTERS = 200
 
 async def expel(ctx: context.RequestContext, caller: context.Caller, request: servers.Expel) -> servers.Seat:
     """By name or id; no effect on a removed server. Raises `NotFoundError`, `RefusedError` on MIC's own server."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         held = _named(ctx, request.server)
         if held.state is not objects.AdmissionState.EXPELLED:
@@ -34,10 +34,10 @@ async def expel(ctx: context.RequestContext, caller: context.Caller, request: se
 
 def _named(ctx: context.RequestContext, wanted: str) -> objects.Admission:
     """The admission of a live server by name, or of any server by id."""
-    live = membership.by_name(ctx.past.content).get(names.ServerName(wanted))
+    live = membership.by_name(ctx.state.content).get(names.ServerName(wanted))
     if live is not None:
         return live
-    held = ctx.past.content.admissions.get(names.ServerId(wanted))
+    held = ctx.state.content.admissions.get(names.ServerId(wanted))
     if held is None:
         raise errors.NotFoundError(
             f"there is no server {wanted[:64]!r}", hint="`tiercast servers` names all, with their ids"
@@ -47,8 +47,8 @@ def _named(ctx: context.RequestContext, wanted: str) -> objects.Admission:
 
 def _check_spared(ctx: context.RequestContext, held: objects.Admission) -> None:
     """Raises `RefusedError` where MIC itself runs on that server."""
-    seats = {parent.server for parent in topology.coordinator_parents(ctx.past.expanded)}
-    if held.server_id == ctx.means.server_id or held.name in seats:
+    seats = {parent.server for parent in topology.coordinator_parents(ctx.state.expanded)}
+    if held.server_id == ctx.deps.server_id or held.name in seats:
         raise errors.RefusedError(
             f"MIC runs on {held.name}",
             hint="apply a document that places mic on other servers first, then take this one out",
@@ -61,15 +61,15 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
     Raises `UnauthenticatedError` on a wrong signature, `RefusedError` on MIC's own server.
     """
     request = join_messages.leave(body)
-    async with ctx.turn:
-        held = ctx.past.content.admissions.get(request.server_id)
+    async with ctx.write_lock:
+        held = ctx.state.content.admissions.get(request.server_id)
         if held is not None:
             _check_spared(ctx, held.content)
         if held is None or not _own_word(ctx, request, held.content):
             raise errors.UnauthenticatedError("the request is not signed by that server's key")
         seat = held.content
-        placed = topology.place(ctx.past.document, seat.name) is not None
-        left = join_messages.Left(seat.name, placed, ctx.past.version)
+        placed = topology.place(ctx.state.document, seat.name) is not None
+        left = join_messages.Left(seat.name, placed, ctx.state.version)
         if seat.state is objects.AdmissionState.EXPELLED:
             return left
         ctx.may_change()
@@ -85,5 +85,5 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
 def _own_word(ctx: context.RequestContext, request: join_messages.Leave, seat: objects.Admission) -> bool:
     pinned = bool(seat.key_digest) and seat.names_key(join_lines.key_digest(request.public))
     return pinned and join_lines.says_leave(
-        request.public, request.signature, ctx.means.cluster, request.server_id
+        request.public, request.signature, ctx.deps.cluster, request.server_id
     )

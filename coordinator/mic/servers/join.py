@@ -40,22 +40,22 @@ async def create(
             f"a join line is good for a minute up to 30 days (got {request.ttl_s:.0f} s)", hint="--ttl 1h"
         )
     name, wall = names.ServerName(request.server), ctx.clock.wall()
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         _check_free(ctx, name)
         gone = join_tokens.pruned(await join_tokens.scan(ctx.store), wall)
-        line_id = ctx.means.random.token(join_lines.ID_BYTES)
+        line_id = ctx.deps.random.token(join_lines.ID_BYTES)
         made = join_tokens.Join(line_id, name, caller.name, wall, wall + request.ttl_s)
         detail = f"join line {line_id} for {name or 'any server'}"
         fresh = commands.absent(made.key)
-        await ctx.commit(context.Change((*gone, join_tokens.put(made)), ctx.past, (fresh,), caller, detail))
+        await ctx.commit(context.Change((*gone, join_tokens.put(made)), ctx.state, (fresh,), caller, detail))
     line = _line(ctx, line_id)
     return servers.LineMade(line_id, line.text, name, made.expires, _places(ctx))
 
 
 def _places(ctx: context.RequestContext) -> tuple[str, ...]:
     """The addresses of MIC's instances."""
-    result = topology.coordinator_parents(ctx.past.expanded)
+    result = topology.coordinator_parents(ctx.state.expanded)
     return tuple(written(parent.address, parent.port) for parent in result)
 
 
@@ -65,15 +65,15 @@ def written(address: str, port: int) -> str:
 
 
 def _line(ctx: context.RequestContext, line_id: str) -> join_lines.Line:
-    held = ctx.means.authority
+    held = ctx.deps.authority
     return join_lines.Line(
-        join_lines.pin(held.ca_pem), line_id, join_lines.secret(held.ca_key_pem, ctx.means.cluster, line_id)
+        join_lines.pin(held.ca_pem), line_id, join_lines.secret(held.ca_key_pem, ctx.deps.cluster, line_id)
     )
 
 
 def _check_free(ctx: context.RequestContext, name: names.ServerName) -> None:
     """Raises `ConflictError` where a live server has this name."""
-    if name and name in membership.by_name(ctx.past.content):
+    if name and name in membership.by_name(ctx.state.content):
         raise errors.ConflictError(
             f"there is a server {name} already",
             hint=f"choose another name, or take the old one out first: `tiercast server expel {name}`",
@@ -89,7 +89,7 @@ async def lines(
 
 
 def _view(ctx: context.RequestContext, join: join_tokens.Join, wall: float) -> servers.LineView:
-    held = ctx.past.content.admissions.get(join.server_id)
+    held = ctx.state.content.admissions.get(join.server_id)
     name = join.server if held is None else held.content.name
     return servers.LineView(
         join.id, join.state(wall), name, join.server_id, join.author, join.made, join.expires
@@ -100,7 +100,7 @@ async def revoke(
     ctx: context.RequestContext, caller: context.Caller, request: servers.RevokeLine
 ) -> servers.LineView:
     """Revoke a join line; no effect on a revoked one. Raises `NotFoundError`, `ConflictError` on a used one."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         held = await join_tokens.read(ctx.store, request.id[: 2 * join_lines.ID_BYTES])
         if held is None or held.id != request.id:
@@ -114,7 +114,7 @@ async def revoke(
             )
         revoked = msgspec.structs.replace(held, revoked=True)
         detail = f"join line {held.id} revoked"
-        await ctx.commit(context.Change((join_tokens.put(revoked),), ctx.past, caller=caller, detail=detail))
+        await ctx.commit(context.Change((join_tokens.put(revoked),), ctx.state, caller=caller, detail=detail))
     return _view(ctx, revoked, ctx.clock.wall())
 
 
@@ -131,19 +131,19 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
     public, public_der = _requested(request.csr)
     key_digest = join_lines.key_digest(public_der)
     line = _line(ctx, request.line[: 2 * join_lines.ID_BYTES])
-    proof = join_lines.request_proof(line, ctx.means.cluster, public_der, request.wall)
+    proof = join_lines.request_proof(line, ctx.deps.cluster, public_der, request.wall)
     if line.id != request.line or not join_lines.same(proof, request.proof):
         raise errors.UnauthenticatedError(
             "the secret of this join line does not fit",
             hint="copy the whole line once more; or make a new one, if the CA was rotated since",
         )
     _check_clock(request.wall, ctx.clock.wall())
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         held = _usable(await join_tokens.read(ctx.store, line.id), key_digest, ctx.clock.wall())
         server_id = held.server_id if held.key_digest else await _admit(ctx, caller, held, key_digest)
         grant = _grant(ctx, server_id, public)
-    return join_messages.Sealed(grant, join_lines.grant_proof(line, ctx.means.cluster, public_der, grant))
+    return join_messages.Sealed(grant, join_lines.grant_proof(line, ctx.deps.cluster, public_der, grant))
 
 
 def _requested(csr: bytes) -> tuple[bytes, bytes]:
@@ -211,7 +211,7 @@ async def _admit(
 
 
 def _grant(ctx: context.RequestContext, server_id: names.ServerId, public: bytes) -> bytes:
-    content, means = ctx.past.content, ctx.means
+    content, means = ctx.state.content, ctx.deps
     seat = content.admissions.get(server_id)
     if seat is None or seat.content.state is objects.AdmissionState.EXPELLED:
         raise errors.NotAllowedError(
@@ -243,7 +243,7 @@ async def accept(
     """
     enroll.check_name(request.name)
     name = names.ServerName(request.name)
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         held = _by_id(ctx, request.server)
         if held.name == name:
@@ -253,7 +253,7 @@ async def accept(
                 f"server {held.server_id} has a name already (got {name}, have {held.name})"
             )
         _check_free(ctx, name)
-        place = topology.place(ctx.past.document, name)
+        place = topology.place(ctx.state.document, name)
         parked, placed = objects.AdmissionState.PARKED, objects.AdmissionState.PLACED
         named = msgspec.structs.replace(
             held,
@@ -261,14 +261,14 @@ async def accept(
             state=parked if place is None else placed,
             site=names.SiteName("") if place is None else place.site,
         )
-        new = membership.numbered(ctx.past.content, (named,))
+        new = membership.numbered(ctx.state.content, (named,))
         await ctx.commit(admissions.change(ctx, new, caller, f"server {held.server_id} is named {name}"))
         return _seat(new[0])
 
 
 def _by_id(ctx: context.RequestContext, wanted: str) -> objects.Admission:
     """A live server by id or unique prefix. Raises `NotFoundError`, `ConflictError` on an ambiguous prefix."""
-    live = membership.by_name(ctx.past.content).values()
+    live = membership.by_name(ctx.state.content).values()
     fits = [admission for admission in live if admission.server_id == wanted]
     if not fits and len(wanted) >= ID_SHORT:
         fits = [admission for admission in live if admission.server_id.startswith(wanted)]

@@ -19,13 +19,13 @@ async def renew(
     ctx: context.RequestContext, caller: context.Caller, body: bytes
 ) -> certificate_renewal.Renewed:
     """Raises `UnauthenticatedError` where no live server has signed the request, and what a commit raises."""
-    wanted = certificate_renewal.read(ctx.means.cluster, body)
-    async with ctx.turn:
+    wanted = certificate_renewal.read(ctx.deps.cluster, body)
+    async with ctx.write_lock:
         held = _live(ctx, wanted)
         after = _after(held, wanted)
         if after != held:
             ctx.may_change()
-            numbered = membership.numbered(ctx.past.content, (after,))
+            numbered = membership.numbered(ctx.state.content, (after,))
             named = context.Caller(held.name, caller.source, caller.verb, caller.request)
             detail = f"server {held.name} ({held.server_id}): {_change_text(held, after)}"
             await ctx.commit(admissions.change(ctx, numbered, named, detail))
@@ -33,7 +33,7 @@ async def renew(
 
 
 def _live(ctx: context.RequestContext, wanted: certificate_renewal.Wanted) -> objects.Admission:
-    content = ctx.past.content
+    content = ctx.state.content
     held = content.admissions.get(wanted.server_id)
     if (
         held is None
@@ -64,7 +64,7 @@ def _change_text(held: objects.Admission, after: objects.Admission) -> str:
 
 
 def _issued(ctx: context.RequestContext, wanted: certificate_renewal.Wanted) -> certificate_renewal.Renewed:
-    content, keys = ctx.past.content, ctx.means.authority
+    content, keys = ctx.state.content, ctx.deps.authority
     server: names.ServerId = wanted.server_id
     certificate = authority.issue(keys, server, wanted.public_pem, ctx.clock.wall())
     return certificate_renewal.Renewed(

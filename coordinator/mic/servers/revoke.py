@@ -20,9 +20,9 @@ async def revoke(
     ctx: context.RequestContext, caller: context.Caller, server: names.ServerId, detail: str = ""
 ) -> None:
     """Commit and publish; no effect on a revoked server. Raises what a commit raises."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
-        if server not in ctx.past.content.trust.content.revoked:
+        if server not in ctx.state.content.trust.content.revoked:
             await ctx.commit(change(ctx, server, caller, detail or f"server {server} revoked"))
 
 
@@ -32,8 +32,8 @@ def change(
     caller: context.Caller | None = None,
     detail: str = "",
 ) -> context.Change:
-    """The change that revokes `server`; hold `ctx.turn` until it is committed."""
-    content = ctx.past.content
+    """The change that revokes `server`; hold `ctx.write_lock` until it is committed."""
+    content = ctx.state.content
     body = content.trust.content
     revoked = (*(server_id for server_id in body.revoked if server_id != server), server)
     signed: list[mirror.AnySigned] = [trust(ctx, msgspec.structs.replace(body, revoked=revoked))]
@@ -42,14 +42,14 @@ def change(
         out = objects.AdmissionState.EXPELLED
         gone = msgspec.structs.replace(held.content, state=out, site=names.SiteName(""), parents=())
         signed += admissions.signed(ctx, membership.numbered(content, (gone,)))
-    past = msgspec.structs.replace(ctx.past, content=content.take_all(tuple(signed)))
+    past = msgspec.structs.replace(ctx.state, content=content.take_all(tuple(signed)))
     return context.Change(puts(signed), past, caller=caller, detail=detail, publish=True)
 
 
 def trust(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.SignedTrust:
     """`body` signed as the next `trust` object."""
-    last = ctx.past.content.trust.content.serial
-    generation = max(last.generation, ctx.past.version.generation, 1)
+    last = ctx.state.content.trust.content.serial
+    generation = max(last.generation, ctx.state.version.generation, 1)
     seq = last.seq + 1 if last.generation == generation else 1
     numbered = msgspec.structs.replace(body, generation=generation, seq=seq)
     return mirror.SignedTrust(ctx.sign(objects.Kind.TRUST, numbered), numbered)

@@ -72,7 +72,7 @@ async def publics(ctx: context.RequestContext, members: Iterable[names.ServerId]
     Raises `UnreachableError` where one does not answer: it could not decrypt the new authority and would end as a
     member.
     """
-    result = {ctx.means.server_id: own_pem}
+    result = {ctx.deps.server_id: own_pem}
     for server in members:
         if server not in result:
             result[server] = await _public_key(ctx, server)
@@ -80,7 +80,7 @@ async def publics(ctx: context.RequestContext, members: Iterable[names.ServerId]
 
 
 async def _public_key(ctx: context.RequestContext, server: names.ServerId) -> bytes:
-    seat = ctx.past.content.admissions.get(server)
+    seat = ctx.state.content.admissions.get(server)
     name = server if seat is None else seat.content.name
     code, data = await ctx.ask(server, "status")
     if code:
@@ -100,25 +100,25 @@ async def _public_key(ctx: context.RequestContext, server: names.ServerId) -> by
 
 async def rotate_ca(ctx: context.RequestContext, publics: Publics, caller: context.Caller) -> None:
     """Announce a new CA. Raises `RefusedError` where too many rotations are pending, and what a commit raises."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
-        body = ctx.past.content.trust.content
+        body = ctx.state.content.trust.content
         if len(body.roots) >= AT_A_TIME:
             raise errors.RefusedError(_too_many("CAs", len(body.roots)), hint=_EXPEL)
-        after = ctx.means.authority.with_new_ca(ctx.clock.wall())
+        after = ctx.deps.authority.with_new_ca(ctx.clock.wall())
         announced = msgspec.structs.replace(body, roots=(*body.roots, after.ca_pem))
         await _announce(ctx, announced, after, publics, caller, "another CA")
 
 
 async def rotate_keys(ctx: context.RequestContext, publics: Publics, caller: context.Caller) -> None:
     """Announce a new signing key and sign everything anew. Raises as `rotate_ca`."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
-        body = ctx.past.content.trust.content
+        body = ctx.state.content.trust.content
         active = len(body.keys) - len(body.retired)
         if active >= AT_A_TIME or len(body.keys) >= signing.KEYS:
             raise errors.RefusedError(_too_many("signing keys", active), hint=_EXPEL)
-        after = ctx.means.authority.with_new_signer()
+        after = ctx.deps.authority.with_new_signer()
         endorsed = ctx.signer.endorse(after.signer().public)
         announced = msgspec.structs.replace(body, keys=(*body.keys, endorsed))
         await _announce(ctx, announced, after, publics, caller, "another signing key")
@@ -145,7 +145,7 @@ async def _announce(
         commands.put(state_keys.sealed(server), sealing.sealed(public, after.encode(), server))
         for server, public in publics.items()
     )
-    past = msgspec.structs.replace(ctx.past, content=ctx.past.content.take(signed))
+    past = msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed))
     change = context.Change(
         (*boxes, *revoke.puts([signed])), past, caller=caller, detail=detail, publish=True
     )
@@ -161,9 +161,9 @@ async def sign_anew(ctx: context.RequestContext) -> None:
     """Sign again whatever another key has signed; can be repeated. Raises what a commit raises."""
     await _records(ctx)
     while True:
-        async with ctx.turn:
+        async with ctx.write_lock:
             ctx.may_change()
-            content = ctx.past.content
+            content = ctx.state.content
             stale = [a.content for a in content.admissions.values() if _old(ctx, a.raw)][:AT_ONCE]
             signed: list[mirror.AnySigned] = [
                 mirror.SignedAdmission(ctx.sign(objects.Kind.ADMISSION, admission), admission)
@@ -173,13 +173,13 @@ async def sign_anew(ctx: context.RequestContext) -> None:
                 signed += _target(ctx, content.target.content)
             if not signed:
                 return
-            past = msgspec.structs.replace(ctx.past, content=content.take_all(tuple(signed)))
+            past = msgspec.structs.replace(ctx.state, content=content.take_all(tuple(signed)))
             await ctx.commit(context.Change(revoke.puts(signed), past, publish=True))
 
 
 def _target(ctx: context.RequestContext, held: objects.Target) -> list[mirror.AnySigned]:
     """The target of the same revision under the next serial, with its record."""
-    record = ctx.past.content.record
+    record = ctx.state.content.record
     assert record is not None
     signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record.content), record.content)
     again = msgspec.structs.replace(held, seq=held.seq + 1)
@@ -188,17 +188,17 @@ def _target(ctx: context.RequestContext, held: objects.Target) -> list[mirror.An
 
 async def _records(ctx: context.RequestContext) -> None:
     """Sign the records of the history too, or the next MIC could not read them once the old key is retired."""
-    async with ctx.turn:
+    async with ctx.write_lock:
         ctx.may_change()
         raws = [item.value for item in (await ctx.store.scan(state_keys.RECORDS)).items]
-        stale = [ctx.past.records.get(_revision(raw)) for raw in raws if _old(ctx, raw)]
+        stale = [ctx.state.records.get(_revision(raw)) for raw in raws if _old(ctx, raw)]
         puts = tuple(
             commands.put(state_keys.record(record.revision), ctx.sign(objects.Kind.RECORD, record))
             for record in stale
             if record is not None
         )
         if puts:
-            await ctx.commit(context.Change(puts, ctx.past))
+            await ctx.commit(context.Change(puts, ctx.state))
 
 
 def _revision(raw: bytes) -> int:
@@ -214,17 +214,17 @@ def _old(ctx: context.RequestContext, raw: bytes) -> bool:
 
 def progress(ctx: context.RequestContext) -> Progress:
     """The keys in use, and the servers that have not adopted the newest."""
-    body = ctx.past.content.trust.content
+    body = ctx.state.content.trust.content
     active = len(body.keys) - len(body.retired)
     under_way = len(body.roots) > 1 or active > 1
     live = (
-        sorted(membership.by_name(ctx.past.content).values(), key=lambda admission: admission.name)
+        sorted(membership.by_name(ctx.state.content).values(), key=lambda admission: admission.name)
         if under_way
         else []
     )
     missing = [admission for admission in live if not _has_taken(ctx, admission)]
     named = tuple(_waited(ctx, admission) for admission in missing[:NAMED])
-    newest = ctx.means.authority.public_ca_pem.decode()
+    newest = ctx.deps.authority.public_ca_pem.decode()
     return Progress(len(body.roots), active, named, len(missing), newest)
 
 
@@ -235,7 +235,7 @@ def _waited(ctx: context.RequestContext, seat: objects.Admission) -> Waited:
 
 def _has_taken(ctx: context.RequestContext, seat: objects.Admission) -> bool:
     """Whether this server has reported that it holds all present objects, and a certificate of the newest CA."""
-    content = ctx.past.content
+    content = ctx.state.content
     ack = unplaced.ack(ctx, seat.server_id)
     if ack is None:
         return False
@@ -244,25 +244,25 @@ def _has_taken(ctx: context.RequestContext, seat: objects.Admission) -> bool:
         ack.holds.trust >= content.trust.content.serial
         and ack.holds.admission >= seat.serial
         and (not placed or ack.holds.target >= content.numbers.target)
-        and ack.issuer == signing.root_id(ctx.means.authority.ca_pem)
+        and ack.issuer == signing.root_id(ctx.deps.authority.ca_pem)
     )
 
 
 async def retire(ctx: context.RequestContext) -> bool:
     """Retire the keys that no server needs; returns whether there were any. Raises what a commit raises."""
-    body = ctx.past.content.trust.content
+    body = ctx.state.content.trust.content
     newest = ctx.signer.key_id
     retired = tuple(key.id for key in body.keys if key.id != newest)
-    if body.roots == (ctx.means.authority.ca_pem,) and set(retired) == set(body.retired):
+    if body.roots == (ctx.deps.authority.ca_pem,) and set(retired) == set(body.retired):
         return False
     await sign_anew(ctx)  # in case an earlier run was interrupted
-    async with ctx.turn:
+    async with ctx.write_lock:
         if progress(ctx).waiting:
             return False
-        body = ctx.past.content.trust.content
-        alone = msgspec.structs.replace(body, roots=(ctx.means.authority.ca_pem,), retired=retired)
+        body = ctx.state.content.trust.content
+        alone = msgspec.structs.replace(body, roots=(ctx.deps.authority.ca_pem,), retired=retired)
         signed = revoke.trust(ctx, alone)
-        past = msgspec.structs.replace(ctx.past, content=ctx.past.content.take(signed))
+        past = msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed))
         await ctx.commit(context.Change(revoke.puts([signed]), past, publish=True))
     _LOG.info("old keys retired", roots=1, retired=len(retired))
     return True

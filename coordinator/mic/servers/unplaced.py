@@ -19,7 +19,7 @@ def admissions(ctx: context.RequestContext) -> tuple[objects.Admission, ...]:
     request = ctx.master.convergence.asked
     parked = [
         admission.content
-        for server, admission in ctx.past.content.admissions.items()
+        for server, admission in ctx.state.content.admissions.items()
         if server not in request and admission.content.state is not objects.AdmissionState.EXPELLED
     ]
     return tuple(sorted(parked, key=lambda admission: admission.name))
@@ -61,7 +61,7 @@ def place(ctx: context.RequestContext, server: names.ServerId) -> str:
     child = ctx.master.publisher.children.get(through)
     if child is None or child.hello.kind is not messages.ChildKind.IC:
         return DIRECTLY
-    site = topology.site_of_ic(ctx.past.expanded, child.admit.server)
+    site = topology.site_of_ic(ctx.state.expanded, child.admit.server)
     return f"linked through {child.hello.name} of {site}"
 
 

@@ -38,7 +38,7 @@ def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes
     """Raises `NotAllowedError`, `UsageError`, `IdentityError`."""
     if child is None or child.hello.kind not in OVER:
         raise errors.NotAllowedError(f"{CERTIFICATE} is asked by a ws role alone")
-    placed = ctx.past.expanded.roles.get(names.RoleName(child.hello.name))
+    placed = ctx.state.expanded.roles.get(names.RoleName(child.hello.name))
     if placed is None or placed.server != child.admit.server or placed.type != core_params.WS:
         raise errors.NotAllowedError(f"the document places no such ws role on {child.admit.server}")
     try:
@@ -54,9 +54,9 @@ def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes
         raise errors.UsageError(
             "the certificate request cannot be read", hint="it is PEM (PKCS #10)"
         ) from wrong
-    places = addresses(ctx.past.document, child.admit.server)
+    places = addresses(ctx.state.document, child.admit.server)
     host_names = (child.admit.server, "localhost")
-    held = ctx.means.authority
+    held = ctx.deps.authority
     made = authority.issue_https(held, enroll.public_pem(key), places, host_names, ctx.clock.wall())
     return Issued(made.decode(), held.ca_pem.decode())
 

@@ -24,7 +24,7 @@ class Prepared(msgspec.Struct, frozen=True):
     body: bytes
 
 
-class Past(msgspec.Struct, frozen=True):
+class State(msgspec.Struct, frozen=True):
     """The history and the active configuration."""
 
     content: mirror.Content
@@ -71,7 +71,7 @@ NOBODY = expansion.Expanded(
 """The active document of a system without configuration."""
 
 
-async def load(store: port.Store, cluster: names.ClusterId) -> Past | None:
+async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
     """Read everything; None where nothing was ever issued from this store.
 
     Raises `SignatureError` and `DamagedError` where MIC cannot have written the content.
@@ -94,7 +94,7 @@ async def load(store: port.Store, cluster: names.ClusterId) -> Past | None:
     if data is None:
         raise errors.DamagedError(f"the store has no document of {content.version}")
     numbered = await store.get(keys.AUDIT_NEXT)
-    return Past(
+    return State(
         content=content,
         target_mod=target.mod_revision,
         body=data,
@@ -125,14 +125,14 @@ async def _prepared(store: port.Store, content: mirror.Content, keyring: signing
     return Prepared(signed.content, data)
 
 
-def unloaded(content: mirror.Content, data: bytes | None) -> Past:
+def unloaded(content: mirror.Content, data: bytes | None) -> State:
     """A state with nothing but a configuration from another source: served while the store needs recovery, never
     written.
     """
     expanded = NOBODY if data is None else expansion.expand(model.decode(data))
     record = content.record
     records = {} if record is None else {record.content.revision: record.content}
-    return Past(content, 0, data or b"", expanded, records, {}, {}, {}, 0)
+    return State(content, 0, data or b"", expanded, records, {}, {}, {}, 0)
 
 
 async def body(store: port.Store, digest: names.Digest) -> bytes | None:
@@ -191,14 +191,14 @@ async def _seen(store: port.Store) -> dict[str, state_records.SiteSeen]:
     }
 
 
-def prune(past: Past, held: frozenset[int]) -> tuple[tuple[commands.Operation, ...], Past]:
+def prune(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, ...], State]:
     """Remove all but the last `REVISIONS_KEPT` revisions and those in `held`, which some server still has."""
     newest = sorted(past.records)[-limits.REVISIONS_KEPT :]
     kept = held.union(newest)
     return _without(past, [revision for revision in past.records if revision not in kept])
 
 
-def forget_unused(after: Past, active: int, new: int) -> tuple[tuple[commands.Operation, ...], Past]:
+def forget_unused(after: State, active: int, new: int) -> tuple[tuple[commands.Operation, ...], State]:
     """Remove a revision that was prepared upon `active` and never became active, once `new`, a greater number, is
     issued.
 
@@ -207,7 +207,7 @@ def forget_unused(after: Past, active: int, new: int) -> tuple[tuple[commands.Op
     return _without(after, [revision for revision in after.records if revision > active and revision != new])
 
 
-def _without(past: Past, gone: Sequence[int]) -> tuple[tuple[commands.Operation, ...], Past]:
+def _without(past: State, gone: Sequence[int]) -> tuple[tuple[commands.Operation, ...], State]:
     if not gone:
         return (), past
     kept = past.records.keys() - set(gone)
@@ -227,3 +227,6 @@ def _without(past: Past, gone: Sequence[int]) -> tuple[tuple[commands.Operation,
     operations += [commands.delete(keys.rollout(rollout)) for rollout in ended]
     rollouts = {key: rollout for key, rollout in past.rollouts.items() if key not in ended}
     return tuple(operations), msgspec.structs.replace(past, records=records, rollouts=rollouts)
+
+
+Past = State  # its name in 0.2.0

@@ -40,7 +40,7 @@ def observe(
     """The present picture, and why servers are not converged. With `unwell`, converged servers are left out unless
     it has their names.
     """
-    picture, past = ctx.master.convergence, ctx.past
+    picture, past = ctx.master.convergence, ctx.state
     held, record = past.rollouts.get(past.rollout), past.records.get(past.version.revision)
     now = None if held is None else rollout.now(ctx, held)
     facts, good, asked = picture.facts, picture.is_good, picture.asked
@@ -82,7 +82,7 @@ async def events(
         state = await status.status(ctx, caller, base.Status())
         return views.EventsView(written.last, bool(request.after), (), state)
     with anyio.move_on_after(min(max(request.wait_s, 0.0), long_poll.WAIT_S)):
-        while not result and ctx.fallen is None:
+        while not result and ctx.step_down_reason is None:
             await long_poll.until_above(ctx, ctx.book.seen, long_poll.WAIT_S)
             result = (await _looked(ctx)).after(request.after) or ()
     return views.EventsView(written.last, False, tuple(result))
@@ -119,7 +119,7 @@ async def _document(
 ) -> tuple[document_source.Prepared, str]:
     """The document and its name for messages."""
     if source is None or not (source.files or source.draft or source.revision):
-        source = base.Source(revision=ctx.past.version.revision)
+        source = base.Source(revision=ctx.state.version.revision)
         if not source.revision:
             raise errors.NotFoundError("no revision is active")
     if source.revision and not (source.files or source.draft):

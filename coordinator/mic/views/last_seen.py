@@ -33,7 +33,7 @@ def rest_s(took_s: float) -> float:
 def remembered(ctx: context.RequestContext) -> dict[names.ServerId, convergence.Seen]:
     """Everything committed, of all sites: for a server that moved, the newer entry."""
     result: dict[names.ServerId, convergence.Seen] = {}
-    for site in ctx.past.seen.values():
+    for site in ctx.state.seen.values():
         for server, seen in site.servers.items():
             if server not in result or _age(result[server]) < _age(seen):
                 result[server] = seen
@@ -56,7 +56,7 @@ class Places:
     def sites(
         self, ctx: context.RequestContext
     ) -> Mapping[str, list[tuple[names.ServerId, convergence.Facts]]]:
-        admissions, known = ctx.past.content.admissions, ctx.master.convergence.facts
+        admissions, known = ctx.state.content.admissions, ctx.master.convergence.facts
         if self._of[0] is not admissions or self._of[1] != len(known):  # no server is ever forgotten there
             self._of, self._sites = (admissions, len(known)), {}
             for server, facts in known.items():
@@ -157,10 +157,10 @@ class Watcher:
         index, settled = ctx.master.convergence.index, ctx.settled
         log = await past_events.log(ctx)
         changes, trace = None, ""
-        if log.revision != ctx.past.version:
-            changes = await revision_changes.of_revision(ctx, ctx.past.version.revision)
-            trace = await revision_traces.cause(ctx, ctx.past.version.revision)
-        async with ctx.turn:
+        if log.revision != ctx.state.version:
+            changes = await revision_changes.of_revision(ctx, ctx.state.version.revision)
+            trace = await revision_traces.cause(ctx, ctx.state.version.revision)
+        async with ctx.write_lock:
             links = frozenset(s for s, facts in ctx.master.convergence.facts.items() if facts.links)
             happened = self._happened(log, "" if changes is None else changes.line)
             happened = tuple(_traced(event, trace) for event in happened)
@@ -186,14 +186,14 @@ class Watcher:
         ctx = self._ctx
         operations, changed = list[commands.Operation](), dict[str, records.SiteSeen]()
         for site, item in picture(ctx, self._places).items():
-            before = ctx.past.seen.get(site)
+            before = ctx.state.seen.get(site)
             part, encoded = _fitting(item) if before is not None and before.left_out else (item, b"")
             if _says_the_same(part, before) and moved.isdisjoint(part.servers):
                 continue
             changed[site], encoded = (part, encoded) if encoded else _fitting(part)
             operations.append(commands.put(keys.seen(site), encoded))
         operations += happened
-        past = msgspec.structs.replace(ctx.past, seen={**ctx.past.seen, **changed})
+        past = msgspec.structs.replace(ctx.state, seen={**ctx.state.seen, **changed})
         rollout = past.rollouts.get(past.rollout)
         current = None if rollout is None else request_rollout.now(ctx, rollout)
         if current is not None and rollout is not None and _differs(rollout, current):

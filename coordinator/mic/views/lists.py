@@ -77,7 +77,7 @@ async def servers(
         server if isinstance(server, base.ServerView) else status.server_view(ctx, server)
         for _, server in page
     )
-    return views.ServersView(ctx.past.version, shown, following)
+    return views.ServersView(ctx.state.version, shown, following)
 
 
 def _first(entry: tuple[str, object]) -> str:
@@ -136,7 +136,7 @@ async def roles(ctx: context.RequestContext, caller: context.Caller, request: vi
     page, following = _paged(rows, _role_key, request.after, request.limit)
     counted = {kind: dict(some) for kind, some in sorted(counts.items())}
     total = sum(number for some in counted.values() for number in some.values())
-    return views.RolesView(ctx.past.version, total, counted, page, following)
+    return views.RolesView(ctx.state.version, total, counted, page, following)
 
 
 def _count_roles(
@@ -179,7 +179,7 @@ async def nodes(ctx: context.RequestContext, caller: context.Caller, request: vi
     rows = (row for place in _from(places, request.after) for row in _nodes(ctx, place))
     page, following = _paged(rows, _node_key, request.after, request.limit)
     counted = {state: number for state, number in counts.items() if number}
-    return views.NodesView(ctx.past.version, sum(counted.values()), counted, page, following)
+    return views.NodesView(ctx.state.version, sum(counted.values()), counted, page, following)
 
 
 def _node_key(row: views.NodeRow) -> _Key:
@@ -235,7 +235,7 @@ async def state(
     )
     page, following = _page(wrong, _first, request.after, request.limit)
     result = tuple(row for _, server in page for row in _deviations(ctx, server))
-    return views.StateView(ctx.past.version, status.coordinator(ctx), len(wrong), result, following)
+    return views.StateView(ctx.state.version, status.coordinator(ctx), len(wrong), result, following)
 
 
 def _complaining(facts: convergence.Facts) -> bool:

@@ -70,7 +70,7 @@ def _concerns(ctx: context.RequestContext, request: views.PastEvents, event: rec
         return False
     if not request.server or event.server:
         return event.server == request.server or not request.server
-    place = topology.places(ctx.past.document).get(names.ServerName(request.server))
+    place = topology.places(ctx.state.document).get(names.ServerName(request.server))
     return event.site in {"", place}
 
 

@@ -37,7 +37,7 @@ def on(ctx: context.RequestContext, server: names.ServerName) -> Laid:
 
 
 def _known(ctx: context.RequestContext) -> tuple[Sequence[Laid], Mapping[names.ServerName, Laid]]:
-    expanded = ctx.past.expanded
+    expanded = ctx.state.expanded
     if ctx.laid_out is None or ctx.laid_out[0] is not expanded:
         places = sorted((site, server) for server, site in topology.places(expanded.document).items())
         every = [_laid(expanded, site, server) for site, server in places]

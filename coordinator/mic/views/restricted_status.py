@@ -37,6 +37,6 @@ async def describe(
     """Raises `NotFoundError`."""
     seen = visibility.sites(ctx, caller.person)
     name = names.ServerName(request.server)
-    if seen is not None and topology.places(ctx.past.document).get(name) not in seen:
+    if seen is not None and topology.places(ctx.state.document).get(name) not in seen:
         raise errors.NotFoundError(f"there is no server {name[:64]}")
     return await views_status.describe(ctx, caller, request)

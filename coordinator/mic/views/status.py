@@ -75,7 +75,7 @@ def _progress(ctx: context.RequestContext) -> Iterator[base.SiteProgress]:
 
 def by_site(ctx: context.RequestContext) -> dict[names.SiteName, list[names.ServerId]]:
     """All asked servers by site; sites without servers too."""
-    sites: dict[names.SiteName, list[names.ServerId]] = {site: [] for site in ctx.past.document.structure}
+    sites: dict[names.SiteName, list[names.ServerId]] = {site: [] for site in ctx.state.document.structure}
     for server, item in ctx.master.convergence.asked.items():
         sites.setdefault(item.site, []).append(server)
     return sites
@@ -154,14 +154,14 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
         return membership.NOT_ENROLLED
     picture = ctx.master.convergence
     if picture.facts[server].sync is convergence.Sync.MAINTENANCE:
-        held = holds.over(ctx.past.holds, picture.asked[server], ctx.clock.wall())
+        held = holds.over(ctx.state.holds, picture.asked[server], ctx.clock.wall())
         return "" if held is None else holds.told(held)
     return picture.reason(server)
 
 
 def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
     """Of the rollout in stages that is under way."""
-    held = ctx.past.staged
+    held = ctx.state.staged
     if held is None or not held.under_way:
         return None
     counts, (blocking, absent) = ctx.master.convergence.expected.ahead, _missing(ctx, ahead=True)
@@ -194,7 +194,7 @@ async def status(
     Raises `NotFoundError` on an unknown site.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
-    past, sites = ctx.past, by_site(ctx)
+    past, sites = ctx.state, by_site(ctx)
     if only is not None:
         sites = {site: servers for site, servers in sites.items() if site in only}
     if request.site and request.site not in sites:
@@ -299,7 +299,7 @@ def good(ctx: context.RequestContext, server: names.ServerId) -> bool:
 
 def _expelled(ctx: context.RequestContext) -> tuple[objects.Admission, ...]:
     """Servers that were removed for good, the last one first."""
-    admissions = [admission.content for admission in ctx.past.content.admissions.values()]
+    admissions = [admission.content for admission in ctx.state.content.admissions.values()]
     out = [admission for admission in admissions if admission.state is objects.AdmissionState.EXPELLED]
     return tuple(sorted(out, key=lambda admission: admission.serial, reverse=True))
 
@@ -323,7 +323,7 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
     picture = ctx.master.convergence
     facts, request = picture.facts[server], picture.asked[server]
     ack, linked = facts.ack, bool(facts.links)
-    roles = ctx.past.expanded.by_server.get(request.name, ())
+    roles = ctx.state.expanded.by_server.get(request.name, ())
     return base.ServerView(
         server=request.name,
         site=request.site,
@@ -392,7 +392,7 @@ async def _with_programs(
 def _near(ctx: context.RequestContext, name: str) -> str:
     """A suggestion for a wrong name: what it names instead, or a similar server name."""
     known = [item.name for item in ctx.master.convergence.asked.values()]
-    return other_names.hint(ctx.past.document, name, None) or findings.near(name, known, "tiercast servers")
+    return other_names.hint(ctx.state.document, name, None) or findings.near(name, known, "tiercast servers")
 
 
 def _find(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.ServerView, names.ServerId]:
@@ -400,13 +400,13 @@ def _find(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.Ser
     for server, request in picture.asked.items():
         if request.name == name:
             return server_view(ctx, server), server
-    admission = membership.by_name(ctx.past.content).get(name)
+    admission = membership.by_name(ctx.state.content).get(name)
     if admission is None:
         raise errors.NotFoundError(f"there is no server {name[:64]}", hint=_near(ctx, name[:64]))
     return unplaced.view(ctx, admission), admission.server_id
 
 
 def _address(ctx: context.RequestContext, name: names.ServerName) -> str:
-    known = ctx.past.document.servers.get(name)
-    placed = known is not None and topology.place(ctx.past.document, name) is not None
+    known = ctx.state.document.servers.get(name)
+    placed = known is not None and topology.place(ctx.state.document, name) is not None
     return expansion.control_address(known) if known is not None and placed else ""

@@ -41,8 +41,8 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
 
     def shown() -> listener.Tls:
         """The TLS settings: the present roots, and a certificate of the newest one for the addresses of all MICs."""
-        held, wall = served.ctx.means.authority, context.clock.wall()
-        members = etcd_relay.served(served.ctx.past.expanded)
+        held, wall = served.ctx.deps.authority, context.clock.wall()
+        members = etcd_relay.served(served.ctx.state.expanded)
         addresses = sorted({context.address, *(one.host for one in members.values())})
         names = sorted({context.server, "localhost", *members})
         if not issued or issued[0][0] != (held.number, addresses, names) or wall - issued[0][1] > RENEWED_S:
@@ -50,7 +50,7 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
             cert = authority.issue_https(held, certificates.public_pem(key), addresses, names, wall)
             issued[:] = [((held.number, addresses, names), wall, cert, key)]
         _, _, cert, key = issued[0]
-        return listener.Tls(cert, key, b"".join(served.ctx.past.content.trust.content.roots))
+        return listener.Tls(cert, key, b"".join(served.ctx.state.content.trust.content.roots))
 
     made = listener.Listener(served, certificates=params.etcd_certificates)
     try:

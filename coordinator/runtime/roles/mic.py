@@ -311,7 +311,7 @@ class MicRole:
         here = msgspec.structs.replace(server_state.find(context), own=self._home.own)
         identity = here.own.identity
         self._authority = await credentials.newest(store, here.root, identity, self._authority)
-        means = request_context.Means(
+        means = request_context.Dependencies(
             identity.cluster,
             identity.server_id,
             context.server,
@@ -347,7 +347,7 @@ class MicRole:
 
     def _shown(self) -> enrollment.Shown:
         """The certificate and roots shown to machines without an identity."""
-        content = self._home.content if self._running is None else self._running.mic.ctx.past.content
+        content = self._home.content if self._running is None else self._running.mic.ctx.state.content
         return enrollment.Shown(self._home.own.identity, content.trust.content.roots)
 
     async def _rotated(self, what: str) -> rotate_keys.Progress:

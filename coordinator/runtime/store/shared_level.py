@@ -24,8 +24,8 @@ _LOG = logs.Log("mic")
 
 async def behind(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
     """Other servers of the store that are away, or whose programs are older than this one."""
-    away = plan.absent(ctx, ctx.past.document) | plan.older(ctx).keys()
-    return tuple(sorted((await plan.members(ctx) - {ctx.means.server}) & away))
+    away = plan.absent(ctx, ctx.state.document) | plan.older(ctx).keys()
+    return tuple(sorted((await plan.members(ctx) - {ctx.deps.server}) & away))
 
 
 async def raise_now(ctx: context.RequestContext, raise_level: Callable[[], Awaitable[int]]) -> int:

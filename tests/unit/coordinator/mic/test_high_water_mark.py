@@ -37,7 +37,7 @@ def test_the_mark_of_the_next_revision_is_written_before_that_is_applied() -> No
             assert (code, answer["version"]) == ("", [1, 2]), "everything was there already"
             code, _ = await world.apply(served, OTHER)
             assert code == "no_space"
-        issued = high_water_mark.mark_of(served.ctx.past.content)
+        issued = high_water_mark.mark_of(served.ctx.state.content)
         assert high_water_mark.HighWater(world.disk).mark == issued
 
     anyio.run(play)

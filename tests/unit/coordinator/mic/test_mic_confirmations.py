@@ -66,14 +66,14 @@ async def test_without_a_confirmation_the_one_before_comes_back_also_with_anothe
         await shop.open()
         await shop.apply(81, confirm_s=60.0, stage_s=30.0)
         await world.ask(at, Verb.FREEZE, holds.Freeze(seconds=1e5, message="Christmas"))
-        old = at.ctx.past.records[2].digest
+        old = at.ctx.state.records[2].digest
     async with world.running() as (at, tree):
-        assert at.ctx.past.version.revision == 3
-        await mic_world.until(lambda: old in at.ctx.shelf)  # for a server that lacks what it may go back to
+        assert at.ctx.state.version.revision == 3
+        await mic_world.until(lambda: old in at.ctx.bodies)  # for a server that lacks what it may go back to
         world.clock.now += 61.0
-        await mic_world.until(lambda: at.ctx.past.version.revision == 4)
-        assert at.ctx.past.content.digest == old
-        assert at.ctx.past.records[4].message == "revision 3 was not confirmed within 1 m"
+        await mic_world.until(lambda: at.ctx.state.version.revision == 4)
+        assert at.ctx.state.content.digest == old
+        assert at.ctx.state.records[4].message == "revision 3 was not confirmed within 1 m"
         _, history = await world.ask(at, Verb.HISTORY, base.History())
         assert [one["outcome"] for one in history["revisions"]][1] == "reverted"
         assert history["back"] == 1  # never to what was taken back
@@ -82,7 +82,7 @@ async def test_without_a_confirmation_the_one_before_comes_back_also_with_anothe
         assert "too late" in answer["detail"]
         again = await mic_state.load(world.store, mic_world.CLUSTER)
         assert again is not None
-        assert (again.trial, again.staged) == (at.ctx.past.trial, None)
+        assert (again.trial, again.staged) == (at.ctx.state.trial, None)
 
 
 @pytest.mark.parametrize("other", [False, True])
@@ -95,13 +95,13 @@ async def test_a_wall_clock_that_is_set_gives_no_more_time(other: bool) -> None:
         if not other:
             world.clock.ahead = -3600.0
             world.clock.now += 61.0
-            await mic_world.until(lambda: at.ctx.past.version.revision == 4)
+            await mic_world.until(lambda: at.ctx.state.version.revision == 4)
             return
     world.clock.ahead = -3600.0
     async with world.running() as (at, tree):
-        await mic_world.until(lambda: at.ctx.past.records[2].digest in at.ctx.shelf)
+        await mic_world.until(lambda: at.ctx.state.records[2].digest in at.ctx.bodies)
         world.clock.now += 61.0
-        await mic_world.until(lambda: at.ctx.past.version.revision == 4)
+        await mic_world.until(lambda: at.ctx.state.version.revision == 4)
 
 
 async def test_a_wall_clock_that_is_set_takes_nothing_back_early() -> None:

@@ -49,9 +49,9 @@ async def test_an_empty_store_takes_the_seed_and_a_second_start_finds_it_there(
     world: mic_world.World,
 ) -> None:
     first, _ = await world.open()
-    assert first.ctx.past.version == names.Version(1, 1)
+    assert first.ctx.state.version == names.Version(1, 1)
     again, _ = await world.open()
-    assert again.ctx.past.version == names.Version(1, 1)
+    assert again.ctx.state.version == names.Version(1, 1)
     assert again.ctx.office is not None
     assert again.ctx.office.term == 2
     planted = [txn for txn in world.store.commits if any(op.key == keys.TRUST for op in txn.success)]
@@ -68,7 +68,7 @@ async def test_an_apply_is_the_next_revision_and_stands_in_the_store_as_in_memor
     assert any("not enrolled yet: n1" in warning for warning in answer["warnings"])
     stored = await state.load(world.store, mic_world.CLUSTER)
     assert stored is not None
-    assert stored == served.ctx.past
+    assert stored == served.ctx.state
     assert stored.records[2].parent == stored.records[1].digest
     assert stored.records[2].message == "two sites"
     assert stored.records[2].author == "admin"
@@ -103,7 +103,7 @@ async def test_an_address_in_another_notation_is_unchanged(world: mic_world.Worl
     assert (code, answer["unchanged"]) == ("", True)
     code, answer = await world.apply(served, at("FD00:10:0::2", "good day"))
     assert (code, answer["unchanged"]) == ("", False)
-    assert served.ctx.past.document == at("fd00:10::2", "good day")
+    assert served.ctx.state.document == at("fd00:10::2", "good day")
     code, answer = await world.apply(served, at("fd00:10::3"))
     assert code == "refused"
 
@@ -122,7 +122,7 @@ async def test_of_two_applies_upon_one_revision_one_wins_and_the_other_is_told(
         tasks.start_soon(one, "a")
         tasks.start_soon(one, "b")
     assert sorted(code for code, _ in answers) == ["", "conflict"]
-    assert served.ctx.past.version == names.Version(1, 2)
+    assert served.ctx.state.version == names.Version(1, 2)
 
 
 @world_of
@@ -134,7 +134,7 @@ async def test_a_target_that_moved_under_the_plan_is_a_conflict_and_nothing_is_d
     def sneak(txn: commands.Txn) -> None:
         if any(op.key == keys.record(2) for op in txn.success):
             world.store.before = lambda _txn: None
-            raw = served.ctx.past.content.target
+            raw = served.ctx.state.content.target
             assert raw is not None
             world.store._apply(commands.Txn((), (commands.put(keys.TARGET, raw.raw),)))
 
@@ -171,7 +171,7 @@ async def test_an_outcome_that_was_lost_is_found_out_before_anybody_is_answered(
     world.store.after = lose
     code, answer = await world.apply(served, builders.document())
     assert (code, answer["version"]) == ("", [1, 2])
-    assert await state.load(world.store, mic_world.CLUSTER) == served.ctx.past
+    assert await state.load(world.store, mic_world.CLUSTER) == served.ctx.state
 
 
 @world_of
@@ -188,7 +188,7 @@ async def test_a_mark_that_cannot_be_written_after_the_commit_ends_this_mic(worl
     with pytest.raises(errors.UnknownOutcomeError):
         await served.run()
     again, _ = await world.open()
-    assert again.ctx.past.version == names.Version(1, 2)
+    assert again.ctx.state.version == names.Version(1, 2)
     code, answer = await world.apply(again, hot(), if_revision=2)
     assert (code, answer["version"]) == ("", [1, 3])
 
@@ -204,7 +204,7 @@ async def test_a_full_disk_of_mic_refuses_a_change_before_anything_is_done(world
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(world.disk, "stage", full)
         code, _ = await world.apply(served, builders.document())
-    assert (code, served.fallen, served.ctx.past.version) == ("no_space", None, names.Version(1, 1))
+    assert (code, served.fallen, served.ctx.state.version) == ("no_space", None, names.Version(1, 1))
     assert not any(op.key == keys.TARGET for txn in world.store.commits[before:] for op in txn.success)
     code, answer = await world.apply(served, builders.document())
     assert (code, answer["version"]) == ("", [1, 2]), "it goes on by itself once there is room"
@@ -230,12 +230,12 @@ async def test_a_repetition_that_comes_while_the_first_is_under_way_is_answered_
         answers.append(await world.ask(served, verb, asked, request="same"))
 
     apply = base.Apply(source=base.Source(files=(mic_world.file(builders.document()),)), if_revision=1)
-    await served.ctx.turn.acquire()
+    await served.ctx.write_lock.acquire()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(one, apply, Verb.APPLY)
         tasks.start_soon(one, apply, Verb.APPLY)
-        await mic_world.until(lambda: served.ctx.turn.statistics().tasks_waiting == 2)
-        served.ctx.turn.release()
+        await mic_world.until(lambda: served.ctx.write_lock.statistics().tasks_waiting == 2)
+        served.ctx.write_lock.release()
     assert [(code, answer["version"]) for code, answer in answers] == [("", [1, 2])] * 2
     assert len({answer["rollout"] for _, answer in answers}) == 1
 
@@ -248,7 +248,7 @@ async def test_a_request_id_used_for_something_else_is_refused(world: mic_world.
     assert (code, "r2" in problem["detail"]) == ("reused_key", True)
     code, _ = await world.ask(served, Verb.ROLLBACK, base.Rollback(to=1), request="same")
     assert code == "reused_key"
-    assert served.ctx.past.version == names.Version(1, 2)
+    assert served.ctx.state.version == names.Version(1, 2)
 
 
 @world_of
@@ -274,8 +274,8 @@ async def test_a_rollback_is_a_new_revision_with_the_old_body(world: mic_world.W
     await world.apply(served, hot())
     code, answer = await world.ask(served, Verb.ROLLBACK, base.Rollback())
     assert (code, answer["version"]) == ("", [1, 4])
-    assert served.ctx.past.document == builders.document()
-    assert served.ctx.past.records[4].digest == served.ctx.past.records[2].digest
+    assert served.ctx.state.document == builders.document()
+    assert served.ctx.state.records[4].digest == served.ctx.state.records[2].digest
     _, shown = await world.ask(served, Verb.SHOW, base.Show(document=True))
     assert shown["files"][0]["name"] == "system.json"
 
@@ -290,7 +290,7 @@ async def test_a_rule_of_change_refuses_with_its_id_and_the_steps_by_hand(world:
     assert problem["detail"].startswith("refused by D3")
     assert problem["findings"] == []
     assert problem["hint"]
-    assert served.ctx.past.version == names.Version(1, 2)
+    assert served.ctx.state.version == names.Version(1, 2)
 
 
 @world_of
@@ -308,7 +308,7 @@ async def test_a_dry_run_shows_the_plan_and_gives_no_number(world: mic_world.Wor
     code, answer = await world.apply(served, builders.document(), dry_run=True)
     assert (code, answer["rollout"]) == ("", "")
     assert "to start" in answer["plan_text"]
-    assert served.ctx.past.version == names.Version(1, 1)
+    assert served.ctx.state.version == names.Version(1, 1)
 
 
 @world_of
@@ -325,7 +325,7 @@ async def test_a_rollback_goes_to_the_last_revision_that_is_known_to_run(world: 
     assert (ended[2], ended[3], told["back"]) == ("reached", "failed", 2)
     code, answer = await world.ask(served, Verb.ROLLBACK, base.Rollback())
     assert (code, answer["version"]) == ("", [1, 5])
-    assert served.ctx.past.document == builders.document()
+    assert served.ctx.state.document == builders.document()
     _, told = await world.ask(served, Verb.HISTORY, base.History())
     assert told["back"] == 4  # of no other document it is known that it ran; not 2 again, which is this one
 
@@ -364,7 +364,7 @@ async def test_history_is_told_in_pages_the_newest_first(world: mic_world.World)
 @world_of
 async def test_old_revisions_go_but_not_the_one_that_a_server_still_holds(world: mic_world.World) -> None:
     served, _ = await world.open()
-    past = served.ctx.past
+    past = served.ctx.state
     many = {
         number: objects.Record(1, number, "", past.content.digest, 1, "", "", 0.0) for number in range(1, 111)
     }
@@ -421,7 +421,7 @@ async def test_a_store_older_than_what_was_issued_is_served_and_never_written(wo
     before = len(world.store.commits)
     old, _ = await world.open()
     assert "older" in old.recovery
-    assert old.ctx.past.version == names.Version(1, 1)
+    assert old.ctx.state.version == names.Version(1, 1)
     await assert_read_only(world, old)
     assert len(world.store.commits) == before
 
@@ -431,13 +431,13 @@ async def test_a_server_that_has_newer_than_its_store_says_so_at_the_start(world
     served, _ = await world.open()
     await world.apply(served, builders.document())
     world.ledger, world.store, world.disk = (
-        served.ctx.past.content,
+        served.ctx.state.content,
         mic_world.Store(world.clock),
         mic_world.Disk(),
     )
     behind, _ = await world.open()
     assert "newer" in behind.recovery
-    assert behind.ctx.past.version == names.Version(1, 2)
+    assert behind.ctx.state.version == names.Version(1, 2)
     await assert_read_only(world, behind)
 
 
@@ -446,7 +446,7 @@ def test_a_child_that_shows_a_newer_target_stops_all_changes_also_after_a_restar
     async def main() -> None:
         world = mic_world.World()
         served, tree = await world.open()
-        pointer = objects.Pointer(revision, served.ctx.past.content.digest)
+        pointer = objects.Pointer(revision, served.ctx.state.content.digest)
         newer = objects.Target(1, 9, pointer, None, names.RolloutId("x"), 1)
         tree.connect(mic_world.FIRST)
         offer = messages.Offer((served.ctx.sign(objects.Kind.TARGET, newer),), None)

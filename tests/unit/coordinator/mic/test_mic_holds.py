@@ -86,7 +86,7 @@ async def test_when_it_ends_the_server_is_absent_and_not_lost() -> None:
         tree.leave(ids["n1"])
         assert at.ctx.master.convergence.facts[ids["n1"]].sync is convergence.Sync.MAINTENANCE
         world.clock.now += 61.0
-        await mic_world.until(lambda: not at.ctx.past.holds)
+        await mic_world.until(lambda: not at.ctx.state.holds)
         assert at.ctx.master.convergence.facts[ids["n1"]].sync is convergence.Sync.PENDING
 
 
@@ -99,7 +99,7 @@ async def test_it_is_in_the_store_and_can_be_ended_early() -> None:
     await asked(world, at, Verb.FREEZE, holds.Freeze(seconds=3600.0, message="Christmas"))
     again = await mic_state.load(world.store, mic_world.CLUSTER)
     assert again is not None
-    assert again.holds == at.ctx.past.holds
+    assert again.holds == at.ctx.state.holds
     at, tree = await world.open()
     told = await asked(world, at, Verb.HOLDS, holds.ListHolds())
     assert [(one["kind"], one["server"]) for one in told["holds"]] == [("freeze", ""), ("maintenance", "n1")]
@@ -115,7 +115,7 @@ async def test_while_everything_is_frozen_no_change_is_made() -> None:
     at, tree = await world.open()
     await placed(world, at, tree)
     await asked(world, at, Verb.FREEZE, holds.Freeze(seconds=3600.0, message="Christmas"))
-    before = at.ctx.past.version
+    before = at.ctx.state.version
     for verb, request in (
         (Verb.APPLY, base.Apply(source=base.Source(files=(mic_world.file(changed(81)),)))),
         (Verb.PREPARE, base.Apply(source=base.Source(files=(mic_world.file(changed(81)),)))),
@@ -125,7 +125,7 @@ async def test_while_everything_is_frozen_no_change_is_made() -> None:
         assert code == "refused"
         assert "Christmas" in answer["detail"]
         assert "tiercast thaw" in answer["hint"]
-    assert at.ctx.past.version == before
+    assert at.ctx.state.version == before
     plan = await asked(world, at, Verb.PLAN, base.Plan(base.Source(files=(mic_world.file(changed(81)),))))
     assert "Christmas" in plan["text"]
     code, _answer = await world.apply(at, builders.document())
@@ -177,7 +177,7 @@ async def test_what_makes_no_sense_is_refused(verb: Verb, request_: msgspec.Stru
     await placed(world, at, tree)
     got, answer = await world.ask(at, verb, request_)
     assert got == code, answer
-    assert at.ctx.past.holds == ()
+    assert at.ctx.state.holds == ()
 
 
 async def test_maintenance_and_freezes_are_among_the_events() -> None:

@@ -104,7 +104,7 @@ def test_the_same_key_may_ask_again_and_is_the_same_server_even_after_the_line_e
         world.clock.now += 7200.0
         code, again = await machine.ask(served)
         assert (code, again.server_id, again.admission) == ("", first.server_id, first.admission)
-        assert len(served.ctx.past.content.admissions) == 2
+        assert len(served.ctx.state.content.admissions) == 2
 
     anyio.run(main)
 
@@ -115,13 +115,13 @@ def test_another_key_is_told_who_used_the_line_and_changes_nothing() -> None:
         served, _ = await world.open()
         machine, grant = await joined(world, served, "n1")
         thief = Machine(machine.line.text)
-        before = served.ctx.past.content
+        before = served.ctx.state.content
         code, problem = await thief.ask(served)
         assert code == "not_allowed"
         assert "used by another key" in problem.detail
         assert grant.server_id in problem.detail
         assert f"server expel {grant.server_id}" in problem.hint
-        assert served.ctx.past.content == before
+        assert served.ctx.state.content == before
 
     anyio.run(main)
 
@@ -191,7 +191,7 @@ def test_of_two_keys_that_come_at_once_one_is_a_server() -> None:
             for _ in range(5):
                 tasks.start_soon(come, Machine(line))
         assert sorted(codes) == ["", *["not_allowed"] * 4]
-        assert len(served.ctx.past.content.admissions) == 2
+        assert len(served.ctx.state.content.admissions) == 2
 
     anyio.run(main)
 
@@ -305,7 +305,7 @@ def test_two_servers_without_a_name_both_hear_where_mic_is() -> None:
         world = mic_world.World()
         served, _ = await world.open()
         grants = [(await joined(world, served))[1] for _ in range(2)]
-        names_ = {served.ctx.past.content.admissions[one.server_id].content.name for one in grants}
+        names_ = {served.ctx.state.content.admissions[one.server_id].content.name for one in grants}
         assert len(names_) == 2
         assert all(membership.is_unnamed(name) for name in names_)
         await world.apply(served, builders.document())
@@ -372,7 +372,7 @@ def test_an_expelled_server_is_out_and_its_name_is_free() -> None:
         tree.connect(grant.server_id)
         code, seat = await world.ask(served, Verb.EXPEL, servers.Expel(server="n1", reason="stolen"))
         assert (code, seat["state"], seat["server_id"]) == ("", "expelled", grant.server_id)
-        content = served.ctx.past.content
+        content = served.ctx.state.content
         assert grant.server_id in content.trust.content.revoked
         assert content.admissions[grant.server_id].content.state is State.EXPELLED
         assert not served.ctx.master.publisher.by_peer(grant.server_id, messages.ChildKind.SHELL)
@@ -416,7 +416,7 @@ def test_a_server_leaves_by_its_own_word_alone() -> None:
         assert mic_world.state_of(served, "n1") is State.PARKED
         code, _ = await served.answered(join_messages.LEAVE, over, machine.leave(grant.server_id))
         assert code == ""
-        assert served.ctx.past.content.admissions[grant.server_id].content.state is State.EXPELLED
+        assert served.ctx.state.content.admissions[grant.server_id].content.state is State.EXPELLED
         assert served.ctx.master.publisher.by_peer(grant.server_id, over), (
             "it is answered before its link ends"
         )

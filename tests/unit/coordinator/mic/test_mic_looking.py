@@ -167,24 +167,24 @@ async def test_a_rollout_tells_how_far_every_site_is_where_that_is_asked() -> No
     ids = await placed(world, served, tree)
     tree.leave(ids["n1"])
     view = await asked(
-        world, served, Verb.ROLLOUT, base.WaitRollout(rollout=served.ctx.past.rollout, by_site=True)
+        world, served, Verb.ROLLOUT, base.WaitRollout(rollout=served.ctx.state.rollout, by_site=True)
     )
     assert [(one["site"], one["ready"], one["reachable"], one["asked"]) for one in view["by_site"]] == [
         ("central", 1, 1, 1),
         ("north", 0, 0, 1),
     ]
-    view = await asked(world, served, Verb.ROLLOUT, base.WaitRollout(rollout=served.ctx.past.rollout))
+    view = await asked(world, served, Verb.ROLLOUT, base.WaitRollout(rollout=served.ctx.state.rollout))
     assert view["by_site"] == []
 
 
 async def test_a_rollout_is_found_by_its_id_its_revision_and_as_the_active_one() -> None:
     world = mic_world.World()
     served, _ = await world.open()
-    rollouts = [served.ctx.past.rollout]
+    rollouts = [served.ctx.state.rollout]
     for document in (builders.document(), with_awkward_names()):
         code, answer = await world.apply(served, document)
         assert code == "", answer
-        rollouts.append(served.ctx.past.rollout)
+        rollouts.append(served.ctx.state.rollout)
     words = {"active": rollouts[-1], "2": rollouts[1], "r2": rollouts[1], rollouts[0]: rollouts[0]}
     for word, rollout in words.items():
         assert (await asked(world, served, Verb.ROLLOUT, base.WaitRollout(rollout=word)))["id"] == rollout
@@ -382,7 +382,7 @@ async def test_a_draft_is_uploaded_once_however_often_it_is_sent() -> None:
     what = base.Upload((mic_world.file(builders.document()),), "why")
     first = await world.ask(served, Verb.UPLOAD, what, request="key")
     assert await world.ask(served, Verb.UPLOAD, what, request="key") == first
-    assert len(served.ctx.past.drafts) == 1
+    assert len(served.ctx.state.drafts) == 1
     code, problem = await world.ask(
         served, Verb.UPLOAD, msgspec.structs.replace(what, message="other"), request="key"
     )
@@ -423,7 +423,7 @@ async def test_a_plan_is_applied_only_to_the_document_that_it_was_made_of() -> N
     assert (code, "the document is not the one that was planned" in problem["detail"]) == ("conflict", True)
     code, problem = await world.apply(served, builders.document(), if_base_digest="f" * 64)
     assert (code, "the active document is not" in problem["detail"]) == ("conflict", True)
-    assert served.ctx.past.version.revision == 1
+    assert served.ctx.state.version.revision == 1
 
 
 async def test_a_finding_comes_with_the_line_that_it_stands_in() -> None:

@@ -69,7 +69,7 @@ class Town:
 
     @property
     def active(self) -> model.Document:
-        return self.served.ctx.past.document
+        return self.served.ctx.state.document
 
 
 def town_of(test: Callable[[Town], Coroutine[Any, Any, None]]) -> Callable[[], None]:
@@ -114,7 +114,7 @@ async def test_a_change_of_an_address_is_refused_in_one_step_and_made_in_two(tow
     town.ack()
     assert (await town.look()).state == "done"
     assert town.active == GOAL
-    last = max(town.served.ctx.past.records.values(), key=lambda record: record.revision)
+    last = max(town.served.ctx.state.records.values(), key=lambda record: record.revision)
     assert last.message == "step 2 of 2: new network (admin)"
 
 
@@ -282,7 +282,7 @@ async def test_an_ordinary_change_meanwhile_is_made_on_the_way_and_at_the_goal(t
 
 @town_of
 async def test_a_rollback_meanwhile_goes_back_to_where_it_began(town: Town) -> None:
-    base_revision = town.served.ctx.past.version.revision
+    base_revision = town.served.ctx.state.version.revision
     await town.world.apply(town.served, GOAL, steps=-1)
     code, _ = await town.world.ask(town.served, base.Verb.ROLLBACK, base.Rollback(to=1))
     assert code == "conflict"
@@ -450,7 +450,7 @@ def test_a_step_follows_as_soon_as_the_servers_are_ready_also_on_a_slow_disk() -
             for server in (mic_world.FIRST, n1):
                 await anyio.wait_all_tasks_blocked()
                 tree.ack(server)
-            await mic_world.until(lambda: served.ctx.past.document == GOAL)
+            await mic_world.until(lambda: served.ctx.state.document == GOAL)
             assert served.ctx.migration is not None
             await mic_world.until(lambda: served.ctx.migration.head.state == migrations.State.DONE)
 

@@ -229,7 +229,7 @@ def test_a_mic_that_cannot_renew_closes_its_links_and_issues_nothing(monkeypatch
         assert [one.links for one in byes] == [(tree.links[mic_world.FIRST],)]
         code, _answer = await world.apply(served, builders.document())
         assert code == "no_coordinator"
-        assert served.ctx.past.version == names.Version(1, 1)
+        assert served.ctx.state.version == names.Version(1, 1)
 
     anyio.run(main)
 
@@ -254,7 +254,7 @@ def test_a_mic_whose_store_has_no_room_goes_on(monkeypatch: pytest.MonkeyPatch) 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(served.run)
             await mic_world.until(lambda: tried > 3)
-            assert served.ctx.fallen is None
+            assert served.ctx.step_down_reason is None
             full = False
             await mic_world.until(lambda: renewed > 1)
             tasks.cancel_scope.cancel()
@@ -277,15 +277,15 @@ def test_a_mic_that_waits_for_a_store_without_an_answer_ends_with_its_office(
 
         async def change() -> None:
             with pytest.raises(errors.UnknownOutcomeError):
-                async with mic.ctx.turn:
-                    await mic.ctx.commit(context.Change((commands.put(KEY, b"v"),), mic.ctx.past))
+                async with mic.ctx.write_lock:
+                    await mic.ctx.commit(context.Change((commands.put(KEY, b"v"),), mic.ctx.state))
 
         monkeypatch.setattr(world.store, "commit", never)
         with anyio.fail_after(mic_world.DEADLINE_S):
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(change)
                 await begun.wait()
-                mic.ctx.fall(leadership.DeposedError("the lease could not be renewed in time"))
+                mic.ctx.step_down(leadership.DeposedError("the lease could not be renewed in time"))
                 with pytest.raises(leadership.DeposedError):
                     await mic.run()
 

@@ -29,13 +29,13 @@ IC = names.LinkId(77)
 
 def holding(served: service.Mic, server: names.ServerId, epoch: int) -> messages.AckState:
     """What it says once it holds everything, and a certificate of the newest CA."""
-    content = served.ctx.past.content
+    content = served.ctx.state.content
     holds = objects.Numbers(
         content.numbers.target, content.trust.content.serial, content.admissions[server].content.serial
     )
     return messages.AckState(
         content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(1, epoch),
-        holds=holds, issuer=signing.root_id(served.ctx.means.authority.ca_pem),
+        holds=holds, issuer=signing.root_id(served.ctx.deps.authority.ca_pem),
     )  # fmt: skip
 
 
@@ -57,7 +57,7 @@ class Site:
         self.come()
 
     def come(self) -> None:
-        admission = self._served.ctx.past.content.admissions[mic_world.FIRST]
+        admission = self._served.ctx.state.content.admissions[mic_world.FIRST]
         kind = messages.ChildKind.IC
         hello = messages.Hello(
             1, mic_world.CLUSTER, kind, "icc1", 1, objects.Numbers(), "", admission.raw, None
@@ -114,7 +114,7 @@ async def test_what_an_ic_says_of_one_binds_nobody_once_it_has_a_place() -> None
         facts = at.master.convergence.facts.get(server)
         assert facts is None or (facts.ack is None and not facts.links)
         assert at.master.sightings.ack(server) is not None
-        plain = builders.written(at.past.document)
+        plain = builders.written(at.state.document)
         plain["servers"]["n9"] = {"interfaces": {"lan": "10.1.0.19"}}
         plain["structure"]["central"]["n9"] = []
         code, answer = await world.apply(served, msgspec.convert(plain, model.Document))

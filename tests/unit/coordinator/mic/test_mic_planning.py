@@ -96,7 +96,7 @@ async def test_more_than_the_number_that_was_said_is_not_taken_away(world: mic_w
     await world.apply(served, system())
     code, answer = await world.apply(served, without_north(), allow_removals=0)
     assert (code, answer["hint"]) == ("refused", "if that is meant, say so: --allow-removals 1")
-    assert served.ctx.past.version.revision == 2
+    assert served.ctx.state.version.revision == 2
     code, answer = await world.apply(served, without_north())
     assert code == ""
     assert "removes the site north and 1 server: --allow-removals 1" in answer["plan_text"]
@@ -152,7 +152,7 @@ def test_a_server_never_heard_of_may_have_whatever_was_issued_since_it_was_place
             for document in (system(NORTH), system()):
                 assert await refused_by(world, served, tree, document) == ""
             await mic_world.until(
-                lambda: "north" in served.ctx.past.seen and server in served.ctx.past.seen["north"].servers
+                lambda: "north" in served.ctx.state.seen and server in served.ctx.state.seen["north"].servers
             )
         if again:
             served, tree = await world.open()
@@ -220,7 +220,7 @@ async def test_of_revisions_that_differ_in_parameters_one_is_planned_against_and
     for number in range(5):
         assert await refused_by(world, served, tree, system(greeting=str(number))) == ""
     assert sorted(await plan.held(served.ctx)) == [2, 3, 7]
-    live = await plan.live(served.ctx, served.ctx.past.document)
+    live = await plan.live(served.ctx, served.ctx.state.document)
     assert [(str(one.version), N1 in one.servers) for one in live] == [("r7", True), ("r2", True)]
 
 

@@ -38,7 +38,7 @@ def wanted(text: str, **rest: Any) -> base.Apply:
 
 
 def shown(at: service.Mic) -> objects.Target:
-    target = at.ctx.past.content.target
+    target = at.ctx.state.content.target
     assert target is not None
     return target.content
 
@@ -57,14 +57,14 @@ async def test_it_is_shown_beside_the_active_one_and_becomes_active_under_its_ow
         assert target.version == names.Version(1, 1)
         assert target.prepared is not None
         assert (target.prepared.revision, target.prepared.digest) == (2, told["digest"])
-        assert at.ctx.shelf.get(told["digest"]) is not None
+        assert at.ctx.bodies.get(told["digest"]) is not None
         again = await good(world, at, V.PREPARE, wanted("one"))
         assert again["unchanged"]
         source = base.Source(revision=2)
         applied = await good(world, at, V.APPLY, base.Apply(source=source))
         assert applied["version"] == [1, 2]
         assert shown(at).prepared is None
-        assert at.ctx.past.records[2].message == "why"
+        assert at.ctx.state.records[2].message == "why"
 
 
 async def test_the_next_mic_finds_it_in_the_store_as_it_was() -> None:
@@ -74,7 +74,7 @@ async def test_the_next_mic_finds_it_in_the_store_as_it_was() -> None:
     async with world.running() as (at, _tree):
         history = await good(world, at, V.HISTORY, base.History())
         assert [one["state"] for one in history["revisions"]] == ["prepared", "active"]
-        assert at.ctx.shelf.get(told["digest"]) is not None
+        assert at.ctx.bodies.get(told["digest"]) is not None
         applied = await good(world, at, V.APPLY, wanted("one"))
         assert (applied["version"], applied["digest"]) == ([1, 2], told["digest"])
 
@@ -86,7 +86,7 @@ async def test_another_apply_overtakes_it_and_its_number_is_never_used() -> None
         applied = await good(world, at, V.APPLY, wanted("other"))
         assert applied["version"] == [1, 3]
         assert shown(at).prepared is None
-        assert sorted(at.ctx.past.records) == [1, 3]
+        assert sorted(at.ctx.state.records) == [1, 3]
         assert (await world.store.scan(keys.body(told["digest"]))).items == ()
         assert await world.store.get(keys.record(2)) is None
 
@@ -104,7 +104,7 @@ async def test_withdrawn_it_is_gone_and_its_number_is_never_used() -> None:
         again = await good(world, at, V.PREPARE, wanted("one"))
         assert (again["version"], again["digest"]) == ([1, 3], told["digest"])
         assert (await world.store.scan(keys.body(told["digest"]))).items != ()
-        assert sorted(at.ctx.past.records) == [1, 3]
+        assert sorted(at.ctx.state.records) == [1, 3]
         applied = await good(world, at, V.APPLY, wanted("one"))
         assert applied["version"] == [1, 3]
 
@@ -116,10 +116,13 @@ async def test_the_message_given_at_the_end_stands_and_without_one_that_of_the_p
         world.clock.now += 500.0
         code, answer = await world.apply(at, described("one"), message="now")
         assert (code, answer["version"]) == ("", [1, 2])
-        assert (at.ctx.past.records[2].message, at.ctx.past.records[2].issued) == ("now", world.clock.wall())
+        assert (at.ctx.state.records[2].message, at.ctx.state.records[2].issued) == (
+            "now",
+            world.clock.wall(),
+        )
         await good(world, at, V.PREPARE, wanted("two", message="later"))
         await good(world, at, V.APPLY, wanted("two"))
-        assert at.ctx.past.records[3].message == "later"
+        assert at.ctx.state.records[3].message == "later"
         audit = await good(world, at, V.AUDIT, people.ListAudit(limit=1))
         assert audit["entries"][0]["detail"] == "revision 3: later"
 

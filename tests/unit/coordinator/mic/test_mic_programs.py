@@ -129,7 +129,7 @@ async def test_what_cannot_be_answered_is_told_with_its_cause(
 async def test_a_restart_is_audited_and_ordered_by_a_signature_that_counts_once() -> None:
     world, served, tree = await placed()
     n1 = next(one for one in tree.links if one != mic_world.FIRST)
-    keyring = signing.Keyring(mic_world.CLUSTER, served.ctx.past.content.trust.content)
+    keyring = signing.Keyring(mic_world.CLUSTER, served.ctx.state.content.trust.content)
     followed = orders.Orders()
     for _ in range(2):
         code, found = await world.ask(served, Verb.RESTART, programs.Restart("web1"))

@@ -36,13 +36,13 @@ def test_a_server_that_was_parked_after_the_copy_gets_the_configuration_that_nam
         async with world.running() as (served, tree):
             server = await world.enroll(served, "n1")
             await world.apply(served, builders.document())
-            held = served.ctx.past.content.admissions[server].content
+            held = served.ctx.state.content.admissions[server].content
             shown = msgspec.structs.replace(
                 held, seq=held.seq + later, state=State.PARKED, site="", key_digest="k2"
             )
             shows(served, tree, shown)
-            await mic_world.until(lambda: served.ctx.past.content.admissions[server].content != held)
-            new = served.ctx.past.content.admissions[server].content
+            await mic_world.until(lambda: served.ctx.state.content.admissions[server].content != held)
+            new = served.ctx.state.content.admissions[server].content
             assert new.serial > shown.serial
             assert (new.state, new.site, new.key_digest) == (State.PLACED, "north", "k2")
             await mic_world.until(lambda: offered(tree))
@@ -55,13 +55,13 @@ def test_a_server_that_joined_after_the_copy_is_known_again_unless_its_name_was_
         world = mic_world.World()
         async with world.running() as (served, tree):
             first = await world.enroll(served, "n1")
-            held = served.ctx.past.content.admissions[first].content
+            held = served.ctx.state.content.admissions[first].content
             lost = msgspec.structs.replace(held, seq=held.seq + 3, server_id=names.ServerId("lost"))
             shows(served, tree, lost)
             tree.feed(events.Gone(LINK, "gone"))
             shows(served, tree, msgspec.structs.replace(lost, name=names.ServerName("n2")))
-            await mic_world.until(lambda: "n2" in membership.by_name(served.ctx.past.content))
-            live = membership.by_name(served.ctx.past.content)
+            await mic_world.until(lambda: "n2" in membership.by_name(served.ctx.state.content))
+            live = membership.by_name(served.ctx.state.content)
             assert (live["n1"].server_id, live["n2"].server_id) == (first, "lost")
             assert live["n2"].state is State.PARKED
 

@@ -11,7 +11,7 @@ from tests.support import builders, mic_world
 
 
 def ack_of(served, number, level=messages.Level.READY):
-    content = served.ctx.past.content
+    content = served.ctx.state.content
     epoch = names.Epoch(1, number)
     return messages.AckState(content.version, content.digest, level, messages.Outcome.OK, epoch)
 
@@ -33,7 +33,7 @@ def test_a_server_that_repeats_numbers_which_only_its_ic_reported_gets_a_greater
             report(tree, relay.link, 3, server, ack_of(served, 9))
             assert served.ctx.master.convergence.summary.ready == 1
 
-            admission = served.ctx.past.content.admissions[server]
+            admission = served.ctx.state.content.admissions[server]
             kind, old = messages.ChildKind.SHELL, ack_of(served, 7)
             hello = messages.Hello(
                 1, mic_world.CLUSTER, kind, "", 1, objects.Numbers(), "", admission.raw, old
@@ -53,7 +53,7 @@ def test_a_server_that_repeats_numbers_which_only_its_ic_reported_gets_a_greater
 
 def test_reports_that_only_count_more_servers_wake_those_who_follow_them_and_no_other_task() -> None:
     async def main() -> None:
-        news, woken = context.News(), []
+        news, woken = context.Notifier(), []
 
         async def wait(name, wake) -> None:
             await wake()
@@ -80,7 +80,7 @@ def test_the_end_of_a_rollout_wakes_every_task() -> None:
             tree.connect(mic_world.FIRST)
             with anyio.fail_after(10):
                 async with anyio.create_task_group() as tasks:
-                    tasks.start_soon(served.ctx.news.changed)
+                    tasks.start_soon(served.ctx.notifier.changed)
                     await anyio.lowlevel.checkpoint()
                     tree.ack(mic_world.FIRST)
 
@@ -92,19 +92,19 @@ def test_the_asked_servers_are_those_of_the_present_admissions_and_places() -> N
         world = mic_world.World()
         async with world.running() as (served, _tree):
             await world.enroll(served, "n1")
-            last, past = membership.LastAsked(), served.ctx.past
+            last, past = membership.LastAsked(), served.ctx.state
             first = last.of(past.content, past.expanded)
             assert last.of(past.content, past.expanded) is first
             assert (await world.apply(served, builders.document()))[0] == ""
             await world.enroll(served, "n2")
-            for now in (served.ctx.past, past):
+            for now in (served.ctx.state, past):
                 asked = last.of(now.content, now.expanded)
                 assert (
                     asked == membership.asked(now.content, now.expanded) == last.of(now.content, now.expanded)
                 )
             assert asked == first
             assert served.ctx.served().asked == membership.asked(
-                served.ctx.past.content, served.ctx.past.expanded
+                served.ctx.state.content, served.ctx.state.expanded
             )
 
     anyio.run(main)

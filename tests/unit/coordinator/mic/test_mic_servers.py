@@ -35,7 +35,7 @@ def test_an_enrolled_server_waits_parked_and_is_placed_by_the_revision_that_name
         code, answer = await world.apply(served, builders.document())
         assert (code, answer["warnings"]) == ("", [])
         assert mic_world.state_of(served, "n1") is State.PLACED
-        assert served.ctx.past.content.admissions[server].content.site == "north"
+        assert served.ctx.state.content.admissions[server].content.site == "north"
 
     anyio.run(main)
 
@@ -96,7 +96,7 @@ def test_a_server_that_no_revision_names_any_more_is_parked_once_it_has_released
             assert server not in served.ctx.master.convergence.asked
             item = await world.store.get(keys.admission(server))
             assert item is not None
-            assert item.value == served.ctx.past.content.admissions[server].raw
+            assert item.value == served.ctx.state.content.admissions[server].raw
 
     anyio.run(main)
 
@@ -106,7 +106,7 @@ def test_a_rollout_is_waited_for_and_its_end_is_committed_once() -> None:
         world = mic_world.World()
         async with world.running() as (served, tree):
             tree.connect(mic_world.FIRST)
-            rollout = served.ctx.past.rollout
+            rollout = served.ctx.state.rollout
             _, view = await world.ask(served, Verb.ROLLOUT, base.WaitRollout(rollout=rollout))
             assert (view["state"], view["ready"], view["asked"]) == ("running", 0, 1)
             assert view["blocking"][0]["server"] == "c1"
@@ -123,7 +123,7 @@ def test_a_rollout_is_waited_for_and_its_end_is_committed_once() -> None:
             _, view = found[0]
             assert (view["state"], view["ready"]) == ("converged", 1)
             assert view["converged_after_ms"] is not None
-            await mic_world.until(lambda: served.ctx.past.rollouts[rollout].state == "converged")
+            await mic_world.until(lambda: served.ctx.state.rollouts[rollout].state == "converged")
             assert (await world.store.get(keys.seen("central"))) is not None
 
     anyio.run(main)
@@ -179,7 +179,7 @@ def test_the_first_rollout_is_timed_from_the_first_office_and_not_from_init() ->
         world.clock.now += 3600.0
         served, _ = await world.open()
         world.clock.now += 2.0
-        asked = base.WaitRollout(rollout=served.ctx.past.rollout)
+        asked = base.WaitRollout(rollout=served.ctx.state.rollout)
         _, view = await world.ask(served, Verb.ROLLOUT, asked)
         assert 1.9 < view["elapsed_s"] < 2.1
 
@@ -192,7 +192,7 @@ def test_the_next_mic_knows_what_was_last_seen_and_that_it_is_the_past() -> None
         async with world.running() as (served, tree):
             tree.connect(mic_world.FIRST)
             tree.ack(mic_world.FIRST)
-            await mic_world.until(lambda: served.ctx.past.seen)
+            await mic_world.until(lambda: served.ctx.state.seen)
         served, _ = await world.open()
         _, status = await world.ask(served, Verb.STATUS, base.Status(details=True))
         (server,) = status["sites"][0]["servers"]
@@ -217,9 +217,9 @@ def test_what_ran_everywhere_is_known_to_run_whoever_was_in_trouble_later() -> N
             tree.connect(mic_world.FIRST)
             tree.ack(mic_world.FIRST)
             ran = names.RolloutId(first["rollout"])
-            await mic_world.until(lambda: at.past.rollouts[ran].converged_ms is not None)
+            await mic_world.until(lambda: at.state.rollouts[ran].converged_ms is not None)
             tree.ack(mic_world.FIRST, messages.Level.ACCEPTED, messages.Outcome.FAILED)
-            await mic_world.until(lambda: at.past.rollouts[ran].state == "failed")
+            await mic_world.until(lambda: at.state.rollouts[ran].state == "failed")
             _, second = await world.apply(served, with_path("/b"))
             assert second["version"] == [1, 3]
             _, history = await world.ask(served, Verb.HISTORY, base.History())
@@ -236,7 +236,7 @@ def test_the_next_mic_counts_an_absence_from_the_end_of_the_one_before() -> None
         async with world.running() as (served, tree):
             tree.connect(mic_world.FIRST)
             tree.ack(mic_world.FIRST)
-            await mic_world.until(lambda: served.ctx.past.seen)
+            await mic_world.until(lambda: served.ctx.state.seen)
         world.clock.now += 86_400.0  # nothing happened, so nothing was written
         office = world.clock.wall()
         world.clock.now += 7.0
@@ -255,13 +255,13 @@ def test_a_site_of_thousands_that_fail_is_remembered_as_far_as_there_is_room() -
         world = mic_world.World()
         served, _ = await world.open()
         at, count = served.ctx, 6000
-        known = at.past.content.admissions[mic_world.FIRST]
+        known = at.state.content.admissions[mic_world.FIRST]
         ids = [names.ServerId(f"{number:016x}") for number in range(count)]
-        content = msgspec.structs.replace(at.past.content, admissions=dict.fromkeys(ids, known))
-        at.past = msgspec.structs.replace(at.past, content=content)
+        content = msgspec.structs.replace(at.state.content, admissions=dict.fromkeys(ids, known))
+        at.state = msgspec.structs.replace(at.state, content=content)
         for server in ids:
             ack = messages.AckState(
-                at.past.version, at.past.content.digest, messages.Level.ACCEPTED, messages.Outcome.FAILED,
+                at.state.version, at.state.content.digest, messages.Level.ACCEPTED, messages.Outcome.FAILED,
                 names.Epoch(1, 1), "exited_early", "\N{SNOWMAN}" * 400,
             )  # fmt: skip
             at.master.convergence.row(names.LinkId(1), messages.Row(server, True, ack), 1.0)
@@ -289,7 +289,7 @@ def test_a_server_lost_during_apply_is_lost_to_the_next_mic_too() -> None:
             tree.ack(mic_world.FIRST)
             tree.connect(server)
             tree.leave(server)
-            await mic_world.until(lambda: server in served.ctx.past.seen.get("north", nobody).servers)
+            await mic_world.until(lambda: server in served.ctx.state.seen.get("north", nobody).servers)
         served, tree = await world.open()
         served.ctx.settled = True
         tree.connect(mic_world.FIRST)
@@ -342,7 +342,7 @@ def test_a_rollout_that_was_reached_stays_so_after_a_restart_of_mic_and_in_the_h
                 tree.connect(mic_world.FIRST)
             _, view = await world.ask(served, Verb.ROLLOUT, asked)
             assert view["state"] == "reached"
-        reached = served.ctx.past.version.revision
+        reached = served.ctx.state.version.revision
         await world.apply(served, builders.bent(lambda plain: plain["roles"]["web1"].update(order=7)))
         assert request_rollout.outcome(served.ctx, reached) == "reached"
 
@@ -353,7 +353,7 @@ def test_an_overtaken_rollout_is_superseded_and_waiting_on_it_ends() -> None:
     async def main() -> None:
         world = mic_world.World()
         served, _ = await world.open()
-        before = served.ctx.past.rollout
+        before = served.ctx.state.rollout
         await world.apply(served, builders.document())
         asked = base.WaitRollout(rollout=before, index=10**15, wait_s=20)
         _, view = await world.ask(served, Verb.ROLLOUT, asked)
@@ -468,9 +468,9 @@ def test_only_the_greatest_number_of_admissions_is_a_cursor() -> None:
         served, _ = await world.open()
         for name in ("a", "b", "c"):
             await world.enroll(served, name)
-        numbers = [one.content.seq for one in served.ctx.past.content.admissions.values()]
+        numbers = [one.content.seq for one in served.ctx.state.content.admissions.values()]
         assert sorted(numbers) == [1, 2, 3, 4]
-        assert served.ctx.past.content.numbers.admission == names.Serial(1, 4)
+        assert served.ctx.state.content.numbers.admission == names.Serial(1, 4)
 
     anyio.run(main)
 

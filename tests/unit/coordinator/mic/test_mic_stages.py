@@ -30,7 +30,7 @@ async def test_servers_run_it_stage_by_stage_and_then_it_is_active() -> None:
         assert (code, answer["staged"], answer["version"]) == ("", True, [1, 3])
         assert "stage 50%: n" in answer["plan_text"]
         await shop.until_new(1)
-        assert at.ctx.past.version.revision == 2
+        assert at.ctx.state.version.revision == 2
         shop.obey()
         first = shop.new()
         await mic_world.until(lambda: "watched" in at.ctx.staged_waits)
@@ -43,12 +43,12 @@ async def test_servers_run_it_stage_by_stage_and_then_it_is_active() -> None:
         await mic_world.until(lambda: "watched" in at.ctx.staged_waits)
         shop.later(4.0)
         shop.later(1.1)
-        await mic_world.until(lambda: at.ctx.past.version.revision == 3)
-        assert at.ctx.past.staged.state == "done"
+        await mic_world.until(lambda: at.ctx.state.version.revision == 3)
+        assert at.ctx.state.staged.state == "done"
         view = await shop.look()
-        assert (view["state"], view["rollout"]) == ("done", at.ctx.past.rollout)
-        assert at.ctx.past.records[3].author == at.ctx.past.records[2].author
-        assert at.ctx.past.records[3].message == "why"
+        assert (view["state"], view["rollout"]) == ("done", at.ctx.state.rollout)
+        assert at.ctx.state.records[3].author == at.ctx.state.records[2].author
+        assert at.ctx.state.records[3].message == "why"
         assert shop.target.early is None
 
 
@@ -60,7 +60,7 @@ async def test_the_trace_of_a_rollout_in_stages_is_that_of_its_apply() -> None:
         cause = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
         code, answer = await shop.apply(81, "rest", trace=cause)
         assert code == "", answer
-        await mic_world.until(lambda: shop.later(1.0) or at.ctx.past.version.revision == 3)
+        await mic_world.until(lambda: shop.later(1.0) or at.ctx.state.version.revision == 3)
         code, view = await world.ask(at, Verb.TRACE, traces.Trace(rollout="3"))
         assert (code, view["caused_by"]) == ("", cause)
         assert view["critical"][0]["what"] == "commit", "the plan was made before the first stage"
@@ -78,7 +78,7 @@ async def test_it_stops_at_a_failure_and_an_abort_brings_the_active_one_back() -
         await shop.until_new(1)
         (first,) = shop.new()
         shop.obey(first)
-        await mic_world.until(lambda: at.ctx.past.staged.state == "stopped")
+        await mic_world.until(lambda: at.ctx.state.staged.state == "stopped")
         view = await shop.look()
         assert view["reason"].startswith(f"{first} (north): failed")
         told = (await world.ask(at, Verb.PAST_EVENTS, views.PastEvents()))[1]["events"]
@@ -119,7 +119,7 @@ async def test_a_failure_in_a_stage_is_none_of_the_active_revision() -> None:
         assert (rollout["state"], rollout["ready"], rollout["asked"]) == ("converged", 4, 4)
         assert (following["version"], following["sync"], following["ready"]) == ([1, 3], "applying", 0)
         shop.obey(first)
-        await mic_world.until(lambda: at.ctx.past.staged.state == "stopped")
+        await mic_world.until(lambda: at.ctx.state.staged.state == "stopped")
         rollout, following = await told()
         assert (rollout["state"], rollout["outcome"], rollout["blocking"]) == ("converged", "converged", [])
         assert (following["state"], following["sync"], following["asked"]) == ("stopped", "failed", 1)
@@ -160,12 +160,12 @@ async def test_another_try_goes_on_where_it_stopped() -> None:
         await shop.apply(81, "1", "rest", stage_s=0.0)
         await shop.until_new(1)
         shop.obey(*shop.new())
-        await mic_world.until(lambda: at.ctx.past.staged.state == "stopped")
+        await mic_world.until(lambda: at.ctx.state.staged.state == "stopped")
         await shop.steer("retry")
         await mic_world.until(lambda: "failed" in at.ctx.staged_waits)
-        assert at.ctx.past.staged.state == "running"
+        assert at.ctx.state.staged.state == "running"
         shop.obey()
-        await mic_world.until(lambda: at.ctx.past.version.revision == 3)
+        await mic_world.until(lambda: at.ctx.state.version.revision == 3)
 
 
 async def test_a_server_that_cannot_run_it_stops_it_before_anything_runs() -> None:
@@ -173,13 +173,13 @@ async def test_a_server_that_cannot_run_it_stops_it_before_anything_runs() -> No
     async with world.running() as (at, tree):
         shop = shops.Shops(world, at, tree)
         await shop.open()
-        async with at.ctx.turn:
+        async with at.ctx.write_lock:
             pass
         code, _answer = await world.apply(at, shops.document(81), stages=("1", "rest"))
         assert code == ""
         shop.checked("10.2.0.11:81 cannot be listened at")
-        await mic_world.until(lambda: at.ctx.past.staged.state == "stopped")
-        assert "cannot run it: 10.2.0.11:81" in at.ctx.past.staged.reason
+        await mic_world.until(lambda: at.ctx.state.staged.state == "stopped")
+        assert "cannot run it: 10.2.0.11:81" in at.ctx.state.staged.reason
         assert shop.new() == set()
 
 
@@ -193,7 +193,7 @@ async def test_another_mic_goes_on_with_the_stage() -> None:
         first, ids = shop.new(), shop.ids
         again = await mic_state.load(world.store, mic_world.CLUSTER)
         assert again is not None
-        assert again.staged == at.ctx.past.staged
+        assert again.staged == at.ctx.state.staged
     async with world.running() as (at, tree):
         shop = shops.Shops(world, at, tree)
         shop.ids, shop.seq = ids, 1000
@@ -201,9 +201,9 @@ async def test_another_mic_goes_on_with_the_stage() -> None:
         shop.back()
         await mic_world.until(lambda: "watched" in at.ctx.staged_waits)
         shop.later(4.0)
-        assert at.ctx.past.version.revision == 2
+        assert at.ctx.state.version.revision == 2
         shop.later(1.1)
-        await mic_world.until(lambda: at.ctx.past.version.revision == 3)
+        await mic_world.until(lambda: at.ctx.state.version.revision == 3)
 
 
 async def test_paused_it_waits_and_without_the_rest_it_asks() -> None:
@@ -219,11 +219,11 @@ async def test_paused_it_waits_and_without_the_rest_it_asks() -> None:
         code, _answer = await shop.steer("retry")
         assert code == "conflict"
         await shop.steer("resume")
-        await mic_world.until(lambda: at.ctx.past.staged.state == "paused")
-        assert "lets out the rest" in at.ctx.past.staged.reason
-        assert at.ctx.past.version.revision == 2
+        await mic_world.until(lambda: at.ctx.state.staged.state == "paused")
+        assert "lets out the rest" in at.ctx.state.staged.reason
+        assert at.ctx.state.version.revision == 2
         await shop.steer("resume")
-        await mic_world.until(lambda: at.ctx.past.version.revision == 3)
+        await mic_world.until(lambda: at.ctx.state.version.revision == 3)
 
 
 @pytest.mark.parametrize("site", ["", "north"])
@@ -237,9 +237,9 @@ async def test_a_freeze_holds_it_where_it_is(site: str) -> None:
         await world.ask(at, Verb.FREEZE, holds.Freeze(site=site, seconds=1e5, message="Christmas"))
         shop.obey()
         await mic_world.until(lambda: "Christmas" in at.ctx.staged_waits)
-        assert at.ctx.past.version.revision == 2
+        assert at.ctx.state.version.revision == 2
         await world.ask(at, Verb.THAW, holds.Thaw(site))
-        await mic_world.until(lambda: at.ctx.past.version.revision == 3)
+        await mic_world.until(lambda: at.ctx.state.version.revision == 3)
 
 
 async def test_the_same_request_is_carried_out_once_and_the_same_document_joins_it() -> None:
@@ -279,7 +279,7 @@ async def test_as_a_habit_stages_are_left_out_where_they_make_no_sense() -> None
         code, answer = await world.apply(
             at, builders.bent(moved, shops.document(80)), stages=("1", "rest"), stages_default=True
         )
-        assert (code, answer["staged"], at.ctx.past.version.revision) == ("", False, 3)
+        assert (code, answer["staged"], at.ctx.state.version.revision) == ("", False, 3)
 
 
 async def test_the_document_can_say_how_its_changes_go_out() -> None:
@@ -290,11 +290,11 @@ async def test_the_document_can_say_how_its_changes_go_out() -> None:
         section = model.Rollout(stages=(1, "50%", "rest"), stage_time="2m", keep=2)
         staged = msgspec.structs.replace(shops.document(81), rollout=section)
         code, answer = await world.apply(at, staged, at_once=True)
-        assert (code, answer["staged"], at.ctx.past.version.revision) == ("", False, 3)
+        assert (code, answer["staged"], at.ctx.state.version.revision) == ("", False, 3)
         staged = msgspec.structs.replace(shops.document(82), rollout=section)
         code, answer = await world.apply(at, staged)
         assert (code, answer["staged"]) == ("", True)
-        held = at.ctx.past.staged
+        held = at.ctx.state.staged
         assert held is not None
         assert ([one.text for one in held.stages], held.stage_s, held.keep) == (
             ["1", "50%", "rest"],
@@ -314,7 +314,7 @@ async def test_what_cannot_go_in_stages_is_refused() -> None:
     code, answer = await shop.apply(80, "1", "rest")
     assert (code, answer["unchanged"]) == ("", True)
     code, answer = await shop.apply(81, "1", "rest", dry_run=True)
-    assert (code, at.ctx.past.staged) == ("", None)
+    assert (code, at.ctx.state.staged) == ("", None)
     assert "stage rest: " in answer["plan_text"]
 
     def moved(plain: Any) -> None:

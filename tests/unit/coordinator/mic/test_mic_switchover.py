@@ -35,7 +35,7 @@ async def served() -> tuple[mic_world.World, service.Mic]:
     expanded = expansion.expand(
         builders.document(**plain)
     )  # its types are real ones, those of the world are not
-    mic.ctx.past = msgspec.structs.replace(mic.ctx.past, expanded=expanded)
+    mic.ctx.state = msgspec.structs.replace(mic.ctx.state, expanded=expanded)
     return world, mic
 
 

@@ -40,7 +40,7 @@ async def renewed(served: service.Mic, request: bytes, over: str = messages.Chil
 
 
 def admission(served: service.Mic, server: names.ServerId) -> objects.Admission:
-    return served.ctx.past.content.admissions[server].content
+    return served.ctx.state.content.admissions[server].content
 
 
 # --- certificates -------------------------------------------------------------------------------------------------------
@@ -116,10 +116,10 @@ async def test_a_certificate_is_issued_to_nobody_else(whose: str) -> None:
                     served, certificate_renewal.request(mic_world.CLUSTER, server, KEY, new, uses=False)
                 )
                 asked = certificate_renewal.request(mic_world.CLUSTER, server, KEY, third, uses=False)
-        before = served.ctx.past.content
+        before = served.ctx.state.content
         code, answer = await renewed(served, asked)
         assert code == "unauthenticated", answer
-        assert served.ctx.past.content == before
+        assert served.ctx.state.content == before
 
 
 @pytest.mark.parametrize("over", [messages.ChildKind.WS, messages.ChildKind.DC, "", "door"])
@@ -141,7 +141,7 @@ async def test_a_revoked_server_is_out_for_ever_and_its_name_is_free() -> None:
         tree.connect(server)
         await revoke.revoke(served.ctx, CALLER, server)
         await revoke.revoke(served.ctx, CALLER, server)
-        content = served.ctx.past.content
+        content = served.ctx.state.content
         assert content.trust.content.revoked == (server,)
         assert admission(served, server).state is objects.AdmissionState.EXPELLED
         assert tree.links[server] not in served.ctx.master.publisher.children
@@ -149,7 +149,7 @@ async def test_a_revoked_server_is_out_for_ever_and_its_name_is_free() -> None:
         again = await world.enroll(served, "n1", other)
         assert again != server
     async with world.running() as (served, _tree):
-        assert served.ctx.past.content.trust.content.revoked == (server,)
+        assert served.ctx.state.content.trust.content.revoked == (server,)
 
 
 # --- rotation -----------------------------------------------------------------------------------------------------------
@@ -157,13 +157,13 @@ async def test_a_revoked_server_is_out_for_ever_and_its_name_is_free() -> None:
 
 def says(served: service.Mic, tree: mic_world.Tree, server: names.ServerId, epoch: int) -> None:
     """Its ServerShell holds everything, and a certificate of the newest CA."""
-    content = served.ctx.past.content
+    content = served.ctx.state.content
     holds = objects.Numbers(
         content.numbers.target, content.trust.content.serial, content.admissions[server].content.serial
     )
     state = messages.AckState(
         content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(1, epoch),
-        holds=holds, issuer=signing.root_id(served.ctx.means.authority.ca_pem),
+        holds=holds, issuer=signing.root_id(served.ctx.deps.authority.ca_pem),
     )  # fmt: skip
     tree.say(server, state)
 
@@ -176,17 +176,17 @@ async def test_old_keys_are_trusted_until_everybody_has_said_that_it_can_do_with
     world = mic_world.World()
     async with world.running() as (served, tree):
         at = served.ctx
-        server, first = await enrolled(world, served), at.means.authority
+        server, first = await enrolled(world, served), at.deps.authority
         for one in (mic_world.FIRST, server):
             tree.connect(one)
         await rotate_keys.rotate_ca(at, PUBLICS, CALLER)
         await rotate_keys.rotate_keys(at, PUBLICS, CALLER)
-        body = at.past.content.trust.content
-        assert body.roots == (first.ca_pem, at.means.authority.ca_pem)
+        body = at.state.content.trust.content
+        assert body.roots == (first.ca_pem, at.deps.authority.ca_pem)
         assert [key.id for key in body.keys] == [first.signer().key_id, at.signer.key_id]
-        raws = [one.raw for one in at.past.content.admissions.values()]
-        assert at.past.content.target is not None
-        raws += [at.past.content.target.raw, *(i.value for i in (await at.store.scan(keys.RECORDS)).items)]
+        raws = [one.raw for one in at.state.content.admissions.values()]
+        assert at.state.content.target is not None
+        raws += [at.state.content.target.raw, *(i.value for i in (await at.store.scan(keys.RECORDS)).items)]
         assert {signing.opened(raw).key for raw in raws} == {at.signer.key_id}
         assert rotate_keys.progress(at).waiting == 2
         says(served, tree, mic_world.FIRST, 1)
@@ -194,12 +194,12 @@ async def test_old_keys_are_trusted_until_everybody_has_said_that_it_can_do_with
         assert not await rotate_keys.retire(at)
         says(served, tree, server, 1)
         assert await rotate_keys.retire(at)
-        body = at.past.content.trust.content
-        assert body.roots == (at.means.authority.ca_pem,)
+        body = at.state.content.trust.content
+        assert body.roots == (at.deps.authority.ca_pem,)
         assert body.retired == (first.signer().key_id,)
         assert not await rotate_keys.retire(at)
         ring = signing.Keyring.trusting(first.first_trust(), mic_world.CLUSTER)
-        assert ring.renewed(at.past.content.trust.raw).body == body
+        assert ring.renewed(at.state.content.trust.raw).body == body
 
 
 async def test_whoever_is_expelled_is_not_waited_for() -> None:
@@ -220,7 +220,7 @@ async def test_the_next_mic_opens_what_was_sealed_to_it_and_goes_on() -> None:
         await enrolled(world, served)
         await rotate_keys.rotate_ca(served.ctx, PUBLICS, CALLER)
         await rotate_keys.rotate_keys(served.ctx, PUBLICS, CALLER)
-        newest = served.ctx.means.authority
+        newest = served.ctx.deps.authority
     item = await world.store.get(keys.sealed(mic_world.FIRST))
     assert item is not None
     assert newest.signing_private not in item.value
@@ -246,7 +246,7 @@ async def test_a_member_that_cannot_be_asked_stops_a_rotation_before_it_begins()
     world = mic_world.World()
     async with world.running() as (served, tree):
         server = await enrolled(world, served)
-        before = served.ctx.past.content
+        before = served.ctx.state.content
         with pytest.raises(errors.UnreachableError, match="n1"):
             await rotate_keys.publics(served.ctx, [mic_world.FIRST, server], PUBLICS[mic_world.FIRST])
         tree.connect(server)
@@ -260,7 +260,7 @@ async def test_a_member_that_cannot_be_asked_stops_a_rotation_before_it_begins()
         tree.answers["status"] = ("", msgspec.json.encode({"public_key": shown.decode()}))
         found = await rotate_keys.publics(served.ctx, [server], PUBLICS[mic_world.FIRST])
         assert found == {mic_world.FIRST: PUBLICS[mic_world.FIRST], server: shown}
-        assert served.ctx.past.content == before
+        assert served.ctx.state.content == before
 
 
 async def test_a_rotation_that_was_cut_short_is_completed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -275,11 +275,11 @@ async def test_a_rotation_that_was_cut_short_is_completed(monkeypatch: pytest.Mo
             patched.setattr(rotate_keys, "sign_anew", cut)
             with pytest.raises(errors.NoQuorumError):
                 await rotate_keys.rotate_keys(served.ctx, PUBLICS, CALLER)
-        target = served.ctx.past.content.target
+        target = served.ctx.state.content.target
         assert target is not None
         assert signing.opened(target.raw).key != served.ctx.signer.key_id
         await rotate_keys.retire(served.ctx)
-        target = served.ctx.past.content.target
+        target = served.ctx.state.content.target
         assert target is not None
         assert signing.opened(target.raw).key == served.ctx.signer.key_id
 
@@ -341,7 +341,7 @@ async def test_what_a_server_says_of_its_trust_stands_in_status_whatever_it_runs
     world = mic_world.World()
     async with world.running() as (served, tree):
         tree.connect(mic_world.FIRST)
-        content = served.ctx.past.content
+        content = served.ctx.state.content
         for seq, (code, version) in enumerate(
             [(messages.EXPIRED, content.version), (messages.STALE, names.Version(1, 0))], 1
         ):

@@ -130,10 +130,10 @@ async def test_the_old_port_goes_once_an_administrator_has_asked_at_the_new_one(
     assert view["asks"] == ["https://10.1.0.11:9443"]
     assert view["waits"][0].startswith("an administrator has been answered at https://10.1.0.11:9443: ")
     await controller.look(served.ctx)
-    assert served.ctx.past.document != wanted
+    assert served.ctx.state.document != wanted
     await ask_through(world, served, Verb.MIGRATION, migration.Look(), "ws1-next")
     await controller.look(served.ctx)
-    assert served.ctx.past.document == wanted
+    assert served.ctx.state.document == wanted
 
 
 async def test_a_refusal_names_only_what_no_steps_solve() -> None:
@@ -169,7 +169,7 @@ async def test_a_former_address_goes_once_clients_know_the_present_one(follows: 
     world.clock.now += 1.0
     tree.ack(mic_world.FIRST)
     await controller.look(served.ctx)
-    assert served.ctx.past.document != wanted
+    assert served.ctx.state.document != wanted
     assert served.ctx.migration is not None
     (gate,) = served.ctx.migration.gates
     assert gate.text == "clients that follow it know https://10.1.0.99:8443"
@@ -178,14 +178,14 @@ async def test_a_former_address_goes_once_clients_know_the_present_one(follows: 
     else:
         world.clock.now += config_ways_in.LEARN_S
     await controller.look(served.ctx)
-    assert served.ctx.past.document == wanted
+    assert served.ctx.state.document == wanted
 
 
 async def test_a_client_knows_the_address_once_it_has_an_answer_over_a_link_that_stands() -> None:
     """A request of a `ws` that has ended since is answered in vain."""
     world = mic_world.World()
     async with world.running() as (served, tree):
-        admission = served.ctx.past.content.admissions[mic_world.FIRST]
+        admission = served.ctx.state.content.admissions[mic_world.FIRST]
         hello = messages.Hello(
             1, mic_world.CLUSTER, messages.ChildKind.WS, "ws1", 1, objects.Numbers(), "", admission.raw, None
         )

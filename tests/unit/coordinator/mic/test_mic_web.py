@@ -43,7 +43,7 @@ def test_only_a_web_role_that_the_document_places_there_is_certified(
         with pytest.raises(errors.NotAllowedError):
             ws_certificate.issue(served.ctx, None, data)
         good = ws_certificate.issue(served.ctx, child(messages.ChildKind.WS, "ws1", "c1"), data)
-        assert good.ca_pem.encode() == served.ctx.means.authority.ca_pem
+        assert good.ca_pem.encode() == served.ctx.deps.authority.ca_pem
 
     anyio.run(main)
 

@@ -22,7 +22,7 @@ async def test_its_revision_is_not_taken_back_for_want_of_an_earlier_confirmatio
         code, answer = await world.apply(at, shops.document(82))
         assert (code, answer["version"]) == ("", [1, 4])
     async with world.running() as (at, tree):
-        trial = at.ctx.past.trial
+        trial = at.ctx.state.trial
         assert (trial.version.revision, trial.state) == (3, "reverted")
         assert (await world.ask(at, Verb.STATUS, base.Status()))[1]["trial"] is None
         code, answer = await world.apply(at, shops.document(83))
@@ -39,7 +39,7 @@ async def test_a_revision_that_is_still_active_goes_on_waiting_for_its_confirmat
         pass
     async with world.running() as (at, tree):
         world.clock.now += 61.0
-        await mic_world.until(lambda: at.ctx.past.version.revision == 4)
+        await mic_world.until(lambda: at.ctx.state.version.revision == 4)
 
 
 @pytest.mark.parametrize(
@@ -73,11 +73,11 @@ async def test_a_rollout_in_stages_ends(act: str, state: str, reason: str) -> No
             case _:
                 code = ""
         assert code == ""
-        prepared = at.ctx.past.prepared
+        prepared = at.ctx.state.prepared
     async with world.running() as (at, tree):
-        held = at.ctx.past.staged
+        held = at.ctx.state.staged
         assert (held.state, held.reason) == (state, reason)
-        assert at.ctx.past.prepared == prepared
+        assert at.ctx.state.prepared == prepared
         again = await mic_state.load(world.store, mic_world.CLUSTER)
         assert again is not None
         assert again.staged == held

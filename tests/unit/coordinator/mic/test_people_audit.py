@@ -40,8 +40,8 @@ async def filled(world: people_world.World, served: service.Mic, count: int) -> 
     caller = context.Caller("filler", "10.0.0.1", "kv.put", "")
     for number in range(count):
         operations = served.ctx._audited(caller, "ok", f"change {number}")
-        past = served.ctx.past
-        served.ctx.past = msgspec.structs.replace(past, audit_next=past.audit_next + 1)
+        past = served.ctx.state
+        served.ctx.state = msgspec.structs.replace(past, audit_next=past.audit_next + 1)
         await world.store.commit(commands.Txn((), operations))
 
 
@@ -96,7 +96,7 @@ async def test_an_entry_is_bounded_whatever_is_in_it() -> None:
     world, served = await begun()
     caller = context.Caller("n" * 9999, "s" * 9999, "v" * 64, "r" * 9999)
     await served.ctx.audit_refusal(caller, "c" * 32, "\U0001f980" * 9999)
-    item = await world.store.get(keys.audit(served.ctx.past.audit_next - 1))
+    item = await world.store.get(keys.audit(served.ctx.state.audit_next - 1))
     assert item is not None
     assert len(item.value) <= limits.AUDIT_ENTRY_BYTES
     assert records.AUDIT_ENTRY.decode(item.value).version == names.Version(1, 2)

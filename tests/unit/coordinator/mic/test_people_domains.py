@@ -243,4 +243,4 @@ async def test_a_file_that_cannot_be_used_changes_nothing(wrong: dict[str, Any])
     code, _ = await take(world, served, file)
     assert code in {"usage", "not_found"}
     assert await accounts.known(served.ctx.store) == ()
-    assert names.RoleName("web1") in served.ctx.past.expanded.roles
+    assert names.RoleName("web1") in served.ctx.state.expanded.roles

@@ -331,7 +331,7 @@ async def test_a_store_that_needs_recovery_lets_nobody_change_people_and_still_k
 ):
     world = people_world.World()
     served, _ = await world.begun()
-    world.ledger = served.ctx.past.content
+    world.ledger = served.ctx.state.content
     world.store = mic_world.Store(world.clock)
     second, _ = await world.open()
     assert second.recovery

@@ -75,11 +75,11 @@ async def test_a_token_without_a_certificate_of_its_own_is_not_renewed() -> None
 async def test_a_certificate_of_a_retired_ca_can_still_be_renewed() -> None:
     world, served, answer = await made(request_pem=REQUEST)
     ctx = served.ctx
-    later = msgspec.structs.replace(ctx.means, authority=ctx.means.authority.with_new_ca(world.clock.wall()))
-    trust = ctx.past.content.trust
+    later = msgspec.structs.replace(ctx.deps, authority=ctx.deps.authority.with_new_ca(world.clock.wall()))
+    trust = ctx.state.content.trust
     roots = msgspec.structs.replace(trust.content, roots=(later.authority.ca_pem,))
-    content = msgspec.structs.replace(ctx.past.content, trust=msgspec.structs.replace(trust, content=roots))
-    ctx.means, ctx.past = later, msgspec.structs.replace(ctx.past, content=content)
+    content = msgspec.structs.replace(ctx.state.content, trust=msgspec.structs.replace(trust, content=roots))
+    ctx.deps, ctx.state = later, msgspec.structs.replace(ctx.state, content=content)
     assert (await renewed(world, served, answer["token"], answer["certificate_pem"]))[0] == ""
 
 

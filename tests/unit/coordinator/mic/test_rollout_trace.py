@@ -159,7 +159,7 @@ async def test_an_apply_is_traced_kept_and_found_by_the_pipeline_that_began_it()
         world.clock.now += 1.0
         tree.ack(ids["n1"])
         served.ctx.settled = True
-        served.ctx.news.notify()
+        served.ctx.notifier.notify()
         await mic_world.until(
             lambda: any(
                 "/private/traces/" in txn and "converged" in txn for txn in map(str, world.store.commits)
@@ -194,7 +194,7 @@ async def test_a_rollout_that_is_reached_says_how_long_that_took_and_not_since_w
         world.clock.now += 2.0
         tree.ack(mic_world.FIRST)
         served.ctx.settled = True
-        served.ctx.news.notify()
+        served.ctx.notifier.notify()
         await mic_world.until(
             lambda: any(
                 "/private/traces/" in txn and "reached" in txn for txn in map(str, world.store.commits)

@@ -51,13 +51,13 @@ async def rotated(served: service.Mic, tree: mic_world.Tree, epoch: int) -> None
 async def ended(served: service.Mic, tree: mic_world.Tree, epoch: int) -> None:
     """What MIC does by itself, again and again, with everybody there."""
     await rotate_keys.sign_anew(served.ctx)
-    content = served.ctx.past.content
+    content = served.ctx.state.content
     holds = objects.Numbers(
         content.numbers.target,
         content.trust.content.serial,
         content.admissions[mic_world.FIRST].content.serial,
     )
-    issuer = signing.root_id(served.ctx.means.authority.ca_pem)
+    issuer = signing.root_id(served.ctx.deps.authority.ca_pem)
     tree.say(
         mic_world.FIRST,
         messages.AckState(
@@ -92,15 +92,15 @@ async def test_a_rotation_that_died_at_any_commit_is_ended_by_the_next_mic() -> 
         world.store.before = world.store.after = lambda _txn: None
         world.authority = await newest(world)
         served, tree = await world.open()
-        announced = served.ctx.past.content.trust.content
+        announced = served.ctx.state.content.trust.content
         assert world.authority.ca_pem in announced.roots, until
         assert served.ctx.signer.key_id in {key.id for key in announced.keys}, until
         tree.connect(mic_world.FIRST)
         await ended(served, tree, 2)
-        body = served.ctx.past.content.trust.content
+        body = served.ctx.state.content.trust.content
         assert body.roots == (world.authority.ca_pem,), until
         assert set(body.retired) == {key.id for key in body.keys} - {served.ctx.signer.key_id}, until
-        raws = [one.raw for one in served.ctx.past.content.admissions.values()]
+        raws = [one.raw for one in served.ctx.state.content.admissions.values()]
         raws += [one.value for one in (await served.ctx.store.scan(keys.RECORDS)).items]
         assert {signing.opened(raw).key for raw in raws} == {served.ctx.signer.key_id}, until
         await rotated(served, tree, 3)  # and it can be begun anew

@@ -44,7 +44,7 @@ async def test_a_mic_that_stands_by_opens_what_is_sealed_to_its_server_and_keeps
         assert await runtime_credentials.newest(world.store, root, second, held) is held
         await rotate_keys.rotate_ca(served.ctx, publics, CALLER)
         await rotate_keys.rotate_keys(served.ctx, publics, CALLER)
-        newest = served.ctx.means.authority
+        newest = served.ctx.deps.authority
         found = await runtime_credentials.newest(world.store, root, second, held)
         assert found == newest == authority.Authority.load(root)
         assert await runtime_credentials.newest(world.store, root, second, found) is found

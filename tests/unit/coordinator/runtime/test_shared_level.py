@@ -35,7 +35,7 @@ def test_a_store_in_etcd_does_not_rise_past_a_server_that_is_away_or_older(monke
         with pytest.raises(errors.RefusedError, match="n1 may open it with an older program"):
             await shared_level.raise_now(served.ctx, raise_level)
         tree.connect(server)
-        content = served.ctx.past.content
+        content = served.ctx.state.content
         state = messages.AckState(
             content.version, content.digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(1, 1)
         )

@@ -37,12 +37,12 @@ async def test_it_brings_back_a_way_in_that_http_would_not_and_is_audited() -> N
     world, served = await moved()
     assert (await world.ask(served, Verb.ROLLBACK, base.Rollback()))[0] == "refused"
     planned = await local_rollback.rollback(served.ctx, base.Rollback(dry_run=True))
-    assert served.ctx.past.version.revision == 2
+    assert served.ctx.state.version.revision == 2
     assert any(one.startswith("D12: ") for one in planned.applied.warnings)
     done = await local_rollback.rollback(served.ctx, base.Rollback(to=planned.to, if_revision=2))
     assert (done.to, done.applied.version.revision) == (1, 3)
     assert (await audited(world, served))[0] == ("local root", "c1, this machine", "server.rollback", "ok")
-    assert served.ctx.past.records[3].author == "local root"
+    assert served.ctx.state.records[3].author == "local root"
     view = await local_rollback.rollout(served.ctx, base.WaitRollout(rollout=done.applied.rollout))
     assert view.version.revision == 3
 
