@@ -72,9 +72,6 @@ for name in propagation-1KiB propagation-64KiB propagation-1MiB product-1KiB \
     saved+=("$into/$name.partial")  # marked as such wherever it is shown
   fi
 done
-picture=()
-.venv/bin/python -c 'import matplotlib' 2> /dev/null && picture=(--png "$into/page.png")
-"${bench[@]}" report "${saved[@]}" --html "$into/page.html" --markdown "$into/README.md" "${picture[@]}" > "$into/tables.txt" \
-  || failed=$((failed + 1))
+"${bench[@]}" report "${saved[@]}" --markdown "$into/README.md" > /dev/null || failed=$((failed + 1))
 echo "all of it: $SECONDS s; $failed left out or failed; read $into/README.md"
 exit $((failed > 0))
