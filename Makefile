@@ -1,40 +1,44 @@
-# One .venv in this checkout holds all of the Python, development tools too. `make` alone says what there is.
+# All Python packages, including the development tools, are installed into .venv. Run `make` to list the targets.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help demo test soak lint packages lock clean
+.PHONY: help demo check test soak lint packages lock clean
 
 PYTHON ?= python3
 BIN := .venv/bin
-WORKERS := --numprocesses 4 --dist loadscope  # tests of systems wait more than they compute
+WORKERS := --numprocesses 4 --dist loadscope  # system tests spend more time waiting than computing
 INSTALLED := .venv/.installed
-unexport PYTHONDONTWRITEBYTECODE  # the same modules are loaded some thousand times
+unexport PYTHONDONTWRITEBYTECODE  # the tests load the same modules thousands of times
 PIP := -m pip --disable-pip-version-check --no-input --quiet --quiet
 
 help:
-	@echo "make demo      two sites of three servers on this machine: apply, change, lose a site, catch up"
-	@echo "make test      everything that must pass; as root nothing is left out"
-	@echo "make soak      what takes long: SOAK=\"SUITE SECONDS\"; without it, names the suites"
-	@echo "make lint      the static checks alone: ruff, mypy, lint-imports"
-	@echo "make packages  as root: the Debian packages of packages.txt, where missing"
-	@echo "make lock      resolve pyproject.toml anew into requirements.lock"
-	@echo "make clean     remove what make made, .venv too"
+	@echo "make demo      Run two sites on this machine: apply a change, disconnect a site and let it catch up"
+	@echo "make check     Run the static checks and the fast test suites"
+	@echo "make test      Run the static checks and all test suites; as root, no test is skipped"
+	@echo "make soak      Run a long suite with SOAK=\"SUITE SECONDS\", or list the suites"
+	@echo "make lint      Run only the static checks: ruff, mypy and lint-imports"
+	@echo "make packages  Install the missing Debian packages of packages.txt (needs root)"
+	@echo "make lock      Regenerate requirements.lock from pyproject.toml"
+	@echo "make clean     Remove all generated files, including .venv"
 
 demo: $(INSTALLED)
 	@$(BIN)/tiercast demo
 
-# The tests run even where a static check fails: one run shows everything that is wrong. Beside the checks the modules of all
-# tests are compiled, once for all workers.
+check: lint
+	@$(BIN)/pytest --quiet --numprocesses 3 --dist loadscope tests/unit tests/scenarios tests/tidy
+
+# The tests run even if a static check fails, so that one run shows every problem. While the checks run, the test modules
+# are compiled once for all workers.
 test: packages $(INSTALLED)
 	@$(BIN)/python -m tests.support.etcd_releases & \
 	$(BIN)/pytest --collect-only --quiet >/dev/null 2>&1 & \
 	checks=0; $(MAKE) --no-print-directory lint || checks=1; wait; \
 	$(BIN)/pytest --continue-on-collection-errors $(WORKERS) || exit 1; \
-	[ $$checks = 0 ] || { echo "the tests pass, a static check above does not" >&2; exit 1; }
+	[ $$checks = 0 ] || { echo "the tests passed, but a static check above failed" >&2; exit 1; }
 
-# Gone on with where it was interrupted; appends what it ran to build/soak/results.md.
+# An interrupted run resumes where it stopped. The results are appended to build/soak/results.md.
 soak: $(INSTALLED)
 	@$(BIN)/python -m tests.soak $(SOAK)
 
@@ -45,13 +49,13 @@ lint: $(INSTALLED)
 	  time $(BIN)/$$check || failed=1; \
 	done; exit $$failed
 
-# Installed without dependency resolution, then checked: nothing that the lock does not name can enter.
+# Packages are installed without dependency resolution and then checked, so only packages in the lock file get in.
 $(INSTALLED): requirements.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
-	  echo "tiercast needs Python 3.11 or newer (got $$($(PYTHON) --version 2>&1)); name another: make PYTHON=python3.11" >&2; exit 1; }
+	  echo "tiercast needs Python 3.11 or newer, but found $$($(PYTHON) --version 2>&1); select another interpreter: make PYTHON=python3.11" >&2; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { \
-	  echo "this Python cannot make virtual environments; on Debian: apt-get install python3-venv" >&2; exit 1; }
-	@echo "installing what requirements.lock names into .venv (once, about half a minute)"
+	  echo "this Python cannot create virtual environments; on Debian, run: apt-get install python3-venv" >&2; exit 1; }
+	@echo "installing the packages of requirements.lock into .venv (this takes about half a minute, once)"
 	@$(PYTHON) -m venv --clear .venv
 	@$(BIN)/python $(PIP) install --no-deps --only-binary :all: "$$(grep '^setuptools==' requirements.lock)"
 	@$(BIN)/python $(PIP) install --no-deps --no-build-isolation -r requirements.lock
@@ -61,9 +65,9 @@ $(INSTALLED): requirements.lock pyproject.toml
 
 packages:
 	@if [ "$$(id -u)" != 0 ]; then \
-	  echo "not root: Debian packages are not installed, tests marked root are skipped by name"; exit 0; fi; \
+	  echo "not running as root: Debian packages will not be installed, and tests that need root will be skipped"; exit 0; fi; \
 	if ! command -v dpkg-query apt-get >/dev/null; then \
-	  echo "not Debian: install what packages.txt names by your own means"; exit 0; fi; \
+	  echo "this system is not Debian: install the packages listed in packages.txt yourself"; exit 0; fi; \
 	missing=(); \
 	for package in $$(sed 's/#.*//' packages.txt); do \
 	  dpkg-query --show --showformat '$${Status}' "$$package" 2>/dev/null | grep -q 'ok installed' || missing+=("$$package"); \
@@ -77,7 +81,7 @@ packages:
 	    for service in nginx redis-server postgresql patroni prometheus; do \
 	      [[ " $${missing[*]} " != *" $$service "* ]] || systemctl --quiet disable $$service; done; fi; fi
 
-# From an empty environment, so that nothing is in the lock that pyproject.toml does not ask for.
+# Starts from an empty environment, so that the lock file contains only what pyproject.toml requires.
 lock:
 	@rm -rf build/lock && $(PYTHON) -m venv build/lock
 	@build/lock/bin/python $(PIP) install --only-binary :all: --no-binary etcd3,pysyncobj '.[dev,speed]'

@@ -16,7 +16,7 @@ import pytest
 from xdist import scheduler
 
 from coordinator import limits
-from tests.support import own_network
+from tests.support import own_mounts, own_network
 
 SUITE_TIMEOUT_S = {
     "unit": 60,
@@ -49,9 +49,12 @@ FREE = (
 """Of its files those that may run beside the others in one network: they take free ports, or an address of their own."""
 OWN_NETWORKS = own_network.available()
 """Whether each worker has a network of its own, so that all files may run beside one another."""
-PROGRAMS = ("nginx", "redis-server")
-PATRONI = ("patroni", "psql")
-PROMETHEUS = ("prometheus", "promtool")
+PROGRAMS_OF_MARKER = {
+    "etcd": ("etcd",),
+    "programs": ("nginx", "redis-server"),
+    "patroni": ("patroni", "psql"),
+    "prometheus": ("prometheus", "promtool"),
+}
 IN_CI = bool(os.environ.get("CI"))
 SEED = 1
 BROKEN: dict[str, str] = {}
@@ -117,6 +120,7 @@ class SuiteTable:
 def pytest_addoption(parser: pytest.Parser) -> None:
     told = "of the `seed` fixture, printed at the start of every run; another than usual: other examples, too"
     parser.addoption("--seed", type=int, default=SEED, help=told)
+    parser.addoption("--soak", action="store_true", help="also run the tests that are marked `soak`")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -128,7 +132,9 @@ def pytest_configure(config: pytest.Config) -> None:
         )  # and whatever a test starts would inherit it
     if config.option.seed != SEED:
         hypothesis.settings.load_profile("other")
-    if OWN_NETWORKS and hasattr(config, "workerinput"):
+    if not hasattr(config, "workerinput"):
+        own_mounts.enter()  # the workers inherit the namespace
+    elif OWN_NETWORKS:
         own_network.enter()
     config.pluginmanager.register(SuiteTable())
 
@@ -146,6 +152,8 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if not config.option.soak:
+        items[:] = [item for item in items if item.get_closest_marker("soak") is None]
     order = list(SUITE_TIMEOUT_S)
     if hasattr(config, "workerinput"):
         order.reverse()  # the longest files first, so that no worker is left alone with one at the end
@@ -158,14 +166,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.timeout(SUITE_TIMEOUT_S[suite]))
         if item.get_closest_marker("root") is not None and os.geteuid() != 0:
             item.add_marker(pytest.mark.skip("needs root"))
-        if item.get_closest_marker("etcd") is not None and shutil.which("etcd") is None:
-            item.add_marker(pytest.mark.skip("needs Debian's etcd-server"))
-        if item.get_closest_marker("programs") is not None and not all(map(shutil.which, PROGRAMS)):
-            item.add_marker(pytest.mark.skip(f"needs {' and '.join(PROGRAMS)}"))
-        if item.get_closest_marker("patroni") is not None and not all(map(shutil.which, PATRONI)):
-            item.add_marker(pytest.mark.skip("needs Debian's postgresql, patroni and python3-etcd"))
-        if item.get_closest_marker("prometheus") is not None and not all(map(shutil.which, PROMETHEUS)):
-            item.add_marker(pytest.mark.skip("needs Debian's prometheus"))
+        for marker, programs in PROGRAMS_OF_MARKER.items():
+            if item.get_closest_marker(marker) is not None and not all(map(shutil.which, programs)):
+                item.add_marker(pytest.mark.skip(f"needs {' and '.join(programs)}; see packages.txt"))
     items.sort(key=lambda item: order.index(suite_of(item.nodeid)))
 
 

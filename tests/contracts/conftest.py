@@ -8,7 +8,7 @@ import pytest
 from tests.contracts import holes, machines
 
 
-@pytest.fixture(params=["raft", "pysyncobj"])
+@pytest.fixture(params=["raft", pytest.param("pysyncobj", marks=pytest.mark.soak)])
 def side(request: pytest.FixtureRequest) -> str:
     """Which store a scenario runs on; on the stock library its decisive assertion must fail, and nothing else may."""
     side: str = request.param

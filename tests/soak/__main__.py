@@ -16,6 +16,7 @@ import msgspec
 
 from coordinator.host import clock
 from tests.soak import rounds, table
+from tests.support import own_mounts
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PLAYED = ROOT / "build" / "soak"
@@ -35,6 +36,7 @@ def main(words: Sequence[str]) -> int:
             print(f"  {name:<12} {table.load(name).what}")
         return 64
     name, seconds = words[0], float(words[1])
+    own_mounts.enter()
     suite = table.load(name)
     PLAYED.mkdir(parents=True, exist_ok=True)
     while True:

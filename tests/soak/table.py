@@ -19,6 +19,7 @@ SUITES: Final = {
     "migrations": "tests.soak.migrations:SUITE",
     "refusals": "tests.soak.refusals:SUITE",
     "etcd": "tests.soak.etcd:SUITE",
+    "pysyncobj": "tests.soak.stock_library:SUITE",
     "upgrades": "tests.soak.upgrades:SUITE",
 }
 """Where each stands: `module:name` of a `rounds.Suite`."""
