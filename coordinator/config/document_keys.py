@@ -6,12 +6,14 @@ the table up to `protocol`; a key outside the table is newer than every protocol
 """
 
 import functools
+import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
 import msgspec
 
 from coordinator.config import model
+from coordinator.support import units
 
 SINCE: Final[Mapping[int, Mapping[str, tuple[str, ...]]]] = {
     1: {
@@ -35,12 +37,17 @@ SINCE: Final[Mapping[int, Mapping[str, tuple[str, ...]]]] = {
     },
     2: {"Rollout": ("stages", "stage_time", "keep"), "Document": ("rollout",)},
 }
+_OLD_STAGE_TIME = re.compile(r"[0-9]{1,5}[smh]")
 
 
 def newer(document: model.Document, protocol: int) -> tuple[str, ...]:
     """The keys set in the document that a program of `protocol` does not know, each once, as `servers.notes`."""
     unknown = _unknown(protocol)
-    return tuple(dict.fromkeys(_used(document, "", unknown))) if unknown else ()
+    keys = tuple(dict.fromkeys(_used(document, "", unknown))) if unknown else ()
+    stage_time = document.rollout.stage_time if document.rollout else ""
+    if protocol < units.PROTOCOL and stage_time and not _OLD_STAGE_TIME.fullmatch(stage_time):
+        return (*keys, f"rollout.stage_time={stage_time}")
+    return keys
 
 
 @functools.lru_cache

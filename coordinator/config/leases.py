@@ -1,15 +1,14 @@
 """The lease of an active program, from the parameters of its role. Pure."""
 
-import re
 from collections.abc import Mapping
 from typing import Any
+
+from coordinator.support import units
 
 LEASE_S = 30.0
 STOP_S = 10.0
 ABOVE_STOP_S = 20.0  # besides the time in which the program ends
 FOR_EVER = "0s"
-_DURATION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,3})?)(ms|s|m|h)")
-_UNITS_S = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
 
 
 def of_group(params: Mapping[str, Any]) -> str:
@@ -23,6 +22,8 @@ def of_group(params: Mapping[str, Any]) -> str:
 
 
 def seconds(text: object, otherwise: float) -> float:
-    """Of a duration such as `30s`."""
-    match = _DURATION.fullmatch(text) if isinstance(text, str) else None
-    return otherwise if match is None else float(match[1]) * _UNITS_S[match[2]]
+    """Parse a duration such as `30s`, or return `otherwise` if the value is not a duration."""
+    try:
+        return units.seconds(text) if isinstance(text, str) else otherwise
+    except ValueError:
+        return otherwise

@@ -1,23 +1,22 @@
-"""Durations as people write them: `90s`, `5m`, `500ms`, `2h`, `1d`, `1h30m`; a bare number is seconds."""
+"""Parses the durations of options and query parameters, and formats durations for display."""
 
 import re
 
 from coordinator import errors
+from coordinator.support import units
 
-_UNITS_S = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 _PAIRS = (("d", 86400, "h", 3600), ("h", 3600, "m", 60), ("m", 60, "s", 1))
-_PART = re.compile(r"(\d{1,9}(?:\.\d{1,6})?)(ms|s|m|h|d)", re.ASCII)
-_WHOLE = re.compile(rf"(?:{_PART.pattern})+", re.ASCII)
-_BARE = re.compile(r"\d{1,9}(?:\.\d{1,6})?", re.ASCII)
+_BARE_NUMBER = re.compile(r"[0-9.]+")
 
 
 def seconds(text: str) -> float:
-    """Parse a duration. Raises `UsageError`."""
-    if _BARE.fullmatch(text):
-        return float(text)
-    if not _WHOLE.fullmatch(text):
-        raise errors.UsageError(f"not a duration (got {text[:40]!r})", hint="write 90s, 5m, 500ms or 1h30m")
-    return sum(float(number) * _UNITS_S[unit] for number, unit in _PART.findall(text))
+    """Parse a duration such as `1m30s`. A number without a unit means seconds. Raises `UsageError`."""
+    try:
+        return units.seconds(f"{text}s" if _BARE_NUMBER.fullmatch(text) else text)
+    except ValueError:
+        raise errors.UsageError(
+            f"{text[:40]!r} is not a duration", hint="write 90s, 5m, 500ms, 1h30m or 1d"
+        ) from None
 
 
 def written(span_s: float) -> str:

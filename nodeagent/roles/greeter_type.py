@@ -18,4 +18,5 @@ TYPE = role.RoleType(
     load=_load,
     ports=greeter_params.ports,
     hot=greeter_params.hot,
+    newer=greeter_params.newer,
 )

@@ -10,6 +10,7 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 
 from coordinator import limits, role
+from coordinator.support import units
 from nodeagent.roles import command_doubts, durations, placeholders, probe_params
 
 FILE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
@@ -26,10 +27,13 @@ Words = tuple[Text, ...]
 Duration = probe_params.Duration
 Mode = Annotated[str, msgspec.Meta(pattern=r"^0?[0-7]{3}$(?!\n)", examples=["0644"])]
 Account = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9_][A-Za-z0-9._-]{0,63}$(?!\n)")]
-Size = Annotated[str, msgspec.Meta(pattern=r"^[1-9][0-9]{0,8}(K|M|G)$(?!\n)", examples=["512M"])]
+Size = Annotated[str, msgspec.Meta(pattern=units.SIZE_PATTERN, examples=["512M", "1.5G"])]
 IO_PRIORITIES = {"idle": 3 << 13, "low": 2 << 13 | 7, "normal": 0, "high": 2 << 13}
 """Class and level for ioprio_set(2)."""
-UNITS = {"K": 1024, "M": 1024**2, "G": 1024**3}
+_WITH_UNITS = (
+    *("start_timeout", "stop.timeout", "lease", "limits.memory"),
+    *(f"{probe}.{key}" for probe in ("ready", "health") for key in ("after", "interval", "timeout")),
+)
 
 SINCE: Final[Mapping[int, tuple[str, ...]]] = {
     2: (
@@ -72,7 +76,7 @@ SINCE: Final[Mapping[int, tuple[str, ...]]] = {
 
 def size_bytes(text: str | None) -> int | None:
     """Parse a size such as `64M`."""
-    return None if text is None else int(text[:-1]) * UNITS[text[-1]]
+    return None if text is None else units.size_bytes(text)
 
 
 def signal_number(name: str) -> int:
@@ -389,6 +393,5 @@ def newer(params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
             given.add(f"{name}.{below}")
             if name == "files" and isinstance(inner, Mapping):
                 given |= {f"files.*.{key}" for key in inner}
-    return tuple(
-        name for since, names in SINCE.items() if since > protocol for name in names if name in given
-    )
+    unknown = (name for since, names in SINCE.items() if since > protocol for name in names if name in given)
+    return (*unknown, *units.newer_spellings(params, _WITH_UNITS, protocol))

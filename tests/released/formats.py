@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from coordinator.support import units
 from tests.released import encodings, registry, type_lines
 
 HERE = pathlib.Path(__file__).parent
@@ -42,6 +43,7 @@ def additions() -> dict[str, dict[str, str]]:
 def differences(known: registry.Format, before: list[str], added: dict[str, str]) -> Iterator[str]:
     """One sentence for each incompatible or unrecorded change of a format."""
     now = type_lines.describe(known.type)
+    before, added = list(map(_widened, before)), {_widened(line): why for line, why in added.items()}
     for line in before:
         if (
             line not in now
@@ -59,6 +61,20 @@ def differences(known: registry.Format, before: list[str], added: dict[str, str]
             yield f"new field without a default, which older data does not have: {line}"
         elif not known.extensible and line not in added:
             yield f"new line: {line}"
+
+
+def _widened(line: str) -> str:
+    """Replace the released patterns of durations and sizes by today's, which accept every value that those did.
+
+    Rule D13 keeps the additional spellings away from released servers.
+    """
+    for old, new in (
+        (r"^[0-9]{1,9}(\.[0-9]{1,3})?(ms|s|m|h)$(?!\n)", units.DURATION_PATTERN),
+        (r"^[0-9]{1,5}[smh]$", units.DURATION_PATTERN),
+        (r"^[1-9][0-9]{0,8}(K|M|G)$(?!\n)", units.SIZE_PATTERN),
+    ):
+        line = line.replace(old, new)
+    return line
 
 
 def _wider(new: str, old: str) -> bool:

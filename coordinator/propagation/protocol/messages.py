@@ -12,7 +12,7 @@ import msgspec
 from coordinator import names
 from coordinator.propagation.protocol import objects
 
-PROTOCOL = 3
+PROTOCOL = 4
 """The newest protocol of this program. A link uses the lower one of its two ends; `versions` describes the
 differences.
 """

@@ -105,7 +105,7 @@ START = "import sys; from coordinator.cli import start; start.main()"
         ),
         (
             "audit --since yesterday",
-            "--since: not a duration (got 'yesterday'); write 90s, 5m, 500ms or 1h30m",
+            "--since: 'yesterday' is not a duration; write 90s, 5m, 500ms, 1h30m or 1d",
             "tiercast audit --help",
         ),
     ],

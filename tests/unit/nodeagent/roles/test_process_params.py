@@ -61,7 +61,7 @@ def test_durations_are_a_number_with_a_unit(text: str, expected: float) -> None:
     assert durations.seconds(text) == expected
 
 
-@pytest.mark.parametrize("text", ["", "5", "s", "-1s", "1 s", "1d", "1s\n"])
+@pytest.mark.parametrize("text", ["", "5", "s", "-1s", "1 s", "1w", "1s\n"])
 def test_other_durations_are_no_durations(text: str) -> None:
     with pytest.raises(ValueError, match="not a duration"):
         durations.seconds(text)

@@ -1,0 +1,55 @@
+"""The grammar of durations and sizes, shared by the document, the command line and the API.
+
+A duration is one or more numbers with a unit: `500ms`, `1.5h`, `1m30s`, `1d`. A size is one number with a unit: `512M`,
+`512Mi`, `512MiB`, `1.5G`. All size units are powers of 1024, as in systemd and Docker.
+"""
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+_NUMBER = r"[0-9]{1,9}(?:\.[0-9]{1,6})?"
+_SECONDS_PER_UNIT = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
+_BYTES_PER_UNIT = {"K": 1024, "M": 1024**2, "G": 1024**3, "T": 1024**4}
+_DURATION_PART = re.compile(rf"({_NUMBER})(ms|s|m|h|d)")
+
+DURATION_PATTERN: Final = rf"^(?:{_NUMBER}(?:ms|s|m|h|d))+$(?!\n)"
+SIZE_PATTERN: Final = rf"^(?=[0-9.]*[1-9])({_NUMBER})([KMGTkmgt])i?[Bb]?$(?!\n)"
+DURATION_FORM: Final = "a duration such as 500ms, 90s, 1m30s, 2h or 1d"
+SIZE_FORM: Final = "a size such as 512M, 512Mi or 1.5G"
+
+PROTOCOL: Final = 4
+"""The first protocol version whose servers accept the whole grammar in a document (rule D13)."""
+_OLD_DURATION_OR_SIZE = re.compile(r"[0-9]{1,9}(\.[0-9]{1,3})?(ms|s|m|h)|[1-9][0-9]{0,8}[KMG]")
+
+
+def seconds(text: str) -> float:
+    """Parse a duration into seconds. Raises `ValueError` if the text is not a duration."""
+    if re.match(DURATION_PATTERN, text) is None:
+        raise ValueError(f"{text[:40]!r} is not {DURATION_FORM}")
+    return sum(float(number) * _SECONDS_PER_UNIT[unit] for number, unit in _DURATION_PART.findall(text))
+
+
+def size_bytes(text: str) -> int:
+    """Parse a size into bytes. Raises `ValueError` if the text is not a size above zero."""
+    match = re.match(SIZE_PATTERN, text)
+    if match is None:
+        raise ValueError(f"{text[:40]!r} is not {SIZE_FORM}")
+    return max(1, round(float(match[1]) * _BYTES_PER_UNIT[match[2].upper()]))
+
+
+def newer_spellings(params: Mapping[str, Any], paths: Iterable[str], protocol: int) -> tuple[str, ...]:
+    """Return the durations and sizes that a server of `protocol` cannot read, each as `stop.timeout=1m30s`.
+
+    `paths` are the dotted names of the parameters that hold a duration or a size.
+    """
+    if protocol >= PROTOCOL:
+        return ()
+    unreadable = []
+    for path in paths:
+        value: object = params
+        for key in path.split("."):
+            value = value.get(key) if isinstance(value, Mapping) else None
+        if isinstance(value, str) and not _OLD_DURATION_OR_SIZE.fullmatch(value):
+            unreadable.append(f"{path}={value}")
+    return tuple(unreadable)
