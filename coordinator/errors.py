@@ -1,7 +1,9 @@
-"""The exceptions for operational errors. Bad input gives findings instead, and a defect fails an assertion.
+"""Defines the exceptions for operational errors. An invalid document produces findings instead, and a bug fails
+an assertion.
 
-Every class has a stable `code`, from which `api` chooses the HTTP status and `cli` the exit code. Messages: lower
-case, what happened, `(got X, have Y)`, no full stop.
+Every class has a stable `code`, from which `api` derives the HTTP status and `cli` the exit code. A message
+starts in lower case and has no full stop. It says what is wrong, then the value and the limit; the hint says what
+to do.
 """
 
 import errno
@@ -9,7 +11,7 @@ from typing import ClassVar
 
 
 class TiercastError(Exception):
-    """Base class; has a message for people and a `hint` that says what to do."""
+    """The base class of all errors. An error has a message and a `hint` that tells the user what to do."""
 
     code: ClassVar[str] = "internal"
 
@@ -26,7 +28,7 @@ class UsageError(TiercastError):
 
 
 class ConflictError(TiercastError):
-    """The base has changed: another change came first."""
+    """Another change was made first, so the request is based on an outdated state."""
 
     code = "conflict"
 
@@ -38,13 +40,13 @@ class ReusedKeyError(TiercastError):
 
 
 class RefusedError(TiercastError):
-    """A rule of change forbids the request; the hint has the manual steps."""
+    """A rule forbids the change. The hint describes how to make the change manually."""
 
     code = "refused"
 
 
 class NotFoundError(TiercastError):
-    """No such revision, draft, rollout, server or verb."""
+    """The revision, draft, rollout, server or operation does not exist."""
 
     code = "not_found"
 
@@ -56,85 +58,87 @@ class NotAllowedError(TiercastError):
 
 
 class UnauthenticatedError(TiercastError):
-    """No identity, or an unknown one."""
+    """The caller presented no credentials, or unknown ones."""
 
     code = "unauthenticated"
 
 
 class TooLargeError(TiercastError):
-    """Larger than a bound of `limits`."""
+    """The input exceeds a size limit."""
 
     code = "too_large"
 
 
 class NoSpaceError(TiercastError):
-    """A disk or a quota is full; nothing was changed, and it works again once there is space."""
+    """A disk or a quota is full. Nothing was changed, and the request will succeed once there is space."""
 
     code = "no_space"
 
 
 class NoQuorumError(TiercastError):
-    """The store cannot reach a majority at present."""
+    """The store cannot currently reach a majority of its members."""
 
     code = "no_quorum"
 
 
 class NoCoordinatorError(TiercastError):
-    """No MIC answers."""
+    """No active coordinator is reachable."""
 
     code = "no_coordinator"
 
 
 class NeedsRecoveryError(TiercastError):
-    """The store is older than what was issued from it; MIC issues nothing until `store recover`."""
+    """The store is older than revisions that servers already have. The coordinator makes no changes until `store
+    recover` has run.
+    """
 
     code = "needs_recovery"
 
 
 class UnknownOutcomeError(TiercastError):
-    """The change may or may not have been made; repeat it under the same request id."""
+    """The change may or may not have been made. Repeat the request with the same request id."""
 
     code = "unknown_outcome"
 
 
 class TimedOutError(TiercastError):
-    """The operation was still running when the time was over."""
+    """The operation was still running when the timeout expired."""
 
     code = "timed_out"
 
 
 class DamagedError(TiercastError):
-    """Local data fails its check; it is moved aside and never used."""
+    """Local data failed its integrity check. The data is moved aside and is never used."""
 
     code = "damaged"
 
 
 class NewerError(TiercastError):
-    """Local data is intact and in a format of a newer program; it stays unchanged."""
+    """Local data is intact, but was written by a newer version of Tiercast. The data is left unchanged."""
 
     code = "newer"
 
 
 class InUseError(TiercastError):
-    """Another process holds this directory, or it is not empty."""
+    """Another process uses the directory, or the directory is not empty."""
 
     code = "in_use"
 
 
 class UnreachableError(TiercastError):
-    """The peer does not answer."""
+    """The peer does not respond."""
 
     code = "unreachable"
 
 
 class ProtocolError(TiercastError):
-    """A peer violated the protocol; the link is closed."""
+    """A peer violated the protocol, and the connection was closed."""
 
     code = "protocol"
 
 
 class SignatureError(TiercastError):
-    """A signed object was altered, is of another cluster, or is signed by an untrusted key."""
+    """A signed object was altered, belongs to another cluster, or was signed by an untrusted key."""
 
     code = "signature"
 
@@ -157,9 +161,11 @@ LACKS = {
     errno.ENOMEM: "no_memory",
     errno.EROFS: "disk_read_only",
 }
-"""What a machine may lack for a while, by the number of the system's error; nothing that was promised is in danger."""
+"""The resources that a machine can temporarily run out of, by errno. These errors never endanger acknowledged
+data.
+"""
 
 
 def lacking(problem: BaseException) -> str:
-    """What the machine lacks, where that caused this error; else empty."""
+    """Return the name of the exhausted resource that caused the error, or an empty string."""
     return LACKS.get(problem.errno or 0, "") if isinstance(problem, OSError) else ""

@@ -1,7 +1,7 @@
-"""Types of ids, and the orders of versions.
+"""Defines the types of ids, and the numbers that order configurations, acks and signed objects.
 
-Law: a configuration is ordered by `Version` (generation, revision) alone, a server's ack by `Epoch` (boot, seq)
-alone, a signed object by `Serial` (generation, seq) within its kind; clocks order nothing.
+Configurations are ordered by `Version` (generation, revision), a server's acks by `Epoch` (boot, seq), and signed
+objects of one kind by `Serial` (generation, seq). Nothing is ever ordered by a clock.
 """
 
 from typing import NewType
@@ -9,9 +9,9 @@ from typing import NewType
 import msgspec
 
 ClusterId = NewType("ClusterId", str)
-"""Random, made by `server init`; identifies one system."""
+"""The random id of one system, created by `server init`."""
 ServerId = NewType("ServerId", str)
-"""Random, part of the certificate; the server's name comes from its signed admission."""
+"""The random id in a server's certificate. The server's name comes from its signed membership record."""
 SiteName = NewType("SiteName", str)
 ServerName = NewType("ServerName", str)
 RoleName = NewType("RoleName", str)

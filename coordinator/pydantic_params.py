@@ -1,7 +1,7 @@
-"""Role parameters as a pydantic model: validated with the path of every fault, and with a JSON Schema.
+"""Validates role parameters with a pydantic model, and derives their JSON Schema.
 
-Pydantic is imported by the role type, never here: a process without such a type does not import it. Law: no error
-contains a parameter's value, which may be a secret.
+This module never imports pydantic itself, so only a process that hosts such a role type loads it. Errors give the
+path of each invalid parameter but never its value, which may be a secret.
 """
 
 from collections.abc import Iterator, Mapping
@@ -55,7 +55,7 @@ def schema(model: Any, prefix: str) -> tuple[dict[str, Any], dict[str, Any]]:  #
 
 def _faults(wrong: Exception, plain: Mapping[str, Any]) -> Iterator[Fault]:
     if not hasattr(wrong, "errors"):
-        yield Fault((), f"the role type cannot judge this ({redaction.summary(wrong)})")
+        yield Fault((), f"the role type failed while validating this value ({redaction.summary(wrong)})")
         return
     for error in wrong.errors(include_url=False, include_context=False, include_input=False):
         path: Path = error["loc"]
@@ -68,7 +68,9 @@ def _faults(wrong: Exception, plain: Mapping[str, Any]) -> Iterator[Fault]:
 
 
 def _within(value: Any, path: Path) -> Path:  # noqa: ANN401 any data
-    """The path without steps that no document contains, such as the name that pydantic gives to a member of a union."""
+    """Remove the steps of a path that do not occur in the document, such as the name that pydantic gives to a
+    member of a union.
+    """
     result: list[str | int] = []
     for part in path:
         inside = isinstance(value, Mapping) and part in value

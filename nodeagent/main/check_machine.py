@@ -1,7 +1,7 @@
-"""`server check`: checks whether this machine can be a server, and gives a hint for each problem.
+"""Implements `server check`, which checks whether this machine is suitable as a server.
 
-It changes nothing: the only file that it writes, to time the disk, is deleted again. Law: every row is `ok`, `warn`
-or `fail`, and a row that is not ok has a hint.
+The command changes nothing. It writes one file to time the disk, and deletes that file again. Every check reports
+`ok`, `warn` or `fail`, and every warning or failure has a hint.
 """
 
 import contextlib
@@ -40,10 +40,10 @@ _IN_MEMORY = frozenset({"tmpfs", "ramfs"})
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """The subject of the checks."""
+    """The directory, address and peer to check."""
 
     root: pathlib.Path
-    """The future directory of the server."""
+    """The directory that the server will use."""
     address: str | None
     at: join_client.Place | None
     local_address: str | None = None
@@ -65,7 +65,7 @@ def look(request: Asked, clock: effects.Clock) -> tuple[Row, ...]:
 
 
 def exit_code(rows: tuple[Row, ...]) -> int:
-    """1 if a check has failed."""
+    """Return 1 if any check failed, and 0 otherwise."""
     return int(any(row.state == FAIL for row in rows))
 
 
@@ -74,7 +74,7 @@ def as_json(rows: tuple[Row, ...]) -> str:
 
 
 def as_table(rows: tuple[Row, ...]) -> str:
-    """A table, with the hint below each row that is not ok."""
+    """Format the results as a table, with a hint below each warning or failure."""
     wide = max(len(row.what) for row in rows)
     lines = []
     for row in rows:
@@ -89,18 +89,28 @@ def as_table(rows: tuple[Row, ...]) -> str:
 
 def _addressed(address: str | None) -> list[Row]:
     if address is None:
-        return [Row("address", WARN, "none was given, so no port was tried", "say --address A")]
+        return [
+            Row(
+                "address",
+                WARN,
+                "no address was given, so the ports were not checked",
+                "pass this machine's address with --address",
+            )
+        ]
     if not endpoints.is_address(address) or _bound(address, 0) is not None:
-        hint = "see the addresses of this machine with `ip address`"
+        hint = "list the addresses of this machine with `ip address`"
         return [Row("address", FAIL, f"{address} is not an address of this machine", hint)]
     if address in {"0.0.0.0", "::"}:  # noqa: S104 it is refused
-        hint = "name the one address by which other servers reach this machine"
-        return [Row("address", FAIL, f"{address} stands for every address", hint)]
+        hint = "pass the specific address at which other servers will reach this machine"
+        return [Row("address", FAIL, f"{address} is the wildcard address", hint)]
     loopback = address.startswith("127.") or address == "::1"
     own = Row("address", OK, f"{address} is an address of this machine")
     if loopback:
         own = Row(
-            "address", WARN, f"{address} is reached from this machine alone", "good for trying things out"
+            "address",
+            WARN,
+            f"{address} can only be reached from this machine",
+            "a loopback address is suitable for testing only",
         )
     return [own, *(_port(address, port, owner) for port, owner in PORTS.items())]
 
@@ -108,15 +118,15 @@ def _addressed(address: str | None) -> list[Row]:
 def _port(address: str, port: int, owner: str) -> Row:
     wrong = _bound(address, port)
     if wrong is None:
-        return Row(f"port {port}", OK, f"free, for {owner}")
+        return Row(f"port {port}", OK, f"available for {owner}")
     if wrong.errno == errno.EADDRINUSE:
-        hint = f"see who holds it with `ss -lptn 'sport = :{port}'`"
-        return Row(f"port {port}", FAIL, f"taken; it is for {owner}", hint)
+        hint = f"find the process that uses it with `ss -lptn 'sport = :{port}'`"
+        return Row(f"port {port}", FAIL, f"already in use, but needed for {owner}", hint)
     return Row(
         f"port {port}",
         FAIL,
         f"cannot be opened: {(wrong.strerror or str(wrong)).lower()}",
-        f"it is for {owner}",
+        f"the port is needed for {owner}",
     )
 
 
@@ -138,24 +148,29 @@ def _clocks(request: Asked, clock: effects.Clock) -> list[Row]:
     wall = clock.wall()
     rows = [Row("clock", OK, time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(wall)))]
     if wall < SANE_S:
-        hint = "set it, and keep it right with chrony or systemd-timesyncd"
-        rows = [Row("clock", FAIL, f"certainly wrong: {rows[0].detail}", hint)]
+        hint = "set the clock, and keep it synchronized with chrony or systemd-timesyncd"
+        rows = [Row("clock", FAIL, f"the clock is wrong: {rows[0].detail}", hint)]
     if request.at is not None:
         rows.append(_compared(request.at, request.local_address, clock))
     return rows
 
 
 def _compared(place: join_client.Place, local_address: str | None, clock: effects.Clock) -> Row:
-    """Compare with the clock of a server, whose identity is not verified for this purpose."""
+    """Compare this machine's clock with the clock of a server. The server's identity is not verified."""
     name = f"clock of {place}"
     try:
         before = clock.wall()
         with join_client.Knock(place, local_address) as knock:
             apart = knock.greeting.wall - (before + clock.wall()) / 2
     except errors.TiercastError as wrong:
-        return Row(name, FAIL, wrong.message, "is it the port of a MIC, an IC or a ServerShell that runs?")
-    detail = f"{abs(apart):.1f} s {'ahead of' if apart > 0 else 'behind'} this one"
-    hint = "keep both right with chrony or systemd-timesyncd"
+        return Row(
+            name,
+            FAIL,
+            wrong.message,
+            "check that the address and port belong to a running coordinator, site relay or server agent",
+        )
+    detail = f"{abs(apart):.1f} s {'ahead of' if apart > 0 else 'behind'} this machine"
+    hint = "keep both clocks synchronized with chrony or systemd-timesyncd"
     state = FAIL if abs(apart) > SKEW_FAIL_S else WARN if abs(apart) > SKEW_WARN_S else OK
     return Row(name, state, detail, hint)
 
@@ -182,7 +197,7 @@ def _space(root: pathlib.Path) -> Row:
     place = _existing(root)
     free = shutil.disk_usage(place).free
     detail = f"{free / 2**30:.1f} GiB free at {place}"
-    hint = "the ledger and logs of a server take some 100 MiB, a MIC's store a few GiB"
+    hint = "a server needs about 100 MiB for its configuration cache and logs; a coordinator needs a few GiB for its store"
     return Row(
         "disk space", FAIL if free < FREE_FAIL_BYTES else WARN if free < FREE_WARN_BYTES else OK, detail, hint
     )
@@ -193,9 +208,7 @@ def _disk(root: pathlib.Path) -> list[Row]:
     kind = _file_system(place)
     rows = [Row("file system", OK, f"{kind} at {place}")]
     if kind in _IN_MEMORY:
-        hint = (
-            "a server that forgets who it is at every start of the machine is of no use; name another --dir"
-        )
+        hint = "the server would lose its identity at every reboot; choose another directory with --dir"
         rows = [Row("file system", FAIL, f"{kind} at {place}: in memory only", hint)]
     try:
         took_ms = _fsync_ms(place)
@@ -205,17 +218,17 @@ def _disk(root: pathlib.Path) -> list[Row]:
             Row(
                 "fsync",
                 FAIL,
-                f"does not work at {place}: {redaction.reason(wrong)}",
+                f"failed in {place}: {redaction.reason(wrong)}",
                 "see dmesg",
             ),
         ]
-    hint = "MIC answers an apply after three of these; a slow one makes every change slow"
+    hint = "the coordinator waits for three disk syncs in each apply, so a slow disk makes every change slow"
     state = FAIL if took_ms > FSYNC_FAIL_MS else WARN if took_ms > FSYNC_WARN_MS else OK
     return [*rows, Row("fsync", state, f"{took_ms:.1f} ms (median of {FSYNCS})", hint)]
 
 
 def _fsync_ms(place: pathlib.Path) -> float:
-    """Raises `OSError`."""
+    """Return the median duration of an fsync in the directory. Raises `OSError`."""
     probe = place / f".tiercast-check.{os.getpid()}"
     took = []
     descriptor = os.open(probe, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -233,7 +246,7 @@ def _fsync_ms(place: pathlib.Path) -> float:
 
 
 def _file_system(place: pathlib.Path) -> str:
-    """The type of the mount with the longest path above the place."""
+    """Return the type of the file system that contains the path."""
     result, kind, wanted = "", "unknown", str(place.resolve())
     for line in pathlib.Path("/proc/self/mounts").read_text(encoding="utf-8", errors="replace").splitlines():
         _device, mounted, fstype, *_ = line.split(" ")
@@ -247,7 +260,9 @@ def _file_system(place: pathlib.Path) -> str:
 def _descriptors() -> Row:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     shown = "unlimited" if soft == resource.RLIM_INFINITY else str(soft)
-    hint = f"raise it, for instance by LimitNOFILE=65536 in the unit (the hard limit is {hard})"
+    hint = (
+        f"raise the limit, for example with LimitNOFILE=65536 in the systemd unit (the hard limit is {hard})"
+    )
     enough = soft == resource.RLIM_INFINITY or soft >= DESCRIPTORS_WARN
     state = OK if enough else WARN if soft >= DESCRIPTORS_FAIL else FAIL
     return Row("descriptors", state, f"{shown} per process", hint)

@@ -1,7 +1,7 @@
-"""`tiercast server ...`: the commands that act on this machine. The coordinator adds its commands through entry
-points.
+"""Defines `tiercast server ...`, the commands that act on this machine.
 
-Errors are raised as `TiercastError`; the command line converts them to messages and exit codes in one place.
+The `coordinator` package adds its own commands to the group through entry points. Commands raise `TiercastError`,
+which the command line converts to a message and an exit code.
 """
 
 import datetime as dt
@@ -17,7 +17,7 @@ from coordinator.host import command_group, settings
 from nodeagent.main import join_commands, service_commands
 
 GROUP = "tiercast.server"
-"""Entry points of further commands of this group: `init`, `enroll`."""
+"""The entry point group through which other packages add commands, such as `init` and `enroll`."""
 
 _DIR = click.option(
     "--dir",
@@ -28,7 +28,7 @@ _DIR = click.option(
 
 
 class _Group(command_group.Group):
-    """A group with commands from packages that this one does not import."""
+    """A command group that also loads commands from entry points."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         result = {point.name for point in importlib.metadata.entry_points(group=GROUP)}
@@ -43,7 +43,7 @@ class _Group(command_group.Group):
 
 @click.group(cls=_Group)
 def server() -> None:
-    """The server on this machine: create it, run it, show its status."""
+    """Create, run and inspect the server on this machine."""
 
 
 for _command in (
@@ -63,20 +63,20 @@ def _settings(directory: str | None) -> tuple[settings.Settings, settings.Layout
 @click.option(
     "--identity",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="First start of an enrolled server: the file that `server enroll` wrote.",
+    help="Create the server from this file, which `server enroll` wrote. Needed only for the first start.",
 )
 @click.option(
     "--at",
     "places",
     multiple=True,
     metavar="HOST:PORT",
-    help="Look for the system here too, if all addresses that this server knows have changed (repeatable).",
+    help="Also try this address to reach the system. Use it if all addresses that the server knows have changed (repeatable).",
 )
 @join_commands.LOCAL_ADDRESS
 @click.option(
     "--stop-nodes",
     is_flag=True,
-    help="SIGTERM ends the nodes first. The first process of a container always does so.",
+    help="Stop the worker processes too on SIGTERM. This is always the case when running as PID 1 of a container.",
 )
 def run(
     directory: str | None,
@@ -86,7 +86,7 @@ def run(
     *,
     stop_nodes: bool,
 ) -> None:
-    """Run this server in the foreground. SIGTERM ends the ServerShell and leaves its nodes running."""
+    """Run this server in the foreground. SIGTERM stops the server agent and leaves the worker processes running."""
     from nodeagent.main import run_server  # noqa: PLC0415 heavy, and only this command needs it
 
     result, layout = _settings(directory)
@@ -101,7 +101,9 @@ def run(
 @_DIR
 @click.option("-o", "output", type=click.Choice(["table", "json"]), default="table")
 def status(directory: str | None, output: str) -> None:
-    """Show the status of this server; asks the local ServerShell, and works without a connection to any parent."""
+    """Show the status of this server. The command asks the local server agent, so it works while the server is
+    offline.
+    """
     import msgspec  # noqa: PLC0415 as above
 
     answer = ask_server(directory, "status")
@@ -114,9 +116,10 @@ def status(directory: str | None, output: str) -> None:
 @server.command()
 @_DIR
 def metrics(directory: str | None) -> None:
-    """Print the metrics of this server for Prometheus; asks the local ServerShell, as `status` does.
+    """Print this server's metrics in Prometheus format.
 
-    Prometheus gets the same through a web role: /metrics?server=NAME, with a token.
+    The command asks the local server agent. Prometheus can scrape the same metrics from a web role at
+    /metrics?server=NAME, with a token.
     """
     import msgspec  # noqa: PLC0415 as above
 
@@ -130,24 +133,24 @@ def metrics(directory: str | None) -> None:
 
 @server.command()
 @_DIR
-@click.option("--no-wait", is_flag=True, help="Return at once, without waiting for the end.")
+@click.option("--no-wait", is_flag=True, help="Return immediately instead of waiting for the server to stop.")
 @click.option(
     "--on-shutdown",
     is_flag=True,
-    help="Do nothing unless systemd shuts the machine down; the unit of `server install` asks so.",
+    help="Do nothing unless systemd is shutting the machine down. The unit that `server install` writes uses this option.",
 )
 def stop(directory: str | None, *, no_wait: bool, on_shutdown: bool) -> None:
-    """Stop every node of this server, then its ServerShell; returns once all have stopped."""
+    """Stop this server's worker processes and then its server agent, and wait until all of them have exited."""
     from nodeagent.main import control_client, install_service  # noqa: PLC0415 as above
 
     if on_shutdown and not install_service.shuts_down(install_service.MACHINE):
         return
     ask_server(directory, "stop")
     if no_wait:
-        click.echo("stopping: nodes first, then the ServerShell", err=True)
+        click.echo("stopping: first the worker processes, then the server agent", err=True)
         return
     click.echo(
-        f"stopping: waits up to {control_client.STOP_S:.0f} s for the nodes, then for the ServerShell",
+        f"stopping: waiting up to {control_client.STOP_S:.0f} s for the worker processes, then stopping the server agent",
         err=True,
     )
     _result, layout = _settings(directory)
@@ -157,10 +160,10 @@ def stop(directory: str | None, *, no_wait: bool, on_shutdown: bool) -> None:
 @server.command()
 @_DIR
 def retry(directory: str | None) -> None:
-    """Retry what was refused or failed on this server."""
+    """Retry the roles and revisions that failed or were rejected on this server."""
     ask_server(directory, "retry")
     click.echo(
-        f"tries again what was refused or failed; `tiercast server status{settings.given(directory)}` tells what comes of it",
+        f"retrying what failed or was rejected; check the result with `tiercast server status{settings.given(directory)}`",
         err=True,
     )
 
@@ -170,9 +173,10 @@ def retry(directory: str | None) -> None:
 @click.argument("role", required=False)
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 def clean(directory: str | None, role: str | None, *, yes: bool) -> None:
-    """Delete the data that the program of ROLE has left on this server; without ROLE, list such data.
+    """Delete the data that ROLE left on this server. Without ROLE, list the roles that left data.
 
-    A role that is removed, disabled or moved leaves its data in state/ROLE/. ROLE must not run here any more.
+    When a role is removed, disabled or moved, its data stays in state/ROLE/. ROLE must no longer run on this
+    server.
     """
     from nodeagent.main import clean as cleaning  # noqa: PLC0415 as above
 
@@ -190,12 +194,14 @@ def clean(directory: str | None, role: str | None, *, yes: bool) -> None:
     "--all",
     "everything",
     is_flag=True,
-    help="Restart nodes with other programs in them too: process roles and role types of your own.",
+    help="Also restart worker processes that run your own programs: process roles and custom role types.",
 )
 def refresh(directory: str | None, *, everything: bool) -> None:
-    """After an upgrade: restart this server's nodes with the new program, one after the other, MIC last.
+    """Restart this server's worker processes with the installed version of Tiercast, one at a time and the
+    coordinator last.
 
-    Start the new program's ServerShell first; the nodes continue with the old program while it restarts.
+    After an upgrade, restart the server agent first. The worker processes keep running the old version until you
+    run this command.
     """
     from nodeagent.main import refresh_nodes  # noqa: PLC0415 as above
 
@@ -204,19 +210,21 @@ def refresh(directory: str | None, *, everything: bool) -> None:
 
 
 def ask_server(directory: str | None, verb: str, data: bytes = b"") -> bytes:
-    """The ServerShell's answer. Raises `NotFoundError`, `UnreachableError`, `NotAllowedError`."""
+    """Send a request to the local server agent and return its response. Raises `NotFoundError`,
+    `UnreachableError` or `NotAllowedError`.
+    """
     from coordinator.host import disk  # noqa: PLC0415 as above
     from coordinator.trust import authority  # noqa: PLC0415 as above
     from nodeagent.main import control_client  # noqa: PLC0415 as above
 
     _result, layout = _settings(directory)
     if not layout.identity.is_dir():
-        hint = "name the server's directory with --dir"
-        raise errors.NotFoundError(f"no server lives in {layout.root}", hint=hint)
+        hint = "pass the server's directory with --dir"
+        raise errors.NotFoundError(f"no server found in {layout.root}", hint=hint)
     identity = authority.Identity.load(disk.DirectoryDisk(layout.root))
     code, answer = control_client.ask(layout, identity.cluster, verb, data)
     if code:
-        raise errors.NotAllowedError(f"the ServerShell answers {code}")
+        raise errors.NotAllowedError(f"the server agent rejected the request ({code})")
     return answer
 
 

@@ -1,5 +1,6 @@
-"""Send requests to the ServerShell of this machine over its Unix socket; works without a connection to any parent.
-Blocking, for commands.
+"""Sends requests to this machine's server agent over its Unix socket.
+
+The functions block and are meant for commands. They work while the server is offline.
 """
 
 import socket
@@ -18,7 +19,9 @@ LOOK_S = 0.05
 
 
 def ask(layout: settings.Layout, cluster: names.ClusterId, verb: str, data: bytes = b"") -> tuple[str, bytes]:
-    """Returns (code, answer); the code is empty on success. Raises `UnreachableError` if no ServerShell answers."""
+    """Send a request and return its error code and response. The code is empty on success. Raises
+    `UnreachableError` if the server agent does not respond.
+    """
     path = layout.socket(shell.SOCKET)
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connected:
@@ -26,28 +29,28 @@ def ask(layout: settings.Layout, cluster: names.ClusterId, verb: str, data: byte
             unix_socket.connect(connected, path, layout.root)
             return _ask(connected, cluster, verb, data)
     except (OSError, EOFError) as problem:
-        hint = f"is it running? start it with `tiercast server run --dir {layout.word}`"
+        hint = f"if the server is not running, start it with `tiercast server run --dir {layout.word}`"
         raise errors.UnreachableError(
-            f"no ServerShell answers at {path} ({redaction.reason(problem)})", hint=hint
+            f"cannot reach the server agent at {path} ({redaction.reason(problem)})", hint=hint
         ) from problem
 
 
 def wait_for_end(layout: settings.Layout, within_s: float) -> None:
-    """Return once no ServerShell uses the directory any more. Raises `TimedOutError`."""
+    """Wait until no server agent uses the directory. Raises `TimedOutError`."""
     measured, pause = clock.SystemClock(), threading.Event()
     until = measured.monotonic() + within_s
     while _held(layout):
         if measured.monotonic() >= until:
-            hint = (
-                f"look at what still runs with `tiercast server status --dir {layout.word}`, or at its logs"
-            )
-            raise errors.TimedOutError(f"the server still runs (waited {within_s:.0f} s)", hint=hint)
+            hint = f"check what is still running with `tiercast server status --dir {layout.word}`, or read the server's logs"
+            raise errors.TimedOutError(f"the server is still running after {within_s:.0f} s", hint=hint)
         pause.wait(LOOK_S)
 
 
 def _held(layout: settings.Layout) -> bool:
-    """Checked by its lock: the socket is deleted a moment before the process ends, and the next ServerShell needs the
-    lock.
+    """Return whether a server agent holds the directory's lock.
+
+    The socket would be a poor indicator: the agent deletes it shortly before it exits, while the next agent needs
+    the lock.
     """
     try:
         lock.DirectoryLock(layout.root).release()
@@ -63,7 +66,7 @@ def _ask(connected: socket.socket, cluster: names.ClusterId, verb: str, data: by
     connected.sendall(wire.encode(hello))
     frame = _receive(connected)
     if isinstance(frame, messages.Bye):
-        raise errors.NotAllowedError(f"the ServerShell refuses ({frame.reason})")
+        raise errors.NotAllowedError(f"the server agent rejected the connection ({frame.reason})")
     connected.sendall(wire.encode(messages.Ask(1, verb, "", True, data)))
     parts: list[bytes] = []
     while True:
@@ -84,6 +87,6 @@ def _exactly(connected: socket.socket, size: int) -> bytes:
     while len(data) < size:
         piece = connected.recv(size - len(data))
         if not piece:
-            raise EOFError("it closed the connection")
+            raise EOFError("the connection was closed")
         data += piece
     return bytes(data)

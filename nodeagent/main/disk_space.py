@@ -1,6 +1,7 @@
-"""Report a full disk as a defined error that names the directory and the remedy. For the commands of a server.
+"""Turns a full disk into an error that names the directory and the remedy, for the `server` commands.
 
-Law: every operation wrapped here can be repeated once there is space; each of its files is complete or missing.
+Every operation that uses this module can be repeated once there is free space, because each of its files is
+either complete or missing.
 """
 
 import contextlib
@@ -11,7 +12,9 @@ from coordinator import errors
 
 
 def cause(problem: BaseException) -> OSError | None:
-    """The error that says what the machine lacks, also inside of exception groups; None where it lacks nothing."""
+    """Return the error that reports an exhausted resource, also from inside an exception group, or None if there
+    is none.
+    """
     if isinstance(problem, BaseExceptionGroup):
         return next(filter(None, map(cause, problem.exceptions)), None)
     return problem if isinstance(problem, OSError) and errors.lacking(problem) else None
@@ -25,7 +28,7 @@ def full(problem: BaseException) -> bool:
 
 @contextlib.contextmanager
 def wanted(directory: pathlib.Path, again: str) -> Iterator[None]:
-    """Raises `NoSpaceError` if the block fails because the disk is full; `again` is the command to repeat."""
+    """Raise `NoSpaceError` if the block fails because the disk is full. `again` tells the user how to retry."""
     try:
         yield
     except (OSError, BaseExceptionGroup) as problem:
@@ -36,5 +39,5 @@ def wanted(directory: pathlib.Path, again: str) -> Iterator[None]:
 
 def missing(directory: pathlib.Path, again: str) -> errors.NoSpaceError:
     return errors.NoSpaceError(
-        f"there is no room left on the disk of {directory}", hint=f"make room there, then {again}"
+        f"the disk that holds {directory} is full", hint=f"free some space, then {again}"
     )

@@ -1,6 +1,6 @@
-"""`tiercast server install` and `uninstall`: run the server of a directory as a service of systemd.
+"""Installs a server as a systemd service, and uninstalls it.
 
-Law: only units that Tiercast wrote are changed, and nothing in the server's directory.
+Only units that Tiercast wrote are ever changed. Nothing in the server's directory is changed.
 """
 
 import os
@@ -23,10 +23,10 @@ SYSTEMCTL_S = 400.0  # longer than the unit's TimeoutStartSec
 
 
 class Machine(msgspec.Struct, frozen=True):
-    """The directory of systemd's units."""
+    """Access to this machine's systemd: its unit directory and its `systemctl` command."""
 
     booted: pathlib.Path = pathlib.Path("/run/systemd/system")
-    """It exists if systemd is the service manager: sd_booted(3)."""
+    """A directory that exists only if systemd is the service manager; see sd_booted(3)."""
     units: pathlib.Path = pathlib.Path("/etc/systemd/system")
     others: tuple[pathlib.Path, ...] = tuple(
         pathlib.Path(place, "systemd/system") for place in ("/run", "/usr/local/lib", "/usr/lib", "/lib")
@@ -34,29 +34,29 @@ class Machine(msgspec.Struct, frozen=True):
     systemctl: str = "systemctl"
 
     def call(self, *words: str) -> str:
-        """Returns its output. Raises `RefusedError` with its error message."""
+        """Run `systemctl` and return its output. Raises `RefusedError` if it fails."""
         ran = self._ran(words)
         if ran.returncode:
             answer = (ran.stderr or ran.stdout).strip().splitlines()
             hint = f"see `journalctl -e -u {words[-1]}`" if words[0] in {"restart", "stop"} else ""
             raise errors.RefusedError(
-                f"`systemctl {' '.join(words)}` exits with {ran.returncode}: {answer[0] if answer else 'no reason given'}",
+                f"`systemctl {' '.join(words)}` failed with exit code {ran.returncode}: {answer[0] if answer else 'no reason given'}",
                 hint=hint,
             )
         return ran.stdout
 
     def says(self, *words: str) -> str:
-        """Returns its output, whatever its exit status."""
+        """Run `systemctl` and return its output, ignoring its exit code."""
         return self._ran(words).stdout.strip()
 
     def _ran(self, words: Sequence[str]) -> "subprocess.CompletedProcess[str]":
-        """Raises `NotFoundError`."""
+        """Run `systemctl`. Raises `NotFoundError` if it is not installed."""
         try:
             return subprocess.run(  # noqa: S603 words of ours, and a checked name
                 [self.systemctl, *words], capture_output=True, text=True, timeout=SYSTEMCTL_S, check=False
             )
         except FileNotFoundError:
-            raise errors.NotFoundError("there is no command systemctl on this machine") from None
+            raise errors.NotFoundError("systemctl is not installed on this machine") from None
 
     def version(self) -> int:
         """The version of systemd; 0 if unknown."""
@@ -81,13 +81,13 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]:
-    """Yields lines of progress. Raises `NotFoundError`, `NotAllowedError`, `InUseError`, `UsageError`,
-    `RefusedError`.
+    """Install the unit, and yield lines that report the progress. Raises `NotFoundError`, `NotAllowedError`,
+    `InUseError`, `UsageError` or `RefusedError`.
     """
     root, path = wanted.layout.root, machine.units / wanted.name
     if not wanted.layout.identity.is_dir():
-        hint = "make one with `tiercast server init` or `server join`, or name its directory with --dir"
-        raise errors.NotFoundError(f"no server lives in {root}", hint=hint)
+        hint = "create a server with `tiercast server init` or `tiercast server join`, or pass its directory with --dir"
+        raise errors.NotFoundError(f"no server found in {root}", hint=hint)
     unit = systemd_unit.Unit(program(), str(root), _owner(root, user), machine.version())
     _check_free(machine, wanted)
     if wanted.dry_run:
@@ -98,13 +98,15 @@ def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]
     running = machine.says("is-active", wanted.name) == "active"
     holder = lock.holder(root)
     if wanted.now and holder is not None and not running:
-        hint = f"end it with `kill {holder}`, which leaves its programs running, and repeat this"
-        raise errors.InUseError(f"the server runs already, as process {holder}, without systemd", hint=hint)
+        hint = f"stop it with `kill {holder}`, which leaves its programs running, and run this command again"
+        raise errors.InUseError(
+            f"the server is already running outside systemd, as process {holder}", hint=hint
+        )
     _write(path, systemd_unit.text(unit))
     yield f"wrote    {path}: {unit.program} runs the server in {root} as {unit.user}"
     machine.call("daemon-reload")
     machine.call("enable", wanted.name)
-    yield "enabled  it starts with the machine"
+    yield "enabled  the service starts at boot"
     if wanted.now:
         machine.call("restart", wanted.name)
         yield f"started  see `systemctl status {bare}`"
@@ -113,27 +115,27 @@ def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]
 
 
 def uninstall(machine: Machine, wanted: Wanted) -> Iterator[str]:
-    """Yields lines of progress. Raises like `install`."""
+    """Remove the unit, and yield lines that report the progress. Raises the same errors as `install`."""
     path = machine.units / wanted.name
     served = _served(path)
     if not os.path.lexists(path):
-        raise errors.NotFoundError(f"there is no {path}", hint="name the unit with --unit")
+        raise errors.NotFoundError(f"{path} does not exist", hint="pass the name of the unit with --unit")
     if served is None:
         raise _foreign(path)
     if served != str(wanted.layout.root):
-        hint = f"repeat it with --dir {shlex.quote(served)}, or name another --unit"
-        raise errors.InUseError(f"{path} is of the server in {served}", hint=hint)
+        hint = f"run the command again with --dir {shlex.quote(served)}, or choose another --unit"
+        raise errors.InUseError(f"{path} belongs to the server in {served}", hint=hint)
     if wanted.dry_run:
-        yield f"would stop the ServerShell, and remove {path}"
+        yield f"would stop the server agent and remove {path}"
         return
     _check_rights(machine)
     machine.call("disable", wanted.name)
     machine.call("stop", wanted.name)
-    yield "stopped  the ServerShell; its programs run on"
+    yield "stopped  the server agent; its programs keep running"
     path.unlink()
     machine.call("daemon-reload")
-    yield f"removed  {path}; {served} stays as it is"
-    yield f"next     `tiercast server run --dir {wanted.layout.word}` takes the programs over again, `server stop` ends them"
+    yield f"removed  {path}; {served} was not changed"
+    yield f"next     `tiercast server run --dir {wanted.layout.word}` supervises the programs again; `server stop` then stops them"
 
 
 def shuts_down(machine: Machine) -> bool:
@@ -142,11 +144,13 @@ def shuts_down(machine: Machine) -> bool:
 
 
 def program() -> str:
-    """The path of this command that stays valid after an upgrade. Raises `NotFoundError`."""
+    """Return a path to the `tiercast` command that stays valid after an upgrade. Raises `NotFoundError`."""
     called = shutil.which(sys.argv[0]) if pathlib.Path(sys.argv[0]).name == "tiercast" else None
     result = pathlib.Path(called or pathlib.Path(sys.executable).with_name("tiercast")).absolute()
     if not os.access(result, os.X_OK):
-        raise errors.NotFoundError(f"there is no program {result}", hint="install tiercast with pip")
+        raise errors.NotFoundError(
+            f"the tiercast command was not found at {result}", hint="install tiercast with pip"
+        )
     return str(result)
 
 
@@ -162,46 +166,50 @@ def _owner(root: pathlib.Path, user: str | None) -> str:
     try:
         wanted = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
     except KeyError:
-        raise errors.UsageError(f"this machine has no user {user[:64]!r}") from None
+        raise errors.UsageError(f"user {user[:64]!r} does not exist on this machine") from None
     if wanted.pw_uid not in {number, 0}:
-        hint = f"give them away first: chown -R {wanted.pw_name}: {shlex.quote(str(root))}"
+        hint = f"change their owner first: chown -R {wanted.pw_name}: {shlex.quote(str(root))}"
         raise errors.UsageError(f"the files in {root} belong to {owner}, not to {wanted.pw_name}", hint=hint)
     return wanted.pw_name
 
 
 def _check_rights(machine: Machine) -> None:
     if not machine.booted.is_dir():
-        hint = "let its own service manager run `tiercast server run`; --dry-run shows the unit"
-        raise errors.NotFoundError("systemd does not run on this machine", hint=hint)
+        hint = "configure your service manager to run `tiercast server run`; --dry-run prints the systemd unit as a reference"
+        raise errors.NotFoundError("systemd is not running on this machine", hint=hint)
     if os.geteuid() != 0:
-        raise errors.NotAllowedError("only root may install a service", hint="repeat it with sudo")
+        raise errors.NotAllowedError(
+            "only root may install a service", hint="run the command again with sudo"
+        )
 
 
 def _check_free(machine: Machine, wanted: Wanted) -> None:
-    """Raises `InUseError`."""
+    """Raise `InUseError` if the unit's name or the server's directory is already used by another unit."""
     path, root = machine.units / wanted.name, str(wanted.layout.root)
     served = _served(path)
     if os.path.lexists(path) and served is None:
         raise _foreign(path)
     if served not in {None, root}:
         raise errors.InUseError(
-            f"{path} runs the server in {served}", hint="name another unit, such as --unit tiercast-2"
+            f"{path} runs the server in {served}", hint="choose another unit name, such as --unit tiercast-2"
         )
     shipped = next((item for place in machine.others if os.path.lexists(item := place / wanted.name)), None)
     if shipped is not None:
         raise _foreign(shipped)
     for other in machine.units.glob("*.service"):
         if other != path and _served(other) == root:
-            hint = f"`tiercast server uninstall --unit {other.stem}` removes it"
-            raise errors.InUseError(f"{other} runs the server in {root} already", hint=hint)
+            hint = f"remove that unit with `tiercast server uninstall --unit {other.stem}`"
+            raise errors.InUseError(f"{other} already runs the server in {root}", hint=hint)
 
 
 def _foreign(path: pathlib.Path) -> errors.InUseError:
-    return errors.InUseError(f"{path} was not written by Tiercast", hint="name another unit with --unit")
+    return errors.InUseError(
+        f"{path} was not written by Tiercast", hint="choose another unit name with --unit"
+    )
 
 
 def _served(path: pathlib.Path) -> str | None:
-    """The directory of the server to which one of our units belongs."""
+    """Return the server directory that a unit file refers to, or None if Tiercast did not write the unit."""
     try:
         return None if path.is_symlink() else systemd_unit.server_of(path.read_text(encoding="utf-8"))
     except (OSError, UnicodeDecodeError):

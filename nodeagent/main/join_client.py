@@ -1,7 +1,7 @@
-"""Connect to a server's port as a machine without an identity, for a join.
+"""A blocking client with which a machine that has no identity yet connects to a server in order to join.
 
-Blocking, for commands. It connects, exchanges the preface, verifies the server's identity, may send one request, and
-closes. Law: only the preface is sent before `vouched` has returned.
+The client connects, exchanges the preface, verifies the server's identity, sends at most one request, and
+disconnects. It sends nothing except the preface until `vouched` has verified the server.
 """
 
 import contextlib
@@ -35,19 +35,21 @@ class Place(msgspec.Struct, frozen=True):
 
 
 def place(text: str) -> Place:
-    """Parse `host:port`; the default is MIC's port. Raises `UsageError`."""
+    """Parse `host:port`. The port defaults to the coordinator's port. Raises `UsageError`."""
     bare = endpoints.is_address(text)  # an IPv6 address without brackets has colons and no port
     endpoint = endpoints.Endpoint(text, limits.PORT_MIC) if bare else endpoints.parse(text, limits.PORT_MIC)
     if endpoint is None:
         raise errors.UsageError(
-            f"this is not a valid address to join at (got {text[:80]!r})",
-            hint="write host:port, or [IPv6]:port",
+            f"invalid address: {text[:80]!r}",
+            hint="use the form host:port or [IPv6]:port",
         )
     return Place(endpoint.host, endpoint.port)
 
 
 class _Encrypted:
-    """TLS over a socket that the caller keeps: `wrap_socket` loses it if the peer resets the connection at once."""
+    """TLS over a socket that the caller still owns. `wrap_socket` is unsuitable, because it loses the socket if
+    the peer resets the connection immediately.
+    """
 
     def __init__(self, plain: socket.socket, context: ssl.SSLContext) -> None:
         self._plain = plain
@@ -55,7 +57,7 @@ class _Encrypted:
         self._tls = context.wrap_bio(self._in, self._out)
 
     def handshake(self) -> None:
-        """Raises `OSError`, `EOFError`, like all methods of this class."""
+        """Perform the TLS handshake. Like all methods of this class, it raises `OSError` or `EOFError`."""
         self._done(self._tls.do_handshake)
 
     def certificate(self) -> bytes:
@@ -70,7 +72,7 @@ class _Encrypted:
         while len(data) < size:
             piece = self._done(functools.partial(self._tls.read, size - len(data)))
             if not piece:
-                raise EOFError("it closed the connection")
+                raise EOFError("the connection was closed")
             data += piece
         return data
 
@@ -82,7 +84,7 @@ class _Encrypted:
                 self._plain.sendall(self._out.read())
                 piece = self._plain.recv(65536)
                 if not piece:
-                    raise EOFError("it closed the connection") from None
+                    raise EOFError("the connection was closed") from None
                 self._in.write(piece)
             else:
                 self._plain.sendall(self._out.read())
@@ -93,7 +95,7 @@ class Knock:
     """One connection to a server, as a context manager."""
 
     def __init__(self, place: Place, local_address: str | None = None) -> None:
-        """Raises `UnreachableError`, `ProtocolError`."""
+        """Connect to the server. Raises `UnreachableError` or `ProtocolError`."""
         self.place = place
         source = (local_address, 0) if local_address else None
         with contextlib.ExitStack() as opened:
@@ -107,7 +109,7 @@ class Knock:
                 self._talk.handshake()
                 self.greeting = join_messages.greeting(self._received())
             except (OSError, EOFError, ValueError) as wrong:
-                raise errors.UnreachableError(f"{place} does not answer: {_why(wrong)}") from wrong
+                raise errors.UnreachableError(f"cannot connect to {place}: {_why(wrong)}") from wrong
             opened.pop_all()
 
     def __enter__(self) -> Self:
@@ -119,34 +121,38 @@ class Knock:
         self._plain.close()
 
     def vouched(self, pin: str) -> tuple[names.ClusterId, bytes]:
-        """The server's cluster and CA (PEM). Raises `IdentityError` if they do not match the pin."""
+        """Return the server's cluster id and CA certificate (PEM). Raises `IdentityError` if they do not match
+        the join token's pin.
+        """
         try:
             return join_lines.vouched(pin, self.greeting.roots, self._talk.certificate())
         except errors.IdentityError as wrong:
-            hint = "is the line of another system, or older than this one's CA? or does another program listen there?"
+            hint = "check that the join token was created by this system after its last CA rotation, and that no other program listens at this address"
             raise errors.IdentityError(f"{self.place}: {wrong.message}", hint=hint) from wrong
 
     def ask(self, request: join_messages.Request) -> join_messages.Answer:
-        """Send the request. Raises `UnreachableError` if no answer comes; the request may have been executed."""
+        """Send the request and return the response. Raises `UnreachableError` if no response arrives; the request
+        may still have been executed.
+        """
         try:
             self._plain.settimeout(ANSWER_S)
             self._talk.send(join_messages.framed(request))
             return join_messages.answer(self._received())
         except (OSError, EOFError) as wrong:
-            raise errors.UnreachableError(f"{self.place} did not answer: {_why(wrong)}") from wrong
+            raise errors.UnreachableError(f"{self.place} did not respond: {_why(wrong)}") from wrong
 
     def _received(self) -> bytes:
         size = int.from_bytes(self._talk.receive(join_messages.HEADER_BYTES), "big")
         if size > join_messages.ANSWER_BYTES:
             raise errors.ProtocolError(
-                f"{self.place} sent too much data (got {size}, have {join_messages.ANSWER_BYTES})"
+                f"the response from {self.place} is too large: {size} bytes (limit {join_messages.ANSWER_BYTES})"
             )
         return self._talk.receive(size)
 
 
 def _why(wrong: Exception) -> str:
     if isinstance(wrong, ssl.SSLError):
-        return "it does not speak with machines that want to join"
+        return "the peer does not accept join requests"
     if isinstance(wrong, TimeoutError):
-        return "no answer in time"
+        return "the connection timed out"
     return redaction.reason(wrong).lower()

@@ -1,6 +1,6 @@
-"""`tiercast server join`, `leave` and `check`: make this machine a server, remove it from the system, or check it.
+"""Defines the commands `tiercast server join`, `leave` and `check`.
 
-Light to import: each command loads its implementation when it is used.
+Each command imports its implementation only when it runs, so that importing this module is fast.
 """
 
 import os
@@ -24,7 +24,7 @@ _DIR = click.option(
 
 def _an_address(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
     if value is not None and not endpoints.is_address(value):
-        raise click.BadParameter(f"not an IP address (got {value[:80]!r})")
+        raise click.BadParameter(f"{value[:80]!r} is not an IP address")
     return value
 
 
@@ -32,7 +32,7 @@ LOCAL_ADDRESS = click.option(
     "--local-address",
     default=None,
     callback=_an_address,
-    help="Dial from this address (for servers that share one machine).",
+    help="Use this source address for outgoing connections. Needed if several servers share one machine.",
 )
 STDIN = "-"
 LINE_CHARACTERS = 4096  # a pipe holds that much without a reader; our lines have 147
@@ -50,10 +50,10 @@ def _layout(directory: str | None) -> settings.Layout:
     multiple=True,
     required=True,
     metavar="HOST:PORT",
-    help="Address of MIC, an IC, or any server of the system; may be repeated.",
+    help="Join through this address: the coordinator, a site relay or any server of the system (repeatable).",
 )
 @click.option(
-    "--timeout", default="2m", show_default=True, help="Retry for this time while there is no answer."
+    "--timeout", default="2m", show_default=True, help="How long to keep retrying if no server responds."
 )
 @click.option("--any-clock", is_flag=True, help="Join even if this machine's clock is wrong.")
 @click.option("-o", "output", type=click.Choice(["table", "json"]), default="table")
@@ -69,9 +69,11 @@ def join(  # noqa: PLR0913 one parameter per option
     local_address: str | None,
     directory: str | None,
 ) -> None:
-    """Make this machine a server with the LINE of `tiercast token create` (`-`: from standard input).
+    """Join this machine to a system as a server. LINE is a join token from `tiercast token create`; pass `-` to
+    read it from standard input.
 
-    After a lost answer, repeat the command with the same line; the secret in it is never sent.
+    If the command is interrupted, run it again with the same token. The token's secret is never sent over the
+    network.
     """
     if line == STDIN:
         (line,) = secret_input.piped(sys.stdin.buffer, new=True)
@@ -91,18 +93,20 @@ def join(  # noqa: PLR0913 one parameter per option
         local_address=local_address,
     )
     means = join_server.Means(clock.SystemClock(), clock.SystemRandom(), time.sleep, _print)
-    with disk_space.wanted(layout.root, "say the same line again: it is the same server"):
+    with disk_space.wanted(layout.root, "run the command again with the same join token"):
         joined = join_server.join(layout, wanted, means)
     if output == "json":
         click.echo(join_server.as_json(joined))
     else:
         click.echo(f"joined  {joined.name}  id {joined.server_id}  {joined.state}")
     if joined.again:
-        _print("this directory is that server by this very line already")
+        _print("  this server had already joined with this token")
     _print("next:")
     _print(f"  tiercast server run --dir {layout.word}")
     if joined.name.endswith(joined.server_id) and joined.name != joined.server_id:
-        _print(f"  elsewhere: tiercast server accept {joined.server_id} NAME   (it has no name yet)")
+        _print(
+            f"  the server has no name yet; as an administrator, run: tiercast server accept {joined.server_id} NAME"
+        )
 
 
 def _print(text: str) -> None:
@@ -110,8 +114,8 @@ def _print(text: str) -> None:
 
 
 def _hidden(line: str) -> None:
-    """Restart this process with the line in a pipe: every user of the machine can read a command line while the
-    process runs.
+    """Re-execute this process with the join token in a pipe, because every user of the machine can read a running
+    process's arguments.
     """
     reading, writing = os.pipe()
     os.write(writing, line.encode() + b"\n")
@@ -125,37 +129,42 @@ def _hidden(line: str) -> None:
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation; required without a terminal.")
 @_DIR
 def leave(directory: str | None, *, yes: bool) -> None:
-    """Remove this server from the system permanently: stop its nodes, inform MIC, and delete its identity here."""
+    """Remove this server from the system permanently. The command stops the worker processes, notifies the
+    coordinator and deletes the server's identity.
+    """
     from nodeagent.main import disk_space, leave_system  # noqa: PLC0415 as above
 
     layout = _layout(directory)
     report = leave_system.rehearsed(layout)
-    _print(f"server {report.name} leaves for ever; its name may be given to another machine")
+    _print(
+        f"server {report.name} will leave the system permanently; its name can then be given to another machine"
+    )
     if report.placed:
         _print(
-            f"  revision {report.version.revision} names it: its roles stop, and it will show as not enrolled"
+            f"  it is still listed in revision {report.version.revision}: its roles will stop, and it will be shown as not enrolled"
         )
     if not yes:
         if not sys.stdin.isatty():
             raise errors.UsageError(
-                "nothing was changed: there is no terminal for a confirmation", hint="confirm with --yes"
+                "nothing was changed, because there is no terminal to ask for confirmation",
+                hint="confirm with --yes",
             )
         click.confirm("leave?", abort=True, err=True)
-    with disk_space.wanted(layout.root, "say it again"):
+    with disk_space.wanted(layout.root, "run the command again"):
         leave_system.leave(layout, _print)
     click.echo(f"left  {report.name}")
     for kept in leave_system.kept(layout):
-        _print(f"  {kept} stays; delete it when it is not needed")
+        _print(f"  {kept} was kept; delete it when you no longer need it")
 
 
 @click.command()
-@click.option("--address", default=None, help="Address by which other servers will reach this machine.")
+@click.option("--address", default=None, help="The address at which other servers will reach this machine.")
 @click.option(
     "--at",
     "place",
     default=None,
     metavar="HOST:PORT",
-    help="Server whose clock is compared with this machine's.",
+    help="Compare this machine's clock with the clock of this server.",
 )
 @click.option("-o", "output", type=click.Choice(["table", "json"]), default="table")
 @LOCAL_ADDRESS
@@ -163,8 +172,9 @@ def leave(directory: str | None, *, yes: bool) -> None:
 def check(  # the options of one check
     *, directory: str | None, address: str | None, place: str | None, output: str, local_address: str | None
 ) -> int:
-    """Check whether this machine can be a server: address, ports, clock, disk, descriptors. Use it before `init` or
-    `join`. Exit 1 if not.
+    """Check whether this machine is suitable as a server: its address, ports, clock, disk and open-file limit.
+
+    Run this command before `init` or `join`. It exits with code 1 if a check fails.
     """
     from coordinator.host import clock  # noqa: PLC0415 as above
     from nodeagent.main import check_machine, join_client  # noqa: PLC0415 as above

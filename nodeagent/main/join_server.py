@@ -1,8 +1,10 @@
-"""`server join`: make this machine a server, with a join line from an administrator.
+"""Implements `server join`, which turns this machine into a server by means of a join token.
 
-The private key is created and stored here before the first request, so that a lost answer does no harm: the same line
-sends the same key again and returns the same identity. Laws: the secret never leaves this machine; requests go only
-to servers whose root the line pins; the directory becomes a server's with the last file written, or not at all.
+The private key is created and stored before the first request. If a response is lost, a second attempt with the
+same token therefore sends the same key and receives the same identity.
+
+The token's secret never leaves this machine, and requests go only to servers whose root certificate the token
+pins. The directory becomes a server directory only when the last file has been written.
 """
 
 import contextlib
@@ -16,15 +18,15 @@ from coordinator import effects, errors, limits, names
 from coordinator.host import disk, settings, staging
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import join_messages, objects
-from coordinator.support import redaction
+from coordinator.support import redaction, wording
 from coordinator.trust import authority, certificates, join_lines, signing
 from nodeagent.main import join_client, leave_system, run_server
 
 KEY_FILE = "joining/server.key"
 LINE_FILE = "identity/line"
-"""The id of the line with which this server joined."""
+"""The file that holds the id of the join token with which this server joined."""
 LEFT_OVER = frozenset({"joining", "lock", "logs", "state", *staging.FOUND})
-"""Names that may exist in a directory before a join; `server leave` leaves the last ones."""
+"""The entries that a directory may already contain before a join, including those that `server leave` keeps."""
 PAUSE_MIN_S, PAUSE_MAX_S = 0.2, 5.0
 PASSING = frozenset(
     {
@@ -65,7 +67,7 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 class Means(msgspec.Struct, frozen=True):
-    """The means of the process that a join uses."""
+    """The services of the process that a join depends on."""
 
     clock: effects.Clock
     random: effects.Random
@@ -78,24 +80,26 @@ class Joined(msgspec.Struct, frozen=True):
     name: str
     state: str
     again: bool = False
-    """The server had joined with this line before."""
+    """Whether the server had already joined with this token."""
 
 
 def as_json(joined: Joined) -> str:
-    """For programs."""
+    """Format the result for `-o json`."""
     return msgspec.json.encode(joined).decode()
 
 
 class _PassingError(Exception):
-    """A temporary error, with its reason for people."""
+    """A temporary error, after which the join is retried."""
 
 
 class _StandbyError(_PassingError):
-    """A server of this system answers, and no active MIC does."""
+    """A server of this system responded, but it could not reach an active coordinator."""
 
 
 def join(layout: settings.Layout, wanted: Wanted, means: Means) -> Joined:
-    """Raises `InUseError`, `IdentityError`, `NoCoordinatorError` after the timeout, and MIC's refusals of the line."""
+    """Join the system. Raises `InUseError`, `IdentityError`, `NoCoordinatorError` after the timeout, or the error
+    with which the coordinator rejects the token.
+    """
     layout.check()
     before = _before(layout, wanted.line)
     root = disk.DirectoryDisk(layout.root)
@@ -118,26 +122,26 @@ def join(layout: settings.Layout, wanted: Wanted, means: Means) -> Joined:
 
 
 def _before(layout: settings.Layout, line: join_lines.Line) -> Joined | None:
-    """The result of an earlier join with this line in this directory. Raises `InUseError` if the directory has other
-    content.
+    """Return the result of an earlier join with this token in this directory, if there was one. Raises
+    `InUseError` if the directory contains anything else.
     """
     if not layout.root.exists():
         return None
-    hint = "name another directory with --dir, or remove it if it is really not needed"
+    hint = "choose another directory with --dir, or remove this one if you are sure that it is not needed"
     if not layout.root.is_dir():
-        raise errors.InUseError(f"{layout.root} is no directory", hint=hint)
+        raise errors.InUseError(f"{layout.root} is not a directory", hint=hint)
     leave_system.check_not_begun(layout)
     root = disk.DirectoryDisk(layout.root)
     if root.read(authority.DIRECTORY + "server.pem") is None:
         result = {path.name for path in layout.root.iterdir()} - LEFT_OVER - {"identity"}
         if result:
             raise errors.InUseError(
-                f"{layout.root} is not empty (got {', '.join(sorted(result)[:5])})", hint=hint
+                f"{layout.root} is not empty: it contains {wording.listing(sorted(result))}", hint=hint
             )
         return None
     identity = authority.Identity.load(root)
     if root.read(LINE_FILE) != line.id.encode():
-        raise errors.InUseError(f"{layout.root} belongs to server {identity.server_id} already", hint=hint)
+        raise errors.InUseError(f"{layout.root} already belongs to server {identity.server_id}", hint=hint)
     trust, admission = root.read(authority.TRUST_FILE), root.read(authority.ADMISSION_FILE)
     keyring = signing.Keyring.trusting(trust or b"", identity.cluster)
     seat = _seat(keyring, admission or b"", identity.server_id)
@@ -145,17 +149,19 @@ def _before(layout: settings.Layout, line: join_lines.Line) -> Joined | None:
 
 
 def _seat(keyring: signing.Keyring, raw: bytes, server_id: names.ServerId) -> objects.Admission:
-    """The server's own admission. Raises `SignatureError`."""
+    """Verify and return this server's membership record. Raises `SignatureError`."""
     signed = mirror.verify(raw, keyring)
     if not isinstance(signed, mirror.SignedAdmission) or signed.content.server_id != server_id:
-        raise errors.SignatureError("the admission is another server's")
+        raise errors.SignatureError("the membership record in the response belongs to another server")
     return signed.content
 
 
 def _granted(
     wanted: Wanted, key_pem: bytes, means: Means
 ) -> tuple[join_client.Place, names.ClusterId, join_messages.Grant]:
-    """Try one address after the other, repeatedly. Raises like `join`."""
+    """Try each address in turn until one grants the join or the timeout expires. Raises the same errors as
+    `join`.
+    """
     end, pause_s, passing = means.clock.monotonic() + wanted.timeout_s, PAUSE_MIN_S, ""
     while True:
         fatal: errors.TiercastError | None = None
@@ -165,7 +171,7 @@ def _granted(
             except _PassingError as reason:
                 if redaction.reason(reason) != passing:
                     passing = redaction.reason(reason)
-                    means.tell(f"{passing}, will retry")
+                    means.tell(f"{passing}; retrying")
             except errors.TiercastError as problem:
                 fatal = fatal or problem
             else:
@@ -174,7 +180,7 @@ def _granted(
             raise fatal
         wait_s = means.random.uniform(pause_s / 2, pause_s)
         if means.clock.monotonic() + wait_s > end:
-            hint = "say the same line again, with --at and any server of the system if that one has moved"
+            hint = "run the command again with the same join token; if the address has changed, pass any server of the system with --at"
             raise errors.NoCoordinatorError(f"{passing} (waited {wanted.timeout_s:g} s)", hint=hint)
         means.sleep(wait_s)
         pause_s = min(PAUSE_MAX_S, pause_s * 2)
@@ -183,7 +189,9 @@ def _granted(
 def _request_on_machine(
     place: join_client.Place, wanted: Wanted, key_pem: bytes, clock: effects.Clock
 ) -> tuple[names.ClusterId, join_messages.Grant]:
-    """A standby MIC carries no request, so ask the ServerShell of its machine then. Raises as `_request_grant`."""
+    """Request the join at one address. If a standby coordinator responds, ask the server agent on the same
+    machine, which can forward the request.
+    """
     try:
         return _request_grant(place, wanted, key_pem, clock)
     except _StandbyError:
@@ -197,7 +205,9 @@ def _request_on_machine(
 def _request_grant(
     place: join_client.Place, wanted: Wanted, key_pem: bytes, clock: effects.Clock
 ) -> tuple[names.ClusterId, join_messages.Grant]:
-    """Raises `_PassingError`, `IdentityError`, and MIC's refusals."""
+    """Send one join request. Raises `_PassingError`, `IdentityError`, or the error with which the coordinator
+    rejects the request.
+    """
     try:
         with join_client.Knock(place, wanted.local_address) as knock:
             cluster, ca_pem = knock.vouched(wanted.line.pin)
@@ -209,7 +219,9 @@ def _request_grant(
         raise _refusal(place, answer)
     grant = _opened(wanted.line, cluster, public, answer.data)
     if grant.ca_pem != ca_pem:
-        raise errors.IdentityError(f"{place}: the certificate is of another CA than the line pins")
+        raise errors.IdentityError(
+            f"{place}: the certificate was not issued by the CA that the join token pins"
+        )
     return cluster, grant
 
 
@@ -227,28 +239,32 @@ def _request(
 
 
 def _refusal(place: join_client.Place, answer: join_messages.Answer) -> Exception:
-    """The error for a refusal by MIC, or by a server that could not reach it."""
+    """Convert a rejection by the coordinator, or by a server that could not reach the coordinator, to an
+    exception.
+    """
     try:
         problem = msgspec.json.decode(answer.data, type=join_messages.Problem)
     except (msgspec.DecodeError, UnicodeDecodeError):
         problem = join_messages.Problem()
     if answer.code in PASSING:
         passing = _StandbyError if answer.code == errors.NoCoordinatorError.code else _PassingError
-        return passing(f"{place}: no coordinator" + (f" ({problem.detail})" if problem.detail else ""))
+        return passing(
+            f"{place}: no coordinator is available" + (f" ({problem.detail})" if problem.detail else "")
+        )
     kind = _BY_CODE.get(answer.code, errors.NotAllowedError)
-    return kind(problem.detail or f"{place} answers {answer.code}", hint=problem.hint)
+    return kind(problem.detail or f"{place} rejected the request ({answer.code})", hint=problem.hint)
 
 
 def _opened(
     line: join_lines.Line, cluster: names.ClusterId, public: bytes, data: bytes
 ) -> join_messages.Grant:
-    """Decrypt the grant, which proves that its sender knows the line's secret. Raises `SignatureError`."""
+    """Decrypt the grant, which proves that its sender knows the join token's secret. Raises `SignatureError`."""
     try:
         sealed = msgspec.json.decode(data, type=join_messages.Sealed)
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        raise errors.ProtocolError(f"the answer cannot be read: {redaction.reason(wrong)}") from wrong
+        raise errors.ProtocolError(f"cannot read the response: {redaction.reason(wrong)}") from wrong
     if not join_lines.same(join_lines.grant_proof(line, cluster, public, sealed.grant), sealed.proof):
-        raise errors.SignatureError("the answer does not come from the system that made this join line")
+        raise errors.SignatureError("the response did not come from the system that created this join token")
     grant = join_messages.grant(sealed.grant)
     _seat(signing.Keyring.trusting(grant.trust, cluster), grant.admission, grant.server_id)
     return grant

@@ -1,9 +1,12 @@
-"""`server leave`: remove this server from the system permanently, and leave a directory that another server can use.
+"""Implements `server leave`, which removes this server permanently and leaves a directory that another server can
+use.
 
-The steps: check with MIC, stop the nodes, tell MIC, write a mark that MIC has answered, stop the ServerShell, delete
-the files. Laws: the identity is deleted only once MIC has answered, or its parents report that the server is already
-removed; until then `server retry` undoes everything and starts the nodes again; after an interruption at any step,
-the repeated command continues.
+The command checks with the coordinator, stops the worker processes, notifies the coordinator, records its
+response, stops the server agent and deletes the files. If the command is interrupted at any step, running it
+again continues from there.
+
+The identity is deleted only after the coordinator has responded, or after the server's parents report that the
+server has already been removed. Until then, `server retry` cancels the removal and restarts the worker processes.
 """
 
 import contextlib
@@ -18,19 +21,21 @@ from coordinator import errors, limits, names
 from coordinator.host import clock, disk, lock, settings, staging
 from coordinator.propagation.parent import authorization, requests
 from coordinator.propagation.protocol import join_messages
-from coordinator.support import redaction
+from coordinator.support import redaction, wording
 from coordinator.trust import authority, join_lines
 from nodeagent.main import control_client
 
 LEFT_FILE = "identity/left"
-"""MIC's answer. Once this file exists, no further request is needed, and the server cannot return."""
+"""The file that records the coordinator's response. Once it exists, no further request is needed, and the server
+cannot return.
+"""
 _OUT = (authorization.REVOKED, authorization.EXPELLED)
 
 OUT_S = 10.0  # until its parents have refused the new connection
 STOPS_S = limits.NODE_STOP_TIMEOUT_S + 15.0
 LOOK_S = 0.1
 DELETED = ("active.json", "joining", "ledger", "nodes", "run", "snapshots")
-"""The identity is deleted after these."""
+"""The entries that are deleted before the identity."""
 
 
 class _Node(msgspec.Struct, frozen=True):
@@ -45,19 +50,21 @@ class _Status(msgspec.Struct, frozen=True):
 
 
 def rehearsed(layout: settings.Layout) -> join_messages.Left:
-    """What a `leave` would do. Raises `NotFoundError`, `UnreachableError`, `NoCoordinatorError`, and MIC's refusals."""
+    """Ask the coordinator what leaving would do, without leaving. Raises `NotFoundError`, `UnreachableError`,
+    `NoCoordinatorError`, or the coordinator's rejection.
+    """
     return begun(layout) or _ask_mic(layout, rehearse=True)
 
 
 def begun(layout: settings.Layout) -> join_messages.Left | None:
-    """MIC's answer to an interrupted `leave`. Raises `DamagedError`."""
+    """Return the coordinator's response to an interrupted `leave`, if there was one. Raises `DamagedError`."""
     data = disk.DirectoryDisk(layout.root).read(LEFT_FILE) if layout.identity.is_dir() else None
     if data is None:
         return None
     try:
         return msgspec.json.decode(data, type=join_messages.Left)
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        hint = f"the server has left; delete {layout.root} by hand"
+        hint = f"the server has left the system; delete {layout.root} manually"
         raise errors.DamagedError(
             f"{LEFT_FILE} cannot be read: {redaction.reason(wrong)}", hint=hint
         ) from wrong
@@ -66,12 +73,14 @@ def begun(layout: settings.Layout) -> join_messages.Left | None:
 def check_not_begun(layout: settings.Layout) -> None:
     """Raises `InUseError` if files of a server that has left remain here."""
     if begun(layout) is not None:
-        hint = f"delete the rest of it first: `tiercast server leave --dir {layout.word}`"
-        raise errors.InUseError(f"the server of {layout.root} has left", hint=hint)
+        hint = f"finish the removal first with `tiercast server leave --dir {layout.word}`"
+        raise errors.InUseError(f"the server in {layout.root} has left the system", hint=hint)
 
 
 def leave(layout: settings.Layout, report: Callable[[str], None]) -> None:
-    """Raises like `rehearsed`, `TimedOutError` if a node does not stop, and `OSError` if a file cannot be deleted."""
+    """Remove this server. Raises the same errors as `rehearsed`, `TimedOutError` if a worker process does not
+    stop, and `OSError` if a file cannot be deleted.
+    """
     if begun(layout) is None:
         _go(layout, report)
     with contextlib.suppress(errors.UnreachableError, errors.NotFoundError, errors.DamagedError):
@@ -81,23 +90,22 @@ def leave(layout: settings.Layout, report: Callable[[str], None]) -> None:
 
 
 def _go(layout: settings.Layout, report: Callable[[str], None]) -> None:
-    report("stopping the nodes")
+    report("stopping the worker processes")
     _local(layout, "rest")
     _wait_for_rest(layout)
     report("telling MIC")
     try:
         left = _ask_mic(layout, rehearse=False)
     except errors.TiercastError as problem:
-        hint = (
-            f"the nodes are stopped and nothing else was done: say it again, or start them again with "
-            f"`tiercast server retry --dir {layout.word}`"
-        )
+        hint = f"the worker processes were stopped, but nothing else was changed; run the command again, or restart them with `tiercast server retry --dir {layout.word}`"
         raise type(problem)(problem.message, hint=hint) from problem
     disk.DirectoryDisk(layout.root).write(LEFT_FILE, msgspec.json.encode(left))
 
 
 def _ask_mic(layout: settings.Layout, *, rehearse: bool) -> join_messages.Left:
-    """MIC's answer; if an earlier answer was lost, the report that the server is already removed."""
+    """Return the coordinator's response. If an earlier response was lost, return the parents' report that the
+    server has already been removed.
+    """
     try:
         return _send_leave(layout, rehearse=rehearse)
     except (errors.NoCoordinatorError, errors.UnknownOutcomeError) as problem:
@@ -109,7 +117,7 @@ def _ask_mic(layout: settings.Layout, *, rehearse: bool) -> join_messages.Left:
 
 
 def _turned_away(layout: settings.Layout, within_s: float) -> _Status | None:
-    """The status once its parents have refused it as removed; None if they have not."""
+    """Wait for the server's parents to reject it as removed, and return its status. Return None if they do not."""
     measured, pause = clock.SystemClock(), threading.Event()
     until = measured.monotonic() + within_s
     while True:
@@ -122,7 +130,9 @@ def _turned_away(layout: settings.Layout, within_s: float) -> _Status | None:
 
 
 def _delete(layout: settings.Layout) -> None:
-    """The mark is deleted last: while it exists, the command can be repeated."""
+    """Delete the server's files. The record of the response goes last, so that an interrupted deletion can be
+    repeated.
+    """
     for name in DELETED:
         _remove(layout.root / name)
     for path in layout.identity.iterdir():
@@ -139,14 +149,14 @@ def _remove(place: pathlib.Path) -> None:
 
 
 def kept(layout: settings.Layout) -> list[pathlib.Path]:
-    """The remaining files: logs, and data of its roles."""
+    """Return the paths that remain after leaving: the logs and the data of the server's roles."""
     return sorted(path for path in layout.root.iterdir() if path.name not in {lock.FILE, *staging.FOUND})
 
 
 def _identity(layout: settings.Layout) -> authority.Identity:
     if not layout.identity.is_dir():
         raise errors.NotFoundError(
-            f"no server lives in {layout.root}", hint="name the server's directory with --dir"
+            f"no server found in {layout.root}", hint="pass the server's directory with --dir"
         )
     return authority.Identity.load(disk.DirectoryDisk(layout.root))
 
@@ -162,25 +172,27 @@ def _send_leave(layout: settings.Layout, *, rehearse: bool) -> join_messages.Lef
     try:
         return msgspec.json.decode(answer, type=join_messages.Left)
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        raise errors.ProtocolError(f"the answer cannot be read: {redaction.reason(wrong)}") from wrong
+        raise errors.ProtocolError(f"cannot read the response: {redaction.reason(wrong)}") from wrong
 
 
 def _refusal(code: str, answer: bytes, identity: authority.Identity) -> errors.TiercastError:
     elsewhere = (
-        f"or on another machine: `tiercast server expel {identity.server_id}`, and delete the directory here"
+        f"or run `tiercast server expel {identity.server_id}` on another machine and delete this directory"
     )
     if code == requests.LOST:
         return errors.UnknownOutcomeError(
-            "the link broke before MIC answered", hint=f"say it again, {elsewhere}"
+            "the connection was lost before the coordinator responded",
+            hint=f"run the command again, {elsewhere}",
         )
     if code in {requests.UNREACHABLE, requests.TIMED_OUT, errors.NoCoordinatorError.code}:
         return errors.NoCoordinatorError(
-            "MIC cannot be told: no coordinator now", hint=f"say it again later, {elsewhere}"
+            "cannot notify the coordinator, because no coordinator is reachable",
+            hint=f"try again later, {elsewhere}",
         )
     try:
         problem = msgspec.json.decode(answer, type=join_messages.Problem)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        problem = join_messages.Problem(detail=f"MIC answers {code}")
+        problem = join_messages.Problem(detail=f"the coordinator rejected the request ({code})")
     kind = errors.RefusedError if code == errors.RefusedError.code else errors.NotAllowedError
     return kind(problem.detail, hint=problem.hint)
 
@@ -188,7 +200,7 @@ def _refusal(code: str, answer: bytes, identity: authority.Identity) -> errors.T
 def _local(layout: settings.Layout, verb: str) -> bytes:
     code, answer = control_client.ask(layout, _identity(layout).cluster, verb)
     if code:
-        raise errors.NotAllowedError(f"the ServerShell answers {code}")
+        raise errors.NotAllowedError(f"the server agent rejected the request ({code})")
     return answer
 
 
@@ -205,7 +217,7 @@ def _wait_for_rest(layout: settings.Layout) -> None:
             return
         if measured.monotonic() >= until:
             raise errors.TimedOutError(
-                f"nodes do not stop (got {', '.join(running)[:200]})",
-                hint=f"look at their logs, or start them again with `tiercast server retry --dir {layout.word}`",
+                f"these worker processes did not stop: {wording.listing(running)}",
+                hint=f"check their logs, or restart them with `tiercast server retry --dir {layout.word}`",
             )
         pause.wait(LOOK_S)

@@ -1,7 +1,8 @@
-"""The small files of an identity that a power cut has left empty: written again from the server's ledger, or named.
+"""Restores identity files that a power cut left empty, from the server's local configuration cache (the ledger).
 
-The ledger has a copy of each: the signed `trust` and the own admission, with the addresses where the server may subscribe. So
-the loss of one file never waits unnoticed for the loss of the other. Law: nothing is taken from the ledger that does not verify.
+The ledger holds a copy of the signed `trust` object and of the server's membership record, which lists the
+addresses of its parents. Damaged files are restored at start-up, so that one loss cannot go unnoticed until the
+copy is lost too. A copy is used only if its signature is valid.
 """
 
 import msgspec
@@ -14,13 +15,15 @@ from coordinator.support import redaction
 from coordinator.trust import authority, signing
 
 JOINED = msgspec.json.Decoder(tuple[tuple[str, int], ...])
-_HINT = "put a copy of identity/ back, or let the server join again"
+_HINT = "restore identity/ from a backup, or join the server again"
 
 _LOG = logs.Log("servershell")
 
 
 def mend(layout: settings.Layout, identity: authority.Identity, book: ledger.Ledger) -> bytes:
-    """The signed `trust` that this identity begins with. Raises `DamagedError` where a file is lost and has no copy."""
+    """Restore damaged identity files, and return the signed `trust` object to start with. Raises `DamagedError`
+    if a file is lost and has no copy.
+    """
     root, held = disk.DirectoryDisk(layout.root), dict(book.load().objects)
     trust = _trust(root, identity, held.get(mirror.TRUST_KEY))
     keyring = signing.Keyring.trusting(trust, identity.cluster)
@@ -72,8 +75,10 @@ def _mend_joined(root: disk.DirectoryDisk, own: mirror.SignedAdmission | None) -
 
 def _write(root: disk.DirectoryDisk, name: str, data: bytes, reason: str = "it was empty or damaged") -> None:
     root.write(name, data)
-    _LOG.warning("file of the identity written again from the ledger", file=name, reason=reason)
+    _LOG.warning("restored an identity file from the local configuration cache", file=name, reason=reason)
 
 
 def _damaged(name: str) -> errors.DamagedError:
-    return errors.DamagedError(f"{name} is empty or damaged, and the ledger has no copy of it", hint=_HINT)
+    return errors.DamagedError(
+        f"{name} is empty or damaged, and the local configuration cache has no copy of it", hint=_HINT
+    )

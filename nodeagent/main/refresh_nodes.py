@@ -1,5 +1,5 @@
-"""`tiercast server refresh`: request a restart of the nodes that run an older program, and show the progress.
-Blocking.
+"""Implements `tiercast server refresh`, which restarts the worker processes that run an older version and reports
+the progress.
 """
 
 import threading
@@ -13,12 +13,12 @@ from coordinator.host import clock
 
 LOOK_S = 0.5
 NODE_S = limits.NODE_STOP_TIMEOUT_S + limits.READY_TIMEOUT_S
-"""For one node to stop and to become ready again."""
+"""The time that one worker process may take to stop and become ready again."""
 
 
 def refresh(ask: Callable[[str], bytes], *, everything: bool) -> Iterator[str]:
-    """Yields lines of progress. Raises `NotAllowedError` if the ServerShell itself is older, `TimedOutError`,
-    `ConflictError`.
+    """Request the restarts, and yield lines that report the progress. Raises `TimedOutError`, `ConflictError`, or
+    `NotAllowedError` if the server agent itself runs an older version.
     """
     before = _nodes(ask("status"))
     old = {name for name, entry in before.items() if entry.get("outdated") and (everything or entry["ours"])}
@@ -27,8 +27,8 @@ def refresh(ask: Callable[[str], bytes], *, everything: bool) -> Iterator[str]:
         ask("refresh-all" if everything else "refresh")
     except errors.NotAllowedError:
         raise errors.NotAllowedError(
-            "the ServerShell of this server runs an older program itself",
-            hint="restart it first: its nodes go on meanwhile (SIGTERM, then `tiercast server run`)",
+            "the server agent itself still runs an older version",
+            hint="restart the server agent first (send it SIGTERM, then run `tiercast server run`); the worker processes keep running",
         ) from None
     measured, pause = clock.SystemClock(), threading.Event()
     until = measured.monotonic() + NODE_S
@@ -43,13 +43,13 @@ def refresh(ask: Callable[[str], bytes], *, everything: bool) -> Iterator[str]:
                 yield f"refreshed {name}"
         if measured.monotonic() > until:
             raise errors.TimedOutError(
-                f"{', '.join(sorted(old))} did not come back with the new program",
-                hint="`tiercast server status` tells what is wrong; the nodes after it were left as they are",
+                f"{', '.join(sorted(old))} did not become ready with the new version",
+                hint="run `tiercast server status` to see the cause; the remaining worker processes were not restarted",
             )
     if not left and not any(entry.get("outdated") for entry in before.values()):
-        yield "nothing to do: every node runs the program of this ServerShell"
+        yield "nothing to do: all worker processes run the same version as the server agent"
     if left:
-        yield f"left      {', '.join(left)}: programs of others run there; --all restarts them too"
+        yield f"skipped {', '.join(left)}: your own programs run there; use --all to restart them too"
 
 
 def _nodes(status: bytes) -> dict[str, dict[str, Any]]:

@@ -1,4 +1,6 @@
-"""`tiercast server renew`: renew this server's certificate at once, instead of at half its lifetime."""
+"""Defines `tiercast server renew`, which renews this server's certificate without waiting for half of its
+lifetime to pass.
+"""
 
 import click
 
@@ -14,11 +16,13 @@ from coordinator.host import settings
 )
 @click.option("--new-key", is_flag=True, help="Create a new private key, in case the old one was exposed.")
 def renew(directory: str | None, *, new_key: bool) -> None:
-    """Request another certificate from MIC; nothing restarts. `server status` shows how long it is valid."""
+    """Request a new certificate from the coordinator. Nothing is restarted. `server status` shows when the
+    certificate expires.
+    """
     from nodeagent.main import commands  # noqa: PLC0415 its group finds this command by entry point
 
     commands.ask_server(directory, "renew", b"new key" if new_key else b"")
     click.echo(
-        f"asked; it is done once MIC can be reached: tiercast server status{settings.given(directory)}",
+        f"requested a new certificate; it will be issued as soon as the coordinator is reachable. Check with: tiercast server status{settings.given(directory)}",
         err=True,
     )

@@ -1,6 +1,4 @@
-"""`server run`: run this machine's ServerShell in the foreground, from its directory or from an enrolled identity
-file.
-"""
+"""Implements `server run`, which runs this machine's server agent in the foreground."""
 
 import functools
 import os
@@ -30,10 +28,11 @@ _LOG = logs.Log("servershell")
 
 
 def adopt_identity(layout: settings.Layout, file: pathlib.Path) -> None:
-    """Create the directory of an enrolled server from its identity file; no effect if that was done with the same
-    file.
+    """Create the directory of an enrolled server from its identity file. Repeating the call with the same file
+    has no effect.
 
-    Raises `InUseError` if another identity is there, `DamagedError` for an invalid file, `OSError`.
+    Raises `InUseError` if the directory holds another identity, `DamagedError` if the file is invalid, or
+    `OSError`.
     """
     adopt(layout, authority.unbundle(file.read_bytes()))
 
@@ -46,8 +45,8 @@ def adopt(layout: settings.Layout, bundle: authority.Bundle) -> None:
     if present is not None:
         if present == bundle.identity.cert_pem:
             return
-        hint = "name another directory with --dir"
-        raise errors.InUseError(f"{layout.root} belongs to another server's identity", hint=hint)
+        hint = "choose another directory with --dir"
+        raise errors.InUseError(f"{layout.root} already belongs to another server", hint=hint)
     signing.Keyring.trusting(bundle.trust, bundle.identity.cluster)
     root.write(authority.TRUST_FILE, bundle.trust)
     root.write(authority.ADMISSION_FILE, bundle.admission)
@@ -56,7 +55,7 @@ def adopt(layout: settings.Layout, bundle: authority.Bundle) -> None:
 
 
 def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
-    """Read the directory. Raises `NotFoundError`, `DamagedError`."""
+    """Read the server's directory. Raises `NotFoundError` or `DamagedError`."""
     root = disk.DirectoryDisk(layout.root)
     identity = authority.Identity.load(root)
     trust = mend_identity.mend(layout, identity, shell.open_book(layout))
@@ -70,13 +69,14 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
 
 
 def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
-    """Keep further addresses at which this server looks for the system, first of those that no document names.
-
-    Raises `UsageError`, `NotFoundError`.
+    """Store additional addresses at which this server looks for the system. They are tried before other addresses
+    that are not in the document. Raises `UsageError` or `NotFoundError`.
     """
     found = [join_client.place(text) for text in places]
     if not layout.identity.is_dir():
-        raise errors.NotFoundError(f"no server lives in {layout.root}", hint="tiercast server join")
+        raise errors.NotFoundError(
+            f"no server found in {layout.root}", hint="create one with `tiercast server join`"
+        )
     root = disk.DirectoryDisk(layout.root)
     try:
         before = mend_identity.JOINED.decode(root.read(authority.JOINED_FILE) or b"[]")
@@ -87,26 +87,30 @@ def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
 
 
 def clock_behind_s(identity: authority.Identity, wall_s: float) -> float:
-    """By how much the wall clock is certainly wrong; 0 if it may be right. The value is only shown."""
+    """Return by how many seconds the clock is behind the creation of the server's identity, or 0. The value is
+    only reported.
+    """
     return max(0.0, certificates.issued_after(identity.cert_pem) - wall_s)
 
 
 FIRST_PROCESS = 1
-"""The pid of the first process of a container, whose end stops all others."""
+"""The pid of a container's first process. When that process exits, all other processes of the container are
+killed.
+"""
 
 
 def run(
     layout: settings.Layout, local_address: str | None, log_level: str, *, stop_nodes: bool = False
 ) -> int:
-    """Run until SIGTERM (the nodes continue, unless `stop_nodes`) or `server stop` (the nodes stop first). Returns
-    the exit status.
+    """Run the server agent until it is stopped, and return the exit code.
 
-    Raises `NotFoundError` if the directory has no server, `InUseError` if its server has left; nothing is created
-    then.
+    After SIGTERM the worker processes keep running, unless `stop_nodes` is set. After `server stop` they are
+    stopped first. Raises `NotFoundError` if the directory has no server, or `InUseError` if its server has left
+    the system; nothing is created in either case.
     """
     if not layout.identity.is_dir():
-        hint = "make one with `tiercast server init` or `server join`, or name an enrolled server's file with --identity"
-        raise errors.NotFoundError(f"no server lives in {layout.root}", hint=hint)
+        hint = "create one with `tiercast server init` or `tiercast server join`, or pass the file of an enrolled server with --identity"
+        raise errors.NotFoundError(f"no server found in {layout.root}", hint=hint)
     leave_system.check_not_begun(layout)
     os.umask(0o077)  # all files created here are private to this user
     child_setup.heed_signals()
@@ -120,7 +124,9 @@ def run(
 
 
 def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool) -> None:
-    """Where the machine lacks something, as room on the disk, wait and restart: the nodes continue and need supervision."""
+    """Run the agent, and restart it after a pause if a resource such as disk space runs out, because the worker
+    processes still need supervision.
+    """
     begun, waits, pause = threading.Event(), False, threading.Event()
     manager = service_manager.Manager(os.environ, stop_nodes=stop_nodes)
     while True:
@@ -136,24 +142,29 @@ def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool
         else:
             return
         if begun.is_set() or not waits:
-            mend = "make room there" if disk_space.full(found) else "mend that"
-            hint = f"{mend}, and it goes on by itself; its nodes run meanwhile"
+            mend = "free some disk space" if disk_space.full(found) else "mend that"
+            hint = (
+                f"{mend}; the server agent will resume automatically, and its worker processes keep running"
+            )
             _LOG.error(lacks, directory=str(layout.root), hint=hint)
         begun.clear()
         waits = True
-        manager.alive(f"{lacks} ({layout.root}); the nodes run on")
+        manager.alive(f"{lacks} ({layout.root}); the worker processes keep running")
         pause.wait(min(ROOM_S, manager.pause_s))
 
 
 def _lacks(problem: OSError) -> str:
-    """What the machine lacks, for the log and the service manager."""
-    return "no room left on the disk" if disk_space.full(problem) else redaction.reason(problem)
+    """Describe the exhausted resource, for the log and the service manager."""
+    return "the disk is full" if disk_space.full(problem) else redaction.reason(problem)
 
 
 def _look_at_clock(place: shell.Place) -> None:
     behind = clock_behind_s(place.identity, place.ground.clock.wall())
     if behind > 0:
-        _LOG.warning("this machine's clock is wrong: behind the making of its own identity", seconds=behind)
+        _LOG.warning(
+            "this machine's clock is wrong: it shows a time before the server's identity was created",
+            seconds=behind,
+        )
 
 
 async def _serve(
@@ -175,7 +186,7 @@ async def _serve(
         if manager.present:
             tasks.start_soon(_report, running, place.ground.clock, manager)
         await running.run(ready)
-        manager.stopping("all nodes have ended")
+        manager.stopping("all worker processes have exited")
         tasks.cancel_scope.cancel()
 
 
@@ -185,12 +196,12 @@ async def _end_on_signal(
     with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as received:
         async for _ in received:
             if manager.stop_nodes:
-                _LOG.info("ServerShell stops its nodes, then itself")
-                manager.stopping("its nodes end first")
+                _LOG.info("stopping the worker processes, then the server agent")
+                manager.stopping("stopping the worker processes")
                 running.stop()
                 continue
-            _LOG.info("ServerShell stops, its nodes go on")
-            manager.stopping("its nodes run on")
+            _LOG.info("stopping the server agent; the worker processes keep running")
+            manager.stopping("the worker processes keep running")
             scope.cancel()
             return
 
@@ -198,7 +209,9 @@ async def _end_on_signal(
 async def _report(
     running: shell.ServerShell, clock_: effects.Clock, manager: service_manager.Manager
 ) -> None:
-    """Runs in the event loop of the server, so that the watchdog of the service manager notices when the loop hangs."""
+    """Send watchdog notifications from the server's event loop, so that the service manager notices if the loop
+    hangs.
+    """
     while True:
         manager.alive(_status_line(running.machine.status(clock_.monotonic())))
         await anyio.sleep(manager.pause_s)
@@ -206,7 +219,7 @@ async def _report(
 
 def _status_line(result: status.Status) -> str:
     """The server's state in one line."""
-    name = result.server or "a server without a name yet"
+    name = result.server or "this server has no name yet"
     place = f"site {result.site}" if result.site else result.state
     good = f"{name} ({place}): revision {result.accepted.removeprefix('r')} {result.level}, {len(result.nodes)} nodes"
     return f"{good}; {result.detail}" if result.detail else good

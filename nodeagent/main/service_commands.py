@@ -1,4 +1,4 @@
-"""`tiercast server install` and `uninstall`, as commands."""
+"""Defines the commands `tiercast server install` and `tiercast server uninstall`."""
 
 import os
 from collections.abc import Callable
@@ -9,8 +9,8 @@ import click
 from coordinator.host import settings
 
 _OPTIONS = (
-    click.option("--dry-run", is_flag=True, help="Change nothing; `install` prints the unit."),
-    click.option("--unit", default="tiercast", show_default=True, help="The unit's name."),
+    click.option("--dry-run", is_flag=True, help="Do not change anything. With `install`, print the unit."),
+    click.option("--unit", default="tiercast", show_default=True, help="The name of the systemd unit."),
     click.option(
         "--dir",
         "directory",
@@ -28,12 +28,12 @@ def _shared(command: Callable[..., Any]) -> Callable[..., Any]:
 
 @click.command()
 @_shared
-@click.option("--user", help="Who runs the server (default: the owner of its directory).")
-@click.option("--now", is_flag=True, help="Start it too, or restart it, and wait until it serves.")
+@click.option("--user", help="Run the server as this user (default: the owner of its directory).")
+@click.option("--now", is_flag=True, help="Also start or restart the service, and wait until it is ready.")
 def install(directory: str | None, unit: str, user: str | None, *, dry_run: bool, now: bool) -> None:
-    """Install this server as a service of systemd, which starts with the machine.
+    """Install this server as a systemd service that starts at boot.
 
-    A restart of the service leaves the programs of the server running.
+    Restarting the service leaves the server's programs running.
     """
     from nodeagent.main import install_service, systemd_unit  # noqa: PLC0415 only this command needs them
 
@@ -46,7 +46,7 @@ def install(directory: str | None, unit: str, user: str | None, *, dry_run: bool
 @click.command()
 @_shared
 def uninstall(directory: str | None, unit: str, *, dry_run: bool) -> None:
-    """Stop the service and remove its unit; data and running programs stay."""
+    """Stop the service and remove its unit. The server's data is kept, and its programs keep running."""
     from nodeagent.main import install_service, systemd_unit  # noqa: PLC0415 as above
 
     layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)

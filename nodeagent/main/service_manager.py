@@ -1,7 +1,7 @@
-"""Notify the service manager that started the ServerShell, over the socket of sd_notify(3); without one, do nothing.
+"""Notifies the service manager that started the server agent, through the socket of sd_notify(3).
 
-Law: programs that the ServerShell starts do not inherit the socket, so that only the ServerShell reports for the
-service.
+Without a service manager, the calls do nothing. Child processes do not inherit the socket, so only the server
+agent reports for the service.
 """
 
 import contextlib
@@ -17,9 +17,9 @@ class Manager:
     """The connection to the service manager; one per process."""
 
     def __init__(self, environment: MutableMapping[str, str], *, stop_nodes: bool = False) -> None:
-        """Removes its variables from the environment."""
+        """Read the service manager's variables and remove them from the environment."""
         self.stop_nodes = stop_nodes
-        """Whether the nodes must stop with the ServerShell, as in a container."""
+        """Whether the worker processes must stop together with the server agent, as in a container."""
         self._address = environment.pop("NOTIFY_SOCKET", "")
         watched_us, pid = environment.pop("WATCHDOG_USEC", ""), environment.pop("WATCHDOG_PID", "")
         own = watched_us.isdecimal() and pid in {"", str(os.getpid())}
@@ -41,7 +41,9 @@ class Manager:
         self._notify("READY=1")
 
     def alive(self, status: str) -> None:
-        """Call this from the event loop that does the work; `systemctl status` shows the line `status`."""
+        """Reset the watchdog and set the line that `systemctl status` shows. Call this from the event loop that
+        does the work.
+        """
         changed = [f"STATUS={' '.join(status.split())}"] if status != self._status else []
         self._status = status
         self._notify(*changed, *(["WATCHDOG=1"] if self._watchdog_s else []))

@@ -1,7 +1,7 @@
-"""The text of the systemd unit of a server. Pure.
+"""Generates the text of a server's systemd unit, without any I/O.
 
-Law: systemd reads exactly the given path, whatever characters it has, or `Unit` is refused: systemd.syntax(7) has no
-notation for control characters here.
+Paths are quoted so that systemd reads them exactly. A path with control characters is rejected, because
+systemd.syntax(7) has no notation for them in these settings.
 """
 
 import re
@@ -30,16 +30,17 @@ class Unit(msgspec.Struct, frozen=True):
     """The version of systemd; 0 if unknown."""
 
     def __post_init__(self) -> None:
-        """Raises `UsageError`."""
+        """Raise `UsageError` if a path cannot be written in a unit."""
         for path in (self.program, self.directory):
             if not path.isprintable():
                 raise errors.UsageError(
-                    f"a unit of systemd cannot name the path {path!r}", hint="use one of printable characters"
+                    f"the path {path!r} cannot be used in a systemd unit",
+                    hint="use a path that contains only printable characters",
                 )
         if re.search(r"""[$"'\\]""", self.program):
             raise errors.UsageError(
-                f"systemd takes no program with quotes, backslashes or dollar signs in its path (got {self.program})",
-                hint="install tiercast elsewhere",
+                f"systemd cannot run {self.program}, because the path contains a quote, a backslash or a dollar sign",
+                hint="install Tiercast in another directory",
             )
 
 
@@ -47,13 +48,13 @@ def name(given: str) -> str:
     """The name of the unit's file. Raises `UsageError`."""
     bare = given.removesuffix(".service")
     if _NAME.fullmatch(bare) is None:
-        hint = "letters, digits, ':', '_', '.' and '-', such as tiercast-n1"
-        raise errors.UsageError(f"a unit cannot be called that (got {given[:80]!r})", hint=hint)
+        hint = "use only letters, digits, ':', '_', '.' and '-', as in tiercast-n1"
+        raise errors.UsageError(f"invalid unit name: {given[:80]!r}", hint=hint)
     return f"{bare}.service"
 
 
 def server_of(text: str) -> str | None:
-    """The directory of the server whose unit this is; None if Tiercast did not write the text."""
+    """Return the server directory that a unit refers to, or None if Tiercast did not write the unit."""
     lines = text.splitlines()
     ours = len(lines) > 1 and lines[0] == MARK and lines[1].startswith(_SERVER)
     return lines[1].removeprefix(_SERVER) if ours else None

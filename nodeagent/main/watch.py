@@ -1,4 +1,4 @@
-"""`tiercast watch --local`: show this server's own view of the configuration, which its programs receive too."""
+"""Defines `tiercast watch --local`, which shows the configuration as this server and its programs see it."""
 
 import os
 import socket
@@ -18,20 +18,23 @@ _ASKS = {False: b'{"watch": "view"}\n', True: b'{"watch": "document"}\n'}
 
 
 @click.command()
-@click.option("--local", is_flag=True, help="Watch this machine's server; for keys see `kv watch`.")
+@click.option(
+    "--local", is_flag=True, help="Watch the server on this machine. To watch keys, use `kv watch`."
+)
 @click.option("--dir", "directory", default=None, help="The server's directory (default /var/lib/tiercast).")
 @click.option(
     "--document", is_flag=True, help="Print the whole configuration with every change, as JSON lines."
 )
-@click.option("--once", is_flag=True, help="Print the present state once.")
+@click.option("--once", is_flag=True, help="Print the current state once and exit.")
 @click.option("-o", "form", type=click.Choice(["table", "json"]), default="table")
 def watch(directory: str | None, form: str, *, local: bool, document: bool, once: bool) -> int:
-    """Print the configuration that this server has accepted, at once and after each change; works without a
-    connection to any parent.
+    """Print the configuration that this server has accepted, and print it again after each change. This works
+    while the server is offline.
     """
     if not (local or directory or document or once):  # all of these are options of `--local`
         raise errors.UsageError(
-            "say what to watch", hint="tiercast watch --local, tiercast status -w, tiercast kv watch"
+            "nothing to watch was specified",
+            hint="use `tiercast watch --local`, `tiercast status -w` or `tiercast kv watch`",
         )
     data = settings.read(os.environ, {"dir": directory})
     layout = settings.Layout(data.dir)
@@ -49,7 +52,9 @@ def watch(directory: str | None, form: str, *, local: bool, document: bool, once
 
 
 def _lines(layout: settings.Layout, ask: bytes, *, once: bool) -> Iterator[bytes]:
-    """Raises `UnreachableError` if the ServerShell does not answer the first request; later it waits."""
+    """Yield each state of the server. Raises `UnreachableError` if the server agent does not respond to the first
+    request; after that, it waits for the agent to return.
+    """
     path = layout.socket(view_socket.SOCKET)
     answered = False
     while True:
@@ -65,10 +70,10 @@ def _lines(layout: settings.Layout, ask: bytes, *, once: bool) -> Iterator[bytes
         except OSError as problem:
             if not answered or once:
                 raise errors.UnreachableError(
-                    f"no ServerShell answers at {path} ({redaction.reason(problem)})",
-                    hint="is it running? see `tiercast server run`",
+                    f"cannot reach the server agent at {path} ({redaction.reason(problem)})",
+                    hint="if the server is not running, start it with `tiercast server run`",
                 ) from problem
-        click.echo("the ServerShell is away; what was seen last stays true", err=True)
+        click.echo("lost the connection to the server agent; the last state shown is still valid", err=True)
         time.sleep(AGAIN_S)
 
 

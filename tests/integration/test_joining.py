@@ -64,14 +64,14 @@ def test_a_lost_answer_costs_nothing_and_the_same_line_gives_the_same_server(
         proxy.close()
     assert proxy.passed.is_set()
     assert lost.code == 8, lost
-    assert "say the same line again" in lost.talk
+    assert "again with the same join token" in lost.talk
     used = [one for one in lines(system) if one["server"] == "n1"]
     assert [one["state"] for one in used] == ["used"]
     again = system.run(*system.join_words("n1", line))
     assert again.last == f"joined  n1  id {used[0]['server_id']}  parked"
     once_more = system.run(*system.join_words("n1", line))
     assert once_more.last == again.last
-    assert "by this very line already" in once_more.talk
+    assert "already joined with this token" in once_more.talk
     told = msgspec.json.decode(system.run(*system.join_words("n1", line, "", "-o", "json")).out)
     assert told == {"server_id": used[0]["server_id"], "name": "n1", "state": "parked", "again": True}
 
@@ -177,7 +177,7 @@ def test_a_server_leaves_by_itself_and_its_directory_can_be_used_again(system: j
     town.until(lambda: system.own("n3").get("parent"), "it has a parent")
     asked = system.world.run("server", "leave", "--dir", system.dir("n3"))
     assert asked.code == 64, asked
-    assert "names it: its roles stop" in asked.talk
+    assert "its roles will stop" in asked.talk
     assert system.greets("n3")
     ran = system.run("server", "leave", "--dir", system.dir("n3"), "--yes")
     assert ran.last == "left  n3"

@@ -283,7 +283,7 @@ def test_the_first_process_of_a_container_reaps_orphans_and_ends_its_nodes_befor
             container.kill()
         assert container.stderr is not None
         said = container.stderr.read().decode()
-    assert "ServerShell stops its nodes" in said
+    assert "stopping the worker processes, then" in said
     assert said.count("node ended") == 2
 
 
@@ -308,7 +308,7 @@ def test_server_stop_returns_when_all_has_stopped(server: Server) -> None:
     before = server.pids()
     stopped = ask_to_stop(server)
     assert stopped.returncode == 0, stopped.stderr
-    assert "waits up to 60 s" in stopped.stderr
+    assert "waiting up to 60 s" in stopped.stderr
     assert not [pid for pid in before.values() if alive(pid)]
     lock.DirectoryLock(server.layout.root).release()
     assert server.process is not None
@@ -336,7 +336,7 @@ def test_a_second_servershell_on_the_same_directory_is_refused(server: Server) -
 
 def test_a_directory_without_a_server_is_named_and_left_as_it_is(tmp_path: pathlib.Path) -> None:
     for root in (tmp_path, tmp_path / "nowhere"):
-        with pytest.raises(errors.NotFoundError, match="no server lives in") as found:
+        with pytest.raises(errors.NotFoundError, match="no server found in") as found:
             run_server.run(settings.Layout(root), None, "info")
         assert "server init" in found.value.hint
     assert list(tmp_path.iterdir()) == []

@@ -74,7 +74,7 @@ def test_every_fault_of_a_pydantic_model_has_its_place():
 
 
 def test_a_validator_that_breaks_is_a_fault_of_the_role_and_shows_no_value():
-    with pytest.raises(msgspec.ValidationError, match="cannot judge this") as caught:
+    with pytest.raises(msgspec.ValidationError, match="failed while validating") as caught:
         TICKER.read({"file": "s3cret"})
     assert "s3cret" not in str(caught.value)
     assert caught.value.__cause__ is caught.value.__context__ is None

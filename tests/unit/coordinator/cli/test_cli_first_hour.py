@@ -107,7 +107,7 @@ def test_options_of_a_local_watch_mean_a_local_watch(
     driven: terminal.Terminal, tmp_path: pathlib.Path, options: tuple[str, ...]
 ) -> None:
     done = driven.run("watch", "--dir", str(tmp_path), *options)
-    assert (done.exit, done.talk.startswith("error: no ServerShell answers at ")) == (8, True)
+    assert (done.exit, done.talk.startswith("error: cannot reach the server agent at ")) == (8, True)
 
 
 def test_what_is_odd_in_a_document_is_told_before_the_question_and_once(driven: terminal.Terminal) -> None:

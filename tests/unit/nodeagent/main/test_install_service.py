@@ -99,7 +99,7 @@ def test_what_was_installed_is_removed_and_data_stays(world: World) -> None:
     assert world.called() == ["disable tiercast.service", "stop tiercast.service", "daemon-reload"]
     assert list(world.machine.units.iterdir()) == []
     assert world.layout.identity.is_dir()
-    with pytest.raises(errors.NotFoundError, match="there is no"):
+    with pytest.raises(errors.NotFoundError, match="does not exist"):
         world.uninstall()
 
 
@@ -115,7 +115,7 @@ def test_a_dry_run_needs_neither_systemd_nor_root_and_changes_nothing(
 def test_each_refusal_names_its_cause_and_nothing_is_written(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with pytest.raises(errors.UsageError, match="no user 'nobody-here'"):
+    with pytest.raises(errors.UsageError, match="user 'nobody-here' does not exist"):
         world.install(user="nobody-here")
     with (
         lock.DirectoryLock(world.layout.root),
@@ -126,10 +126,10 @@ def test_each_refusal_names_its_cause_and_nothing_is_written(
     with pytest.raises(errors.NotAllowedError, match="only root"):
         world.install()
     world.machine.booted.rmdir()
-    with pytest.raises(errors.NotFoundError, match="systemd does not run"):
+    with pytest.raises(errors.NotFoundError, match="systemd is not running"):
         world.install()
     world.layout.identity.rmdir()
-    with pytest.raises(errors.NotFoundError, match="no server lives in"):
+    with pytest.raises(errors.NotFoundError, match="no server found in"):
         world.install()
     for bad in ("a/b", "", "x@1", "..", "-n"):
         with pytest.raises(errors.UsageError):
@@ -153,13 +153,13 @@ def test_units_of_others_and_of_other_servers_are_left_alone(world: World) -> No
     world.layout = settings.Layout(other)
     with pytest.raises(errors.InUseError, match="runs the server in"):
         world.install("first")
-    with pytest.raises(errors.InUseError, match="is of the server in"):
+    with pytest.raises(errors.InUseError, match="belongs to the server in"):
         world.uninstall("first")
 
 
 def test_a_service_that_does_not_start_is_told_with_its_reason(world: World) -> None:
     world.broken.touch()
-    with pytest.raises(errors.RefusedError, match=r"exits with 1: Job failed\.") as refused:
+    with pytest.raises(errors.RefusedError, match=r"exit code 1: Job failed\.") as refused:
         world.install(now=True)
     assert "journalctl -e -u tiercast.service" in refused.value.hint
 

@@ -174,7 +174,7 @@ def test_one_whose_parents_are_merely_away_keeps_its_identity(
         )
 
     monkeypatch.setattr(control_client, "ask", away)
-    with pytest.raises(errors.NoCoordinatorError, match="MIC cannot be told"):
+    with pytest.raises(errors.NoCoordinatorError, match="cannot notify the coordinator"):
         machine.leave()
     assert (machine.layout.identity / "server.pem").exists()
 

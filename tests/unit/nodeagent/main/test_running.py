@@ -64,7 +64,7 @@ def test_a_disk_that_fills_up_while_it_runs_is_waited_for(
     assert run_server.run(layout, None, "info") == 0
     assert len(lived) == 5
     said = capsys.readouterr().err
-    assert said.count("no room left on the disk") == 2, "once for each time that it filled up"
+    assert said.count("the disk is full") == 2, "once for each time that it filled up"
     assert str(layout.root) in said
 
 
@@ -72,7 +72,7 @@ def test_a_disk_that_is_full_at_the_start_is_an_error_that_says_what_to_do(
     layout: settings.Layout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     played(monkeypatch, FULL)
-    with pytest.raises(errors.NoSpaceError, match="no room left on the disk of") as told:
+    with pytest.raises(errors.NoSpaceError, match=r"the disk that holds .* is full") as told:
         run_server.run(layout, None, "info")
     assert "server run --dir" in told.value.hint
 
@@ -120,6 +120,6 @@ def test_want_of_room_is_told_with_the_directory_and_what_to_say_again(tmp_path:
     with pytest.raises(errors.NoSpaceError) as told, disk_space.wanted(tmp_path, "say it again"):
         raise FULL
     assert str(tmp_path) in told.value.message
-    assert told.value.hint == "make room there, then say it again"
+    assert told.value.hint == "free some space, then say it again"
     with pytest.raises(OSError, match="Read-only"), disk_space.wanted(tmp_path, "say it again"):
         raise OSError(errno.EROFS, "Read-only file system")

@@ -43,7 +43,7 @@ def test_an_address_of_another_machine_fails(tmp_path: pathlib.Path) -> None:
 def test_a_port_that_is_taken_fails_and_says_how_to_find_out_by_whom(tmp_path: pathlib.Path) -> None:
     with socket.create_server((ADDRESS, limits.PORT_IC)):
         row = rows(tmp_path)[f"port {limits.PORT_IC}"]
-    assert (row.state, row.detail) == (check_machine.FAIL, "taken; it is for ic")
+    assert (row.state, row.detail) == (check_machine.FAIL, "already in use, but needed for ic")
     assert "ss -lptn" in row.hint
 
 
@@ -71,7 +71,7 @@ def test_a_disk_that_does_not_sync_fails_and_a_slow_one_is_warned_of(
         raise OSError(5, "Input/output error")
 
     monkeypatch.setattr(check_machine, "_fsync_ms", broken)
-    assert rows(tmp_path)["fsync"].detail.startswith("does not work")
+    assert rows(tmp_path)["fsync"].detail.startswith("failed in")
     monkeypatch.setattr(check_machine, "_fsync_ms", lambda _place: 30.0)
     assert rows(tmp_path)["fsync"].state == check_machine.WARN
 
