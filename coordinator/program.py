@@ -2,6 +2,6 @@
 
 from typing import Final
 
-VERSION: Final = "0.2.0"
+VERSION: Final = "0.3.0"
 VERSION_CHARACTERS: Final = 32
 """Maximum length of a peer's version."""

@@ -366,6 +366,11 @@ NAMES = {
 its present place. Such a module is one of its own, since the present one may use the name for something else.
 """
 
+ATTRIBUTES: dict[str, str] = {
+    "coordinator.hop.driver:Ground": "coordinator.hop.driver:DriverEnv",
+}
+"""Classes and functions that were renamed or moved to another module: former `module:name` to current `module:name`."""
+
 PACKAGES = {name.rpartition(".")[0] for name in MODULES}
 """The former packages of moved modules; one whose folder is gone is created on import."""
 
@@ -393,14 +398,61 @@ class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
                 {name: one for name, one in vars(found).items() if not name.startswith("_")}
             )
             for name, place in NAMES[module.__name__].items():
-                holder, _, attribute = place.partition(":")
-                setattr(module, name, getattr(importlib.import_module(holder), attribute))
+                setattr(module, name, _imported(place))
         else:
             sys.modules[module.__name__] = found
         warnings.warn(f"{module.__name__} is {present}", DeprecationWarning, stacklevel=2)
 
 
+class _AttributeLoader(importlib.machinery.SourceFileLoader):
+    """Loads a module from its file, and lets it resolve its former attributes on demand."""
+
+    def exec_module(self, module: types.ModuleType) -> None:
+        def former(name: str) -> object:
+            current = _FORMER[module.__name__].get(name)
+            if current is None:
+                raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+            warnings.warn(f"{module.__name__}:{name} is {current}", DeprecationWarning, stacklevel=2)
+            return _imported(current)
+
+        vars(module)["__getattr__"] = former
+        super().exec_module(module)
+
+
+class _AttributeFinder(importlib.abc.MetaPathFinder):
+    """Selects `_AttributeLoader` for the modules that have former attributes. It is the first finder."""
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: types.ModuleType | None = None
+    ) -> importlib.machinery.ModuleSpec | None:
+        spec = (
+            importlib.machinery.PathFinder.find_spec(fullname, path, target) if fullname in _FORMER else None
+        )
+        if spec is None or not isinstance(spec.loader, importlib.machinery.SourceFileLoader):
+            return None
+        spec.loader = _AttributeLoader(fullname, spec.loader.path)
+        return spec
+
+
+def _imported(place: str) -> object:
+    module, _, name = place.partition(":")
+    return getattr(importlib.import_module(module), name)
+
+
+def _by_module() -> dict[str, dict[str, str]]:
+    """Group `ATTRIBUTES` by the module that a former name is looked up in today."""
+    grouped: dict[str, dict[str, str]] = {}
+    for former, current in ATTRIBUTES.items():
+        module, _, name = former.partition(":")
+        grouped.setdefault(MODULES.get(module, module), {})[name] = current
+    return grouped
+
+
+_FORMER = _by_module()
+
+
 def install() -> None:
     """Install the finder, once per process; the packages call this when they are imported."""
-    if not any(isinstance(meta_path_finder_protocol, Finder) for meta_path_finder_protocol in sys.meta_path):
+    if not any(isinstance(finder, Finder) for finder in sys.meta_path):
+        sys.meta_path.insert(0, _AttributeFinder())
         sys.meta_path.append(Finder())

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from tests.released import releases
 from tests.support import released_program
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(480)]
@@ -14,7 +15,7 @@ ROOT = pathlib.Path(__file__).parents[2]
 
 def test_a_running_system_is_upgraded_server_by_server(tmp_path: pathlib.Path) -> None:
     try:
-        old = released_program.install(tmp_path)
+        old = released_program.install(tmp_path, releases.V0_1.commit)
     except LookupError as shallow:
         pytest.skip(str(shallow))
     new = pathlib.Path(sys.executable).with_name("tiercast")

@@ -1,11 +1,12 @@
-"""Compares the stored and sent formats of this checkout with those of the released version.
+"""Compares the stored and sent formats of this checkout with those of every release.
 
-`formats.json` describes the released version and never changes. Additions of later versions stand in `additions.json`,
-each line with the reason why a released program does not receive it. `python -m tests.released.formats --add REASON`
-records what is new in this checkout; `--freeze` writes `formats.json` for the next release.
+`formats.json` in the folder of a release never changes. Every line that was added later is recorded in a file in `additions/`,
+with the reason why it does not disturb a released program. `python -m tests.released.formats --add REASON` writes a new file
+with what is new in this checkout, so that two branches never edit the same one. `--freeze COMMIT` describes a new release.
 """
 
 import argparse
+import hashlib
 import json
 import pathlib
 import re
@@ -15,11 +16,9 @@ from typing import Any
 import msgspec
 
 from coordinator.support import units
-from tests.released import encodings, registry, type_lines
+from tests.released import encodings, registry, releases, type_lines
 
-HERE = pathlib.Path(__file__).parent
-RELEASED = HERE / "formats.json"
-ADDITIONS = HERE / "additions.json"
+ADDITIONS = releases.HERE / "additions"
 HOW_TO_ADD = (
     "if a released program never receives this, record it with the reason: "
     ".venv/bin/python -m tests.released.formats --add 'REASON'"
@@ -28,15 +27,18 @@ _LAST_FIELD = re.compile(r"(\.\w+|\[\d+\]\w+)$")
 _CODECS: dict[str, Any] = {"msgpack": msgspec.msgpack, "json": msgspec.json}
 
 
-def released() -> dict[str, Any]:
-    """The formats of the released version."""
-    found: dict[str, Any] = json.loads(RELEASED.read_text(encoding="utf-8"))
+def released(release: releases.Release = releases.V0_1) -> dict[str, Any]:
+    """Return the formats of a release."""
+    found: dict[str, Any] = release.read("formats")
     return found
 
 
 def additions() -> dict[str, dict[str, str]]:
-    """For each format the lines added since, and the reason for each."""
-    found: dict[str, dict[str, str]] = json.loads(ADDITIONS.read_text(encoding="utf-8"))
+    """Return the lines that were added to each format since the first release, with the reason for each."""
+    found: dict[str, dict[str, str]] = {}
+    for file in sorted(ADDITIONS.glob("*.json")):
+        for name, lines in json.loads(file.read_bytes()).items():
+            found.setdefault(name, {}).update(lines)
     return found
 
 
@@ -116,14 +118,16 @@ def contains(new: Any, old: Any) -> bool:
     return bool(new == old)
 
 
-def _freeze() -> None:
+def _freeze(commit: str) -> None:
     types = {
         one.name: {"codec": one.codec, "bytes": example(one).hex(), "lines": type_lines.describe(one.type)}
         for one in registry.formats()
     }
     random = {name: data.hex() for name, data in encodings.random().items()}
-    _write(RELEASED, {"types": types, "fixed": encodings.fixed(), "random": random})
-    _write(ADDITIONS, {})
+    write(
+        releases.HERE / commit / "formats.json",
+        {"types": types, "fixed": encodings.fixed(), "random": random},
+    )
 
 
 def _add(reason: str) -> None:
@@ -131,26 +135,40 @@ def _add(reason: str) -> None:
     found = {one.name: type_lines.describe(one.type) for one in registry.formats() if not one.extensible}
     before = {name: row["lines"] for name, row in old["types"].items()}
     found["fixed"], before["fixed"] = list(encodings.fixed()), list(old["fixed"])
-    for name, lines in found.items():
-        recorded = added.get(name, {})
-        new = {line: reason for line in lines if line not in before.get(name, ()) and line not in recorded}
-        if new:
-            added[name] = recorded | new
-    _write(ADDITIONS, added)
+    new = {
+        name: {
+            line: reason
+            for line in lines
+            if line not in before.get(name, ()) and line not in added.get(name, ())
+        }
+        for name, lines in found.items()
+    }
+    if any(new.values()):
+        record(ADDITIONS, reason, {name: lines for name, lines in new.items() if lines})
 
 
-def _write(file: pathlib.Path, value: Any) -> None:
+def record(folder: pathlib.Path, reason: str, content: dict[str, Any]) -> None:
+    """Write a new file that is named after the reason and the content."""
+    words = re.findall(r"[a-z0-9]+", reason.lower())[:5]
+    digest = hashlib.sha256(json.dumps(content).encode()).hexdigest()[:6]
+    file = folder / f"{'-'.join((*words, digest))}.json"
+    folder.mkdir(exist_ok=True)
+    write(file, content)
+    print(f"wrote {file}; add it to your commit")
+
+
+def write(file: pathlib.Path, value: Any) -> None:
     file.write_text(json.dumps(value, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
 
 
 def main() -> None:
     words = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     what = words.add_mutually_exclusive_group(required=True)
-    what.add_argument("--freeze", action="store_true", help="write formats.json anew")
-    what.add_argument("--add", metavar="REASON", help="record new lines in additions.json")
+    what.add_argument("--freeze", metavar="COMMIT", help="write formats.json for a release")
+    what.add_argument("--add", metavar="REASON", help="record new lines in a file in additions/")
     given = words.parse_args()
     if given.freeze:
-        _freeze()
+        _freeze(given.freeze)
     else:
         _add(given.add)
 

@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from tests.released import check, system
+from tests.released import check_0_1, system
 
 PASSWORD = "correct horse ada"
 
@@ -52,7 +52,7 @@ class Maker(system.System):
             number = str(one["version"][1])
             files = self.ask("show", number, "--document")["files"]
             texts[number] = {file["name"]: _sha(file["text"]) for file in files}
-        status = self.ask("status", codes=check.SETTLED)
+        status = self.ask("status", codes=check_0_1.SETTLED)
         people = [self.ask("admin", "list", "--domain", one)["people"] for one in domains]
         return {
             "version": status["version"],

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from tests.released import check, system
+from tests.released import check, check_0_1, system
 
 ORDER = ("n3", "n1", "n2", "c3", "c2", "c1")
 WITHIN_S = 90.0
@@ -37,7 +37,7 @@ class Rolling:
         for name, address in self.manifest["servers"].items():
             self.system.start(name, address)
         system.until(lambda: self.system.run("status").code != 8, "the API answers")
-        check.log_in(self.system, self.manifest["logins"]["ada"])
+        check_0_1.log_in(self.system, self.manifest["logins"]["ada"])
         self.system.converged()
 
     def step(self, name: str, act: Callable[[], object]) -> None:
@@ -52,7 +52,7 @@ class Rolling:
 
     def starts(self) -> dict[str, int]:
         """How often the counting role of each server was started."""
-        return {name: check.starts(self.system.root, name) for name in self.manifest["starts"]}
+        return {name: check_0_1.starts(self.system.root, name) for name in self.manifest["starts"]}
 
     def replace(self, server: str, program: str, *, adopt: bool) -> None:
         """Let the server run the other program; nothing restarts that need not. Raises `WrongError`."""

@@ -15,7 +15,7 @@ import sys
 import urllib.request
 from typing import Any
 
-from tests.released import check, surface_diff, system
+from tests.released import check, check_0_1, fixture, surface_diff, system
 
 FIXTURE = "full"
 COMMANDS = """
@@ -74,7 +74,7 @@ def _listed(found: dict[str, set[str]]) -> dict[str, list[str]]:
     return {path: sorted(kinds) for path, kinds in sorted(found.items())}
 
 
-def running(checked: check.Check) -> dict[str, Any]:
+def running(checked: fixture.Check) -> dict[str, Any]:
     """What it says while a system runs."""
     town = checked.system
     return {"answers": answers(town, checked.manifest), "metrics": metrics(town), "view": view(town)}
@@ -142,7 +142,7 @@ def metrics(town: system.System) -> dict[str, list[str]]:
 
 def view(town: system.System) -> dict[str, list[str]]:
     """Keys of `TIERCAST_SOCKET`."""
-    whole = json.loads(check.ask_view(town.directory("c2"), "view"))
+    whole = json.loads(check_0_1.ask_view(town.directory("c2"), "view"))
     whole["roles"] = list(whole["roles"].values())
     return _listed(keys(whole))
 

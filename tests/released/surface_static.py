@@ -21,7 +21,7 @@ from coordinator.cli import exits
 from coordinator.cli import main as cli
 from coordinator.host import settings
 
-CONTRACT = ("coordinator.role", "coordinator.effects", "coordinator.names")
+CONTRACT = ("coordinator.role", "coordinator.effects", "coordinator.names", "nodeagent.testing")
 GROUPS = ("nodeagent.roles", "tiercast.commands", "tiercast.server")
 
 

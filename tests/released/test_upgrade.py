@@ -10,10 +10,9 @@ import sys
 
 import pytest
 
-from tests.released import check, etcd, surface, surface_diff
+from tests.released import check, etcd, releases, surface, surface_diff
 
 TIERCAST = pathlib.Path(sys.executable).with_name("tiercast")
-RELEASED = json.loads((check.FOLDERS[0] / "surface.json").read_text(encoding="utf-8"))
 END_S = 30.0
 
 
@@ -47,4 +46,5 @@ def test_a_system_with_every_kind_of_object_opens_and_offers_callers_what_it_did
     code, out = run("surface", TIERCAST, tmp_path / "surface.json")
     assert code == 0, out
     now = json.loads((tmp_path / "surface.json").read_text(encoding="utf-8"))
-    assert not sorted(set(surface_diff.differences(RELEASED, now)))
+    for release in releases.ALL:
+        assert not sorted(set(surface_diff.differences(release.read("surface"), now))), release

@@ -155,7 +155,7 @@ def _example(info: inspect.Type, name: str, count: Iterator[int], above: tuple[t
     if isinstance(info, _LISTS):
         again = isinstance(info.item_type, inspect.StructType) and info.item_type.cls in above
         return [] if again else [_example(info.item_type, name, count, above)]
-    return _EXAMPLES[type(info)](name, next(count))
+    return _CONSTRAINED.get((type(info), name)) or _EXAMPLES[type(info)](name, next(count))
 
 
 def _null(info: inspect.Type) -> bool:
@@ -170,6 +170,13 @@ def _struct(info: inspect.StructType, count: Iterator[int], above: tuple[type, .
     return given if info.tag is None else {info.tag_field: info.tag, **given}
 
 
+_CONSTRAINED: dict[tuple[type[inspect.Type], str], Any] = {
+    (inspect.BytesType, "own"): bytes(range(16)),
+    (inspect.StrType, "stage_time"): "2m",
+    (inspect.StrType, "certificate"): "/certificate.pem",
+    (inspect.StrType, "certificate_key"): "/key.pem",
+}
+"""Values for the fields that accept only some values of their type."""
 _EXAMPLES: dict[type[inspect.Type], Callable[[str, int], Any]] = {
     inspect.AnyType: lambda name, number: {name: number},
     inspect.CustomType: lambda name, number: {name: number},

@@ -1,4 +1,4 @@
-"""Installs the program of the released commit, from this repository's history and the installed libraries.
+"""Installs the program of a released commit, from this repository's history and the installed libraries.
 
 Needs no network. `install` raises `LookupError` where the history does not contain that commit.
 """
@@ -12,11 +12,10 @@ import tarfile
 import tomllib
 import venv
 
-COMMIT = "648c739"
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 
 
-def install(place: pathlib.Path) -> pathlib.Path:
+def install(place: pathlib.Path, commit: str) -> pathlib.Path:
     """A `tiercast` command below `place` that runs the released source."""
     asked = [
         "git",
@@ -24,14 +23,15 @@ def install(place: pathlib.Path) -> pathlib.Path:
         str(ROOT),
         "archive",
         "--format=tar",
-        COMMIT,
+        commit,
         "coordinator",
         "nodeagent",
+        "bench",
         "pyproject.toml",
     ]
     archived = subprocess.run(asked, capture_output=True, check=False)
     if archived.returncode:
-        raise LookupError(f"the history has no commit {COMMIT}: {archived.stderr.decode().strip()}")
+        raise LookupError(f"the history has no commit {commit}: {archived.stderr.decode().strip()}")
     source, environment = place / "source", place / "venv"
     with tarfile.open(fileobj=io.BytesIO(archived.stdout)) as files:
         if hasattr(tarfile, "data_filter"):  # Python of Debian 12 has none

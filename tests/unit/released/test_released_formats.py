@@ -15,29 +15,40 @@ from msgspec import inspect
 
 import coordinator
 import nodeagent
-from tests.released import encodings, formats, registry
+from tests.released import encodings, formats, registry, releases
 
-FORMATS_SHA256 = "d793c3ec3018ff6fe641eb96f5f8753d0f6ce8df412895a6e6db098868f9e89e"
+FORMATS_SHA256 = {
+    releases.V0_1: "d793c3ec3018ff6fe641eb96f5f8753d0f6ce8df412895a6e6db098868f9e89e",
+    releases.V0_2: "365f5d755658f8d4baa80c7c6f46c2a0fd2e0a86d01e7cbecc22ec1405538b78",
+}
 """A released format changes only together with a migration and a test of that migration."""
-RELEASED, ADDITIONS = formats.released(), formats.additions()
+RELEASED = {release: formats.released(release) for release in releases.ALL}
+ADDITIONS = formats.additions()
 FORMATS = {one.name: one for one in registry.formats()}
 
 
-def test_the_description_of_the_released_formats_is_unchanged() -> None:
-    assert hashlib.sha256(formats.RELEASED.read_bytes()).hexdigest() == FORMATS_SHA256
+def each(part: str) -> list[tuple[releases.Release, str]]:
+    return [(release, name) for release in releases.ALL for name in sorted(RELEASED[release][part])]
 
 
-@pytest.mark.parametrize("name", sorted({*RELEASED["types"], *FORMATS}))
-def test_a_format_is_compatible_with_the_released_one(name: str) -> None:
+@pytest.mark.parametrize("release", releases.ALL, ids=str)
+def test_the_description_of_the_released_formats_is_unchanged(release: releases.Release) -> None:
+    digest = hashlib.sha256((release.folder / "formats.json").read_bytes()).hexdigest()
+    assert digest == FORMATS_SHA256[release]
+
+
+@pytest.mark.parametrize("name", sorted({*(name for _, name in each("types")), *FORMATS}))
+def test_a_format_is_compatible_with_every_release(name: str) -> None:
     assert name in FORMATS, "a released format is missing in tests/released/registry.py"
-    before = RELEASED["types"].get(name, {"lines": []})["lines"]
-    found = list(formats.differences(FORMATS[name], before, ADDITIONS.get(name, {})))
-    assert not found, "\n".join((f"{name}:", *found, formats.HOW_TO_ADD))
+    for release, frozen in RELEASED.items():
+        before = frozen["types"].get(name, {"lines": []})["lines"]
+        found = list(formats.differences(FORMATS[name], before, ADDITIONS.get(name, {})))
+        assert not found, "\n".join((f"{name}, compared with {release}:", *found, formats.HOW_TO_ADD))
 
 
-@pytest.mark.parametrize("name", sorted(RELEASED["types"]))
-def test_released_bytes_decode_and_encode_to_the_same_values(name: str) -> None:
-    known, row = FORMATS[name], RELEASED["types"][name]
+@pytest.mark.parametrize(("release", "name"), each("types"), ids=str)
+def test_released_bytes_decode_and_encode_to_the_same_values(release: releases.Release, name: str) -> None:
+    known, row = FORMATS[name], RELEASED[release]["types"][name]
     data, codec = bytes.fromhex(row["bytes"]), row["codec"]
     assert codec == known.codec
     if known.decoded:
@@ -47,17 +58,18 @@ def test_released_bytes_decode_and_encode_to_the_same_values(name: str) -> None:
         assert formats.recoded(data, partial, codec)
 
 
-def test_names_framing_and_signatures_are_those_of_the_released_version() -> None:
-    now = encodings.fixed()
-    changed = {name: now.get(name) for name, value in RELEASED["fixed"].items() if now.get(name) != value}
+@pytest.mark.parametrize("release", releases.ALL, ids=str)
+def test_names_framing_and_signatures_are_those_of_the_release(release: releases.Release) -> None:
+    now, fixed = encodings.fixed(), RELEASED[release]["fixed"]
+    changed = {name: now.get(name) for name, value in fixed.items() if now.get(name) != value}
     assert not changed, "missing or changed since the released version"
-    new = [name for name in now if name not in RELEASED["fixed"] and name not in ADDITIONS.get("fixed", {})]
+    new = [name for name in now if name not in fixed and name not in ADDITIONS.get("fixed", {})]
     assert not new, formats.HOW_TO_ADD
 
 
-@pytest.mark.parametrize("name", sorted(RELEASED["random"]))
-def test_released_bytes_with_a_random_part_decode(name: str) -> None:
-    assert encodings.DECODED[name](bytes.fromhex(RELEASED["random"][name]))
+@pytest.mark.parametrize(("release", "name"), each("random"), ids=str)
+def test_released_bytes_with_a_random_part_decode(release: releases.Release, name: str) -> None:
+    assert encodings.DECODED[name](bytes.fromhex(RELEASED[release]["random"][name]))
 
 
 # --- the registry is complete ---------------------------------------------------------------------------------------------

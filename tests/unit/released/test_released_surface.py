@@ -1,15 +1,16 @@
 """Each change of commands, API, document or role contract that breaks a caller is reported; additions are not."""
 
 import copy
-import json
+import pathlib
+import sys
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from tests.released import check, surface_diff
+from tests.released import releases, surface, surface_diff
 
-RELEASED = json.loads((check.FOLDERS[0] / "surface.json").read_text(encoding="utf-8"))
+RELEASED = releases.V0_1.read("surface")
 APPLY = RELEASED["commands"]["commands"]["apply"]
 CFG = "/api/admin/v1/cfg"
 
@@ -21,13 +22,13 @@ def reported(change: Callable[[Any], object]) -> list[str]:
     return sorted(set(surface_diff.differences(RELEASED, new)))
 
 
-def option(surface: Any, command: str, name: str) -> Any:
-    parameters = surface["commands"]["commands"][command]["parameters"]
+def option(described: Any, command: str, name: str) -> Any:
+    parameters = described["commands"]["commands"][command]["parameters"]
     return next(one for one in parameters if name in one["names"])
 
 
-def schema(surface: Any, name: str) -> Any:
-    return surface["openapi"]["components"]["schemas"][name]
+def schema(described: Any, name: str) -> Any:
+    return described["openapi"]["components"]["schemas"][name]
 
 
 @pytest.mark.parametrize(
@@ -61,6 +62,13 @@ def schema(surface: Any, name: str) -> Any:
 )
 def test_a_change_that_breaks_a_caller_is_reported(change: Callable[[Any], object], named: str) -> None:
     assert any(named in line for line in reported(change)), reported(change)
+
+
+def test_commands_routes_schema_and_role_contract_of_every_release_are_still_offered() -> None:
+    declared = surface.static(str(pathlib.Path(sys.executable).with_name("tiercast")))
+    for release in releases.ALL:
+        frozen = release.read("surface")
+        assert not sorted(set(surface_diff.differences(frozen, frozen | declared))), release
 
 
 def test_additions_are_compatible() -> None:

@@ -1,4 +1,4 @@
-"""Programs written against commit 648c739 import modules by the names that it had."""
+"""Programs written against a release import modules, classes and functions by the names that it had."""
 
 import importlib
 import pathlib
@@ -9,8 +9,9 @@ import pytest
 
 from coordinator import renamed
 from coordinator.cli import session
+from tests.released import python_names, releases
 
-RELEASED = (pathlib.Path(__file__).parent / "released_modules.txt").read_text(encoding="utf-8").split()
+RELEASED = sorted({name for release in releases.ALL for name in python_names.modules(release)})
 
 
 def test_every_released_module_is_a_file_or_has_a_line_in_the_table():
@@ -24,6 +25,16 @@ def test_every_released_module_is_a_file_or_has_a_line_in_the_table():
         and not (root / name.replace(".", "/")).is_dir()
     ]
     assert not gone
+
+
+def test_every_public_class_and_function_of_0_2_0_can_be_imported():
+    missing = python_names.missing()
+    assert not missing, "\n".join((*missing, python_names.HOW_TO_KEEP))
+
+
+def test_every_former_attribute_is_the_current_object():
+    for former, current in renamed.ATTRIBUTES.items():
+        assert python_names.find(former) is python_names.find(current) is not None, former
 
 
 def test_every_line_of_the_table_leads_to_a_module():

@@ -1,6 +1,5 @@
 """Parameters of the role types that come with a node."""
 
-import json
 import re
 from typing import Any
 
@@ -100,9 +99,7 @@ def test_both_types_are_found_by_entry_point_and_have_a_schema() -> None:
 
 
 def test_every_parameter_that_the_first_release_does_not_know_says_since_when() -> None:
-    released = json.loads(formats.RELEASED.read_text(encoding="utf-8"))["types"]["parameters of process"][
-        "lines"
-    ]
+    released = formats.released()["types"]["parameters of process"]["lines"]
     known = {line.split(":")[0].split(".")[1] for line in released if line.startswith(".")}
     newer = {name for names in process_params.SINCE.values() for name in names}
     fields = {one.name for one in msgspec.structs.fields(process_params.ProcessParams)}

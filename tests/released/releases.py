@@ -1,0 +1,28 @@
+"""The released versions. Each has a folder, named after its commit, with everything that was frozen for it."""
+
+import json
+import pathlib
+from typing import Any, NamedTuple
+
+HERE = pathlib.Path(__file__).resolve().parent
+
+
+class Release(NamedTuple):
+    version: str
+    commit: str
+
+    @property
+    def folder(self) -> pathlib.Path:
+        return HERE / self.commit
+
+    def read(self, name: str) -> Any:
+        """Return the content of the frozen file `NAME.json`."""
+        return json.loads((self.folder / f"{name}.json").read_text(encoding="utf-8"))
+
+    def __str__(self) -> str:
+        return self.version
+
+
+V0_1 = Release("0.1.0", "648c739")
+V0_2 = Release("0.2.0", "60150e8")
+ALL = (V0_1, V0_2)
