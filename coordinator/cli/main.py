@@ -17,6 +17,7 @@ import msgspec
 from coordinator import errors
 from coordinator.cli import exits, session, streams
 from coordinator.cli.http import api_client
+from coordinator.host import compatibility
 from coordinator.support import redaction
 
 if TYPE_CHECKING:
@@ -229,6 +230,7 @@ def main() -> NoReturn:
 def run(arguments: Sequence[str], shown: session.Session) -> int:
     """Run one command; returns its exit code."""
     try:
+        shown.compatible = compatibility.requested(shown.environment)
         returned = root.main(list(arguments), prog_name="tiercast", standalone_mode=False, obj=shown)
     except click.Abort:
         shown.message("interrupted")
@@ -250,6 +252,12 @@ def run(arguments: Sequence[str], shown: session.Session) -> int:
         return _broke(shown, several)
     except Exception as bug:  # noqa: BLE001 the last line: whatever it is, it ends in a sentence and an exit code
         return _broke(shown, bug)
+    return _exit_code(returned, shown)
+
+
+def _exit_code(returned: object, shown: session.Session) -> int:
+    if returned == exits.Exit.SUPERSEDED and shown.compatible:
+        return exits.Exit.CONFLICT
     return int(returned) if isinstance(returned, int) else exits.Exit.OK
 
 

@@ -63,6 +63,8 @@ class Session:
         self.named = ""
         """Of `--server`, where it may be a server of the system or the address of one."""
         self.context = ""
+        self.compatible = False
+        """Whether to behave like release 0.1.0: the environment asks for it, or the system has responded in that mode."""
         self._out = out
         self._talk = talk
         self._connect = connect
@@ -168,7 +170,7 @@ class Session:
 
     def client(self, system: contexts.Context | None = None) -> api_client.Client:
         """The client for `system`, or for the one named by option, variable or context. Raises `UsageError`."""
-        return _Noting(self._connect(system or self.system()), self.message, self.learn)
+        return _Noting(self._connect(system or self.system()), self)
 
     def learn(self, url: str) -> None:
         """Add an address to the context, where the system answers from now on."""
@@ -229,12 +231,10 @@ class Session:
 class _Noting:
     """Wraps a client and reports once when an answer is not current."""
 
-    def __init__(
-        self, client: api_client.Client, report: Callable[[str], None], moved: Callable[[str], None]
-    ) -> None:
+    def __init__(self, client: api_client.Client, session: Session) -> None:
         self._client = client
-        self._moved: Callable[[str], None] | None = moved
-        self._message = report
+        self._session = session
+        self._moved: Callable[[str], None] | None = session.learn
         self._reported = False
 
     @property
@@ -243,6 +243,7 @@ class _Noting:
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
         answer = self._client.call(ask)
+        self._session.compatible |= answer.compatible
         if answer.moved and self._moved is not None:
             self._moved(answer.moved)
             self._moved = None
@@ -251,7 +252,9 @@ class _Noting:
             version, _, age = answer.as_of.partition(", ")
             revision = version.partition(".")[2] or "unknown"
             ago = durations.written(float(age)) if _SECONDS.fullmatch(age) else "some time"
-            self._message(f"no coordinator (MIC) answers now: this is as of revision {revision}, {ago} ago")
+            self._session.message(
+                f"no coordinator (MIC) answers now: this is as of revision {revision}, {ago} ago"
+            )
         return answer
 
     def follow(self, ask: api_client.Ask) -> Iterator[bytes]:

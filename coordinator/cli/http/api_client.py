@@ -73,6 +73,8 @@ class Answer(msgspec.Struct, frozen=True):
     """The server that answered."""
     moved: str = ""
     """The present address of that server, where it was asked at a former one."""
+    compatible: bool = False
+    """Whether that server is in the compatibility mode."""
 
     def as_(self, shape: type[_Shape]) -> _Shape:
         """Decode the body. Raises `ProtocolError`."""

@@ -16,7 +16,7 @@ import msgspec
 from coordinator import effects, errors, limits
 from coordinator.cli.http import api_client, retry
 from coordinator.host import clock as clocks
-from coordinator.host import contexts
+from coordinator.host import compatibility, contexts
 from coordinator.support import endpoints, redaction
 
 CONNECT_S = 5.0
@@ -121,7 +121,8 @@ class HttpsClient:
             raise errors.ProtocolError(f"the answer is too large (have {ANSWER_BYTES} bytes)")
         answer = api_client.answered(response.status, body, response.headers.get(api_client.AS_OF, ""))
         moved = self._learned(response.headers.get(api_client.MOVED, ""))
-        return msgspec.structs.replace(answer, place=_place(connection), moved=moved)
+        compatible = response.headers.get(compatibility.HEADER) == compatibility.MODE
+        return msgspec.structs.replace(answer, place=_place(connection), moved=moved, compatible=compatible)
 
     def _learned(self, moved: str) -> str:
         """Ask at the present address from here on, too; empty where `moved` is none."""

@@ -1,7 +1,7 @@
-"""What a change takes away, as one number that a person can say beforehand.
+"""Counts what a change removes, as one number that the user can state in advance with `--allow-removals`.
 
-A server counts once with all its roles, a role that stops on a server that stays counts once, and so does a site without
-servers. Law: a change that takes nothing away counts 0; one that takes the whole system away counts at least its servers.
+A server counts once, with all its roles. A role that stops on a remaining server counts once, and so does a site without
+servers. A change that removes nothing counts 0, and one that removes the whole system counts at least its servers.
 """
 
 from collections.abc import Mapping
@@ -11,35 +11,33 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.config import model, topology
 from coordinator.config.changes import diff
+from coordinator.support import wording
 
 UNSAID = -1
-"""What a program sends that does not ask for the number: only most of a large system is refused."""
+"""The default of the API: a change is rejected only if it removes most of a large system."""
 NO_SITE = -2
-"""No number was said to a program that asks for it: no site goes either."""
+"""The default of the command line: a change is also rejected if it removes a whole site."""
+UNGUARDED = -3
+"""No change is rejected. Release 0.2.0 treats this value like `UNSAID`."""
 
 
 class Removals(msgspec.Struct, frozen=True):
-    """Of one change."""
+    """What one change removes."""
 
     sites: tuple[names.SiteName, ...] = ()
     servers: int = 0
     roles: int = 0
-    """Those that stop on servers that stay."""
+    """The roles that stop on remaining servers."""
     count: int = 0
     most: bool = False
-    """Most of a large system goes, so that the number must be said."""
+    """Whether the change removes most of a large system."""
 
     def __str__(self) -> str:
-        """`the site north, 5 servers and 2 roles`."""
-        sites = ", ".join(self.sites[:5]) + (
-            f" and {len(self.sites) - 5} more" if len(self.sites) > 5 else ""
-        )
+        """Return a phrase such as `the site north, 5 servers and 2 roles`."""
+        sites = wording.listing(self.sites, 5)
         parts = [f"{'the site' if len(self.sites) == 1 else 'the sites'} {sites}"] if sites else []
-        parts += [
-            f"{number} {thing if number == 1 else thing + 's'}"
-            for number, thing in ((self.servers, "server"), (self.roles, "role"))
-            if number
-        ]
+        counts = ((self.servers, "server"), (self.roles, "role"))
+        parts += [wording.count(number, noun) for number, noun in counts if number]
         return " and ".join([", ".join(parts[:-1]), parts[-1]] if len(parts) > 1 else parts)
 
 
@@ -79,9 +77,14 @@ def _most(fewer: int, before: int) -> bool:
     return fewer > max(limits.REMOVALS_UNSAID, before // 2)
 
 
-def check(gone: Removals, allowed: int) -> None:
-    """`allowed` is the number that was said, `UNSAID` or `NO_SITE`. Raises `RefusedError` where more goes."""
+def check(gone: Removals, allowed: int, *, waived: bool = False) -> None:
+    """Raise `RefusedError` if the change removes more than `allowed`, which is a number or one of the constants above.
+
+    `waived` turns the defaults off, for a rollback and in the compatibility mode. A stated number always applies.
+    """
     unsaid = allowed < 0
+    if allowed == UNGUARDED or (unsaid and waived):
+        return
     if gone.count <= allowed or (unsaid and not (gone.most or (allowed == NO_SITE and gone.sites))):
         return
     what = "most of the system" if gone.most else "a whole site"

@@ -253,7 +253,7 @@ async def permitted(
     if made.verdict == "refused":
         raise RuledOutError(made.refusals)
     if not caller.entry.local:  # there the plan is seen, and that is enough
-        removal_guard.check(made.removals, wish.allow_removals)
+        removal_guard.check(made.removals, wish.allow_removals, waived=wish.back or ctx.compatible)
     return made
 
 
@@ -391,7 +391,15 @@ def _signed(
     version = names.Version(past.version.generation, made.revision)
     rollout_id = wish.rollout or new_rollout(ctx, version.revision)
     pointer = objects.Pointer(version.revision, ready.digest)
-    moved = objects.Target(version.generation, target.content.seq + 1, pointer, None, rollout_id, held.term)
+    moved = objects.Target(
+        version.generation,
+        target.content.seq + 1,
+        pointer,
+        None,
+        rollout_id,
+        held.term,
+        compatible=target.content.compatible,
+    )
     if wish.confirm_s:
         before = objects.Pointer(past.version.revision, past.content.digest, len(past.body))
         moved = msgspec.structs.replace(moved, unconfirmed=objects.Unconfirmed(before, wish.confirm_s))

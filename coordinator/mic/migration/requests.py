@@ -215,7 +215,7 @@ async def _begin(
             return base.Applied(past.version, ready.digest, past.rollout, True)
         made = await config_apply.planned(ctx, caller, ready, back=wish.back)
         if not caller.entry.local:
-            removal_guard.check(made.removals, wish.allow_removals)
+            removal_guard.check(made.removals, wish.allow_removals, waived=wish.back or ctx.compatible)
         told = await views.page(ctx, way, full=False)
         if wish.dry_run:
             return base.Applied(past.version, ready.digest, "", False, plan_text=told.text)

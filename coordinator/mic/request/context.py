@@ -61,6 +61,8 @@ class Dependencies(msgspec.Struct, frozen=True):
     clock: effects.Clock
     random: effects.Random
     password_cost: passwords.Cost = passwords.Cost()
+    server_compatible: Callable[[], bool] = lambda: False
+    """Returns whether this server is in the compatibility mode, which its environment can turn on."""
 
 
 class Caller(msgspec.Struct, frozen=True):
@@ -289,6 +291,12 @@ class RequestContext:
         }
 
     # --- changes --------------------------------------------------------------------------------------------------
+
+    @property
+    def compatible(self) -> bool:
+        """Whether the coordinator behaves like release 0.1.0; see `host.compatibility`."""
+        target = self.state.content.target
+        return (target is not None and target.content.compatible) or self.deps.server_compatible()
 
     def may_change(self) -> leadership.Office:
         """Raises `NeedsRecoveryError`, `NoCoordinatorError`."""

@@ -63,10 +63,17 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     unconfirmed: Unconfirmed | None = None
     record: bytes = b""
     """sha256 of the signed record of the active revision; `signed_revision` sets and reads it."""
+    compatible: bool = False
+    """Whether the system is in the compatibility mode (`host.compatibility`). Every next target inherits the value."""
 
     @property
     def serial(self) -> names.Serial:
         return names.Serial(self.generation, self.seq)
+
+    @property
+    def published_mode(self) -> bool | None:
+        """Return `compatible`, or None for a target of release 0.1.0, the only one that leaves `record` empty."""
+        return self.compatible if self.record else None
 
     @property
     def version(self) -> names.Version:

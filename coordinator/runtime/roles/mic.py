@@ -16,7 +16,7 @@ from coordinator import errors, limits, names, role
 from coordinator.apitypes import base
 from coordinator.config import core_params
 from coordinator.hop import driver, enrollment, former_addresses
-from coordinator.host import disk, logs, role_types, settings
+from coordinator.host import compatibility, disk, logs, role_types, settings
 from coordinator.mic import passing_on, service, standby, startup
 from coordinator.mic.members import prepare
 from coordinator.mic.people import login
@@ -319,6 +319,7 @@ class MicRole:
             role_types.load,
             context.clock,
             context.random,
+            server_compatible=lambda: compatibility.on_server(context.server_directory),
         )
         served = await startup.open_mic(means, store, _memory(here, context))
         served.ctx.before = self._office.until

@@ -15,7 +15,7 @@ from coordinator import errors, role
 from coordinator.api.http import answer_cache, server
 from coordinator.config import core_params
 from coordinator.hop import former_addresses, mic_client
-from coordinator.host import logs, metrics, settings
+from coordinator.host import compatibility, logs, metrics, settings
 from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, server_state
 from coordinator.runtime import former_addresses as runtime_former
@@ -92,6 +92,7 @@ class WsRole:
             admin=self._params.admin or _on_master_site(context),
         )
         app.on_response_prepare.append(self._tell_present_address)
+        app.on_response_prepare.append(self._add_compatibility_header)
         self._look_at_own()
         self._tls = tls.https_context(pair.certificate, pair.key)
         self._ends.labels("cluster").set(pair.span[1])
@@ -106,6 +107,10 @@ class WsRole:
     async def _listen_at(self, address: str) -> former_addresses.Listener:
         assert self._runner is not None
         return await server.also(self._runner, address, self._params.port, self._tls)
+
+    async def _add_compatibility_header(self, _request: web.Request, response: web.StreamResponse) -> None:
+        if compatibility.on_server(self._context.server_directory):
+            response.headers[compatibility.HEADER] = compatibility.MODE
 
     async def _tell_present_address(self, request: web.Request, response: web.StreamResponse) -> None:
         """Name the present address in answers at a former one."""

@@ -311,7 +311,8 @@ def _puts(ground: handover.StoreEnv, here: server_state.Home, result: Found) -> 
     signed = mirror.SignedRecord(signer.sign(objects.Kind.RECORD, objects.encode(record)), record)
     rollout = names.RolloutId(f"r{version.revision}-{ground.random.token(ROLLOUT_BYTES)}")
     pointer = objects.Pointer(version.revision, old.digest)
-    target = objects.Target(version.generation, 1, pointer, None, rollout, 0)
+    compatible = best.content.target is not None and best.content.target.content.published_mode is not False
+    target = objects.Target(version.generation, 1, pointer, None, rollout, 0, compatible=compatible)
     expanded = expansion.expand(model.decode(best.body))
     made = records.Rollout(
         rollout,

@@ -34,7 +34,10 @@ SINCE = "tiercast diff --full"
 """Compares the active revision with the one before."""
 _AGAIN = frozenset({"unknown_outcome", "unreachable", "lost", "no_coordinator", "no_quorum", "busy"})
 
-_UNSAID = {"allow_removals": (removal_guard.NO_SITE, removal_guard.UNSAID), "at_once": (True,)}
+_UNSAID = {
+    "allow_removals": (removal_guard.NO_SITE, removal_guard.UNSAID, removal_guard.UNGUARDED),
+    "at_once": (True,),
+}
 """Fields that an older system may do without, and what they are where nothing is lost by it."""
 
 
@@ -57,6 +60,8 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
         """How much may go; without a number, no site. A dry run shows what would go."""
         if self.allow_removals is not None:
             return self.allow_removals
+        if session.current().compatible:
+            return removal_guard.UNGUARDED
         return removal_guard.UNSAID if self.dry_run else removal_guard.NO_SITE
 
 
@@ -165,6 +170,8 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     client = shown.client()
     active, before = _active_and(shown, client, to)
     whole = f"tiercast diff {active.version.revision} {before} --full"
+    if choice.allow_removals is None:  # going back to a revision that already ran is not a forgotten file
+        choice = msgspec.structs.replace(choice, allow_removals=removal_guard.UNGUARDED)
     planned = None
     if not choice.yes and not choice.dry_run:
         named = sources.Named(revision=before)
@@ -395,7 +402,8 @@ class Change:
     def _unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """The document is active already: what counts is how its rollout stands."""
         line = f"unchanged: revision {applied.version.revision} is this document already"
-        if self._choice.dry_run or self._choice.level is rollout_wait.Level.NONE or not applied.rollout:
+        waits = self._choice.level is not rollout_wait.Level.NONE and not self._shown.compatible
+        if self._choice.dry_run or not waits or not applied.rollout:
             return self._without(answer, line)
         return self._awaited(answer, applied, f"{line}; ")
 

@@ -66,7 +66,7 @@ def get(key: str, limit: int | None, rev: int | None, form: str, *, prefix: bool
         shown.say("\n".join(entry.name for entry in result)) if result else None
     elif form == "value" or (form == "plain" and not prefix):
         for item in result:
-            shown.data(item.data, alone=form == "value" and not prefix)
+            shown.data(item.data, alone=form == "value" and not prefix and not shown.compatible)
     else:
         shown.say_coloured(
             printing.table(("KEY", "VALUE", "REVISION", "VERSION", "LEASE"), [*map(_row, result)])
