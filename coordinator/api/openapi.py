@@ -1,4 +1,4 @@
-"""The OpenAPI 3.1 document, generated from the table of routes."""
+"""Generates the OpenAPI 3.1 document from the route table."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -10,34 +10,34 @@ from coordinator.apitypes import routes
 
 _REFERENCES = "#/components/schemas/{name}"
 _ABOUT_QUERY = {
-    "name": "Name of the file, for findings, where the body is the document itself.",
-    "message": "Reason, for the history.",
-    "dry_run": "Check and answer without changing anything.",
-    "if_revision": "Only if this is the active revision.",
-    "index": "Answer once the answer's index is above this.",
-    "by_site": "Counts of every site of the active rollout too.",
-    "full": "The text names everything, not only the first of many.",
-    "after": "What comes after this: what `next` said, or the id of an event.",
-    "server": "Only this server.",
-    "type": "Only this role type.",
-    "wait": "At most so long, such as 20s.",
-    "site": "Only this site.",
-    "not_converged": "Only servers that have not converged.",
-    "details": "Servers by name, not only counts.",
-    "before": "Revisions below this one.",
+    "name": "The file name to use in validation errors, if the body is the document itself.",
+    "message": "The reason for the change, which is recorded in the history.",
+    "dry_run": "Validate the request without changing anything.",
+    "if_revision": "Make the change only if this is the active revision.",
+    "index": "Wait until the response's index is greater than this value.",
+    "by_site": "Include the counts of each site for the active rollout.",
+    "full": "List every item in the text instead of shortening long lists.",
+    "after": "Continue after this position: the `next` value of the previous page, or the id of an event.",
+    "server": "Return only results for this server.",
+    "type": "Return only roles of this type.",
+    "wait": "The maximum time to wait, such as 20s.",
+    "site": "Return only results for this site.",
+    "not_converged": "Return only servers that have not converged.",
+    "details": "List the servers by name in addition to the counts.",
+    "before": "Return only entries before this number.",
     "limit": "Maximum number.",
-    "key": "A key; one that does not begin with / stands below /kv/.",
-    "prefix": "Every key that starts with it.",
-    "revision": "Of the store: as of it, or from it on.",
+    "key": "The key. A key that does not start with / is relative to /kv/.",
+    "prefix": "Treat the key as a prefix.",
+    "revision": "The store revision at which to read, or from which to watch.",
     "keys_only": "No values.",
-    "encoding": "base64, where keys and values are no text.",
-    "domain": "Only this domain.",
-    "person": "Only this account.",
-    "oldest_first": "Oldest first, above `after`; else newest first, below `before`.",
-    "since": "Not older than this: seconds since 1970.",
-    "who": "Only this account, by its name in the audit.",
-    "verb": "Only this verb, such as cfg.apply.",
-    "outcome": "ok, refused (whatever is not ok), or a code.",
+    "encoding": "Set to base64 if keys or values are binary.",
+    "domain": "Return only results for this domain.",
+    "person": "Return only results for this account.",
+    "oldest_first": "Return the entries after `after`, oldest first. By default, the entries before `before` are returned, newest first.",
+    "since": "Return only entries from this time on, as Unix time in seconds.",
+    "who": "Return only entries of this account, as it is named in the audit log.",
+    "verb": "Return only entries of this operation, such as cfg.apply.",
+    "outcome": "Return only entries with this outcome: `ok`, `refused` (any outcome except ok), or an error code.",
 }
 
 
@@ -52,7 +52,7 @@ _QUERY: dict[str, dict[str, Any]] = {
 }  # fmt: skip
 _HEADERS: dict[str, dict[str, Any]] = {
     "Idempotency-Key": {
-        "description": "Makes a repetition harmless: the same key and content get the first answer.",
+        "description": "Makes retries safe. A repeated request with the same key and content receives the original response.",
         "schema": {"type": "string", "pattern": r"^[\x21-\x7e]{1,128}$"},
     },
     "If-Match": {
@@ -62,7 +62,7 @@ _HEADERS: dict[str, dict[str, Any]] = {
     "Last-Event-ID": {"description": "Continue after this event.", "schema": _TEXT},
 }
 _AS_OF = {
-    "description": "Only while no coordinator answers: `<generation>.<revision>, <seconds ago>` of this answer.",
+    "description": "Present if no coordinator is reachable and the response comes from the cache: `<generation>.<revision>, <age in seconds>`.",
     "schema": _TEXT,
 }
 _Known = dict[type[msgspec.Struct], dict[str, Any]]
@@ -78,7 +78,7 @@ def document() -> dict[str, Any]:
     paths: dict[str, dict[str, Any]] = {}
     for route in routes.ROUTES:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, known)
-    good = {"200": {"description": "As the summary says."}}
+    good = {"200": {"description": "The request succeeded."}}
     for path, summary in routes.OPEN.items():
         paths[path] = {"get": {"summary": summary, "security": [], "responses": good}}
     for (method, path), page in routes.PAGES.items():
@@ -161,12 +161,15 @@ def _content(route: routes.Route, takes: dict[str, Any]) -> dict[str, Any]:
 
 def _responses(route: routes.Route, known: _Known) -> dict[str, Any]:
     kind = "text/event-stream" if route.streams else "application/json"
-    good = {"description": "As the summary says.", "content": {kind: {"schema": known[route.answer]}}}
+    good = {"description": "The request succeeded.", "content": {kind: {"schema": known[route.answer]}}}
     if route.cached:
         good["headers"] = {"Tiercast-As-Of": _AS_OF}
     responses: dict[str, Any] = {str(route.success): good}
     if route.success == 202:
-        responses["200"] = {**good, "description": "Nothing changes, or nothing was to be changed."}
+        responses["200"] = {
+            **good,
+            "description": "The request was a dry run, or there was nothing to change.",
+        }
     return {**responses, **_problems(route.problems, known)}
 
 

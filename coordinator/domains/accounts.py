@@ -1,9 +1,8 @@
-"""Accounts of people and programs and their tokens, as stored; and the account that a token belongs to.
+"""Defines the stored records of accounts and tokens, and finds the account that a token belongs to.
 
-Accounts are below `/domains/people/<domain>/<name>`, tokens below `/domains/tokens/<id>`. Laws: only the hash of a
-token is stored, and a request without a valid token has no account; a token never allows more than its account may do
-at present: a change or removal of an account changes or removes its tokens in the same transaction, so that one read
-is enough to authenticate.
+Accounts are stored under `/domains/people/<domain>/<name>`, and tokens under `/domains/tokens/<id>`. Only the
+hash of a token is stored. A token never allows more than its account currently does: changing or removing an
+account updates its tokens in the same transaction, so one read is enough to authenticate a request.
 """
 
 import enum
@@ -24,7 +23,7 @@ Scopes = tuple[scopes.Scope, ...]
 
 
 class Rank(enum.IntEnum):
-    """The rights of an account; each rank includes the one before."""
+    """The role of an account. Each rank includes the rights of the ranks below it."""
 
     VIEWER = 1
     OPERATOR = 2
@@ -36,12 +35,12 @@ class Rank(enum.IntEnum):
 
 
 def rank(word: str) -> Rank:
-    """Raises `UsageError`."""
+    """Parse the name of a rank. Raises `UsageError`."""
     for rank in Rank:
         if rank.word == word:
             return rank
     have = ", ".join(item.word for item in Rank)
-    raise errors.UsageError(f"there is no such role of a person (got {word[:40]!r}, have {have})")
+    raise errors.UsageError(f"unknown user role {word[:40]!r}; the roles are {have}")
 
 
 class Person(msgspec.Struct, frozen=True):
@@ -54,11 +53,11 @@ class Person(msgspec.Struct, frozen=True):
     """Public id of the token."""
     domain: str = ""
     scopes: Scopes = ()
-    """Scopes of the token; without any, it allows all that the rank does."""
+    """The token's scopes. A token without scopes has all rights of its rank."""
     first: bool = False
     """Authenticated by the one-time secret of `server init`, before there is an account."""
     expires: float = 0.0
-    """Expiry of the token, wall-clock seconds; 0: never."""
+    """When the token expires, as Unix time, or 0 if it never expires."""
 
     def called(self, master: str) -> str:
         """The unique name; accounts of the master domain omit the domain."""
@@ -66,28 +65,28 @@ class Person(msgspec.Struct, frozen=True):
 
 
 NOBODY = Person("", Rank.VIEWER, "")
-"""The account of MIC's own actions, and of unauthenticated callers."""
+"""The account of the coordinator's own actions and of unauthenticated callers."""
 
 
 def called(name: str, domain: str, master: str) -> str:
-    """A name, with the domain where it is not the master domain."""
+    """Return the name, followed by the domain unless that is the master domain."""
     return name if domain in {master, ""} else f"{name}@{domain}"
 
 
 class PersonRecord(msgspec.Struct, frozen=True, array_like=True):
-    """The stored record of a person or a program."""
+    """The stored account of a user or a program."""
 
     domain: str
     name: str
     rank: Rank
     password: str = ""
-    """From `trust.passwords`; empty where the account has only tokens."""
+    """The password hash from `trust.passwords`, or an empty string if the account has only tokens."""
     note: str = ""
     made: float = 0.0
     """Creation time, wall-clock seconds."""
     by: str = ""
     request: str = ""
-    """The request's id, by which a repetition is detected."""
+    """The id of the request that created the account, which is used to detect a retry."""
 
     @property
     def key(self) -> bytes:
@@ -98,7 +97,7 @@ class Kind(enum.StrEnum):
     """The purpose of a token."""
 
     FIRST = "first"
-    """Made by `server init`: an administrator's until the first login."""
+    """The token that `server init` creates. It has administrator rights until the first login."""
     LOGIN = "login"
     API = "api"
 
@@ -110,26 +109,26 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     digest: str
     name: str
     rank: Rank
-    """The rank that it allows at present."""
+    """The rank that the token currently grants."""
     made: float
     """Creation time, wall-clock seconds."""
     domain: str = ""
     kind: Kind = Kind.FIRST
     expires: float = 0.0
-    """Wall-clock seconds; 0: never."""
+    """When the token expires, as Unix time, or 0 if it never expires."""
     scopes: Scopes = ()
     note: str = ""
     by: str = ""
     request: str = ""
     cap: Rank = Rank.ADMINISTRATOR
-    """The maximum rank, also if the account gets a higher one."""
+    """The highest rank that the token can have, even if its account is promoted."""
 
     @property
     def key(self) -> bytes:
         return token_key(self.id)
 
     def of(self, rank: Rank) -> "TokenRecord":
-        """The record after its account gets this rank."""
+        """Return the token's record after its account has been given this rank."""
         return msgspec.structs.replace(self, rank=min(self.cap, rank))
 
     def expired(self, wall: float) -> bool:
@@ -182,11 +181,14 @@ def first_administrator(token: tokens.Token, wall: float, master: str) -> TokenR
 async def authenticate(
     store: port.Store, text: str, wall: float, fallback: TokenRecord | None = None
 ) -> Person:
-    """The account of a token; `fallback` applies where the store has no token at all. Raises `UnauthenticatedError`."""
+    """Return the account that a token belongs to. `fallback` is used only if the store contains no tokens at all.
+    Raises `UnauthenticatedError`.
+    """
     identifier = tokens.identifier(text)
     if identifier is None:
         raise errors.UnauthenticatedError(
-            "no token, or none of ours", hint="tiercast login, or name a context"
+            "the request has no valid Tiercast token",
+            hint="run `tiercast login`, or select a context with --context",
         )
     record = await _token(store, identifier, fallback)
     if record is None or record.id != identifier or not tokens.matches(text, record.digest):
@@ -195,7 +197,7 @@ async def authenticate(
 
 
 async def of_certificate(store: port.Store, identifier: str, wall: float) -> Person:
-    """Whose token it is that a certificate stands for. Raises `UnauthenticatedError`."""
+    """Return the account of the token that a client certificate represents. Raises `UnauthenticatedError`."""
     record = await _token(store, identifier, None)
     if record is None:
         raise _unknown()
@@ -204,16 +206,16 @@ async def of_certificate(store: port.Store, identifier: str, wall: float) -> Per
 
 def _unknown() -> errors.UnauthenticatedError:
     return errors.UnauthenticatedError(
-        "this token is not known, or was revoked",
-        hint="tiercast login, or ask an administrator for a new one",
+        "this token is unknown or was revoked",
+        hint="run `tiercast login`, or ask an administrator for a new token",
     )
 
 
 def _person(record: TokenRecord, wall: float) -> Person:
-    """Raises `UnauthenticatedError`."""
+    """Return the account of a token. Raises `UnauthenticatedError` if the token has expired."""
     if record.expired(wall):
         raise errors.UnauthenticatedError(
-            "this token has expired", hint="tiercast login, or ask an administrator for a new one"
+            "this token has expired", hint="run `tiercast login`, or ask an administrator for a new token"
         )
     first = record.kind is Kind.FIRST
     return Person(record.name, record.rank, record.id, record.domain, record.scopes, first, record.expires)

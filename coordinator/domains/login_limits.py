@@ -1,10 +1,11 @@
-"""Limits password attempts: per source, per account from one source, and per account from all other sources.
+"""Limits password attempts per source address, per account and source, and per account across all sources.
 
-Pure: token buckets; each attempt is charged before it is made and refunded if it succeeds. MIC saves the charges and
-passes them to its successor (`kept`, `restore`), so that a change of MIC does not reset the limits. Laws: attempts
-from one source do not lock out an account for other sources (the bucket for all sources refills faster than one
-source can empty it), and at a source with a recent successful login, attempts from elsewhere do not count at all;
-memory is bounded, and the least recently used entry is removed first.
+The limits are token buckets, and the module does no I/O. Each attempt is charged in advance and refunded if it
+succeeds. The coordinator saves the buckets for the next leader (`kept`, `restore`).
+
+One source cannot lock an account out for other sources, because the shared bucket refills faster than one source
+can drain it. At a source with a recent successful login, attempts from other sources do not count at all. Memory
+use is limited: the least recently used entry is evicted first.
 """
 
 import collections
@@ -18,19 +19,21 @@ from coordinator.support import rate_limit
 OF_SOURCE = rate_limit.Pace(limits.TRIES_OF_SOURCE, limits.TRY_OF_SOURCE_S)
 OF_ACCOUNT_HERE = rate_limit.Pace(limits.TRIES_AT_ACCOUNT, limits.TRY_AT_ACCOUNT_S)
 OF_ACCOUNT = rate_limit.Pace(limits.TRIES_AT_ACCOUNT_ALL, limits.TRY_AT_ACCOUNT_ALL_S)
-"""From all sources together; burst and rate are above `OF_ACCOUNT_HERE`, so that one or two sources cannot empty it."""
+"""The limit for one account across all sources. It is higher than `OF_ACCOUNT_HERE`, so that one or two sources
+cannot exhaust it.
+"""
 
 _Key = tuple[str, ...]
 _PACES = {"source": OF_SOURCE, "here": OF_ACCOUNT_HERE, "account": OF_ACCOUNT}
-"""By the first part of a bucket's key."""
+"""The limit for each kind of bucket, by the first part of the bucket's key."""
 KEPT_MOST = 1000  # of each kind, at most 250 bytes each, so that they fit one small value of the store
 
 
 class Kept(msgspec.Struct, frozen=True, array_like=True):
-    """The state that is passed to the next MIC."""
+    """The state that is passed to the next leader."""
 
     spent: tuple[tuple[_Key, float], ...] = ()
-    """Charges not regained yet, those with the longest wait first."""
+    """The charges that have not expired yet, starting with the longest wait."""
     entered: tuple[_Key, ...] = ()
 
 
@@ -42,10 +45,12 @@ class Tries:
         self._tries = rate_limit.Buckets(kept)
         self._entered: collections.OrderedDict[_Key, None] = collections.OrderedDict()
         self.marks = 0
-        """Rises with every failed attempt, and with every first login at a source."""
+        """A counter that increases with every failed attempt and with every first login from a source."""
 
     def take(self, account: str, source: str, now: float) -> float:
-        """Charge one attempt and return 0; else return the seconds until the next one, without a charge."""
+        """Charge one attempt and return 0. If the limit is reached, charge nothing and return the seconds until
+        the next attempt is allowed.
+        """
         buckets = self._buckets(account, place(source))
         wait_s = max(self._tries.look(key, pace, now).wait_s for key, pace in buckets)
         if wait_s > 0:
@@ -93,8 +98,8 @@ class Tries:
 
 
 def place(source: str) -> str:
-    """The source of an address: IPv6 addresses of one 64-bit network count as one, because one person may have them
-    all.
+    """Return the source that an address counts as. All IPv6 addresses of a /64 network are one source, because
+    one user may control them all.
     """
     try:
         address = ipaddress.ip_address(source.partition("%")[0])

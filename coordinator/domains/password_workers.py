@@ -1,7 +1,7 @@
-"""Hashes and compares passwords in worker threads, few at once, with a bounded queue.
+"""Hashes and compares passwords in a small pool of threads with a limited queue.
 
-Law: any number of logins takes at most `limits.PASSWORDS_AT_ONCE` times the memory of one; when the queue is full,
-callers are told to retry later.
+At most `limits.PASSWORDS_AT_ONCE` hashes are computed concurrently, which limits memory use. When the queue is
+full, callers are told to retry later.
 """
 
 import contextlib
@@ -19,7 +19,7 @@ _Result = TypeVar("_Result")
 
 
 class CrowdedError(errors.TiercastError):
-    """Too many attempts at once, or too often; a later one may succeed."""
+    """There are too many concurrent or recent attempts. A later attempt may succeed."""
 
     code = "busy"
 
@@ -33,7 +33,7 @@ class PasswordWorkers:
         self._random = random
         self._threads = anyio.CapacityLimiter(limits.PASSWORDS_AT_ONCE)
         self.inside = 0
-        """Attempts that are worked on or wait."""
+        """The number of attempts that are running or queued."""
 
     async def hashed(self, password: bytes) -> str:
         """Raises `CrowdedError`."""
@@ -50,7 +50,7 @@ class PasswordWorkers:
     @contextlib.contextmanager
     def _place(self) -> Iterator[None]:
         if self.inside >= limits.PASSWORDS_WAITING:
-            raise CrowdedError("too many are logging in at once", hint="try again shortly")
+            raise CrowdedError("too many logins are in progress", hint="try again shortly")
         self.inside += 1
         try:
             yield

@@ -1,10 +1,12 @@
-"""Scopes of tokens, which restrict the rights of their account: `cfg`, `cfg:r`, `kv:/app/:rw`, `people:operator`.
+"""Parses and evaluates token scopes, such as `cfg`, `cfg:r`, `kv:/app/:rw` and `people:operator`.
 
-Pure. A scope names an area of verbs (the part of a verb before its dot); for an area with keys, a prefix of them; for
-the area of accounts, the highest rank that may be managed; and whether changes are allowed (`rw`, or `r` for
-reading). Law: a scope only removes rights; a token without scopes has all rights of its account, one with scopes only
-those that one of them names. The same limits apply to every token and account that it creates and every password that
-it sets.
+A scope names an area of the API, which is the part of an operation's name before the dot, and says whether the
+token may write (`rw`) or only read (`r`). A scope for keys can add a key prefix, and a scope for accounts names
+the highest rank that the token may manage.
+
+Scopes only remove rights. A token without scopes has all rights of its account; a token with scopes has only the
+rights that they list. The same restrictions apply to every token and account that the token creates, and to every
+password that it sets.
 """
 
 import re
@@ -27,7 +29,9 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
 
     area: str
     prefix: str = ""
-    """Prefix of keys, as UTF-8; empty: all of them. For accounts, the highest rank; empty: none."""
+    """The key prefix, where empty means all keys. In a scope for accounts, the highest rank, where empty means
+    none.
+    """
     writes: bool = True
 
     def __str__(self) -> str:
@@ -36,7 +40,7 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
 
 
 def parse(text: str) -> Scope:
-    """Raises `UsageError`."""
+    """Parse a scope. Raises `UsageError`."""
     area, _, rest = text.partition(":")
     prefix, _, access = rest.rpartition(":")
     if access not in {READ, WRITE, ""}:
@@ -52,14 +56,14 @@ def parse(text: str) -> Scope:
         or not prefix.isprintable()
     ):
         raise errors.UsageError(
-            f"this is no scope (got {text[:80]!r})",
-            hint="such as cfg, cfg:r, kv:/app/:rw, people:operator, people:r, audit:r",
+            f"invalid scope {text[:80]!r}",
+            hint="examples of valid scopes: cfg, cfg:r, kv:/app/:rw, people:operator, people:r, audit:r",
         )
     return Scope(area, prefix, access != READ)
 
 
 def reach(scopes: tuple[Scope, ...], area: str, *, writes: bool) -> bool:
-    """Whether the area is allowed at all; in an area with keys, the verb checks its key as well."""
+    """Return whether the scopes allow any access to the area. Operations on keys also check each key."""
     return not scopes or any(scope.area == area and (scope.writes or not writes) for scope in scopes)
 
 
@@ -85,7 +89,7 @@ def _holds(held: Scope, scope: Scope) -> bool:
 
 
 def highest(scopes: tuple[Scope, ...], area: str) -> int:
-    """The number of the highest rank that may be managed, from 1; 0: none."""
+    """Return the highest rank that the scopes may manage, counted from 1, or 0 if they may manage none."""
     if not scopes:
         return len(RANKED[area])
     return max((_rank(scope) for scope in scopes if scope.area == area and scope.writes), default=0)

@@ -1,1 +1,3 @@
-"""MIC (Master Infrastructure Configurator): stores the revisions and answers every request."""
+"""The coordinator (MIC, the Master Infrastructure Configurator), which stores the revisions and handles all API
+requests.
+"""

@@ -1,4 +1,4 @@
-"""Maps each verb to the handler that its row in `apitypes.routes` names."""
+"""Maps each API operation to the handler that its row in `apitypes.routes` specifies."""
 
 import importlib
 from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -31,9 +31,11 @@ def _verb(route: routes.Route) -> Verb:
         try:
             request = msgspec.json.decode(body, type=route.request)
         except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-            raise errors.UsageError(f"the request cannot be used: {redaction.reason(wrong)}") from wrong
+            raise errors.UsageError(f"invalid request: {redaction.reason(wrong)}") from wrong
         if not all(-MOST <= number < MOST for number in _numbers(request)):
-            raise errors.UsageError("a number of the request is too large", hint=f"at most {MOST - 1}")
+            raise errors.UsageError(
+                "a number in the request is too large", hint=f"numbers must not exceed {MOST - 1}"
+            )
         return await act(ctx, caller, request)
 
     return done

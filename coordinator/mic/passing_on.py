@@ -1,7 +1,8 @@
-"""Serves the configuration with which a group of the store has ended, until a MIC of the next group is in office.
+"""Keeps serving the last configuration while the coordinator moves, until a coordinator of the new store group is
+the leader.
 
-Without it the servers of the next group would never learn that mic is placed on them. Everything that it serves was signed
-before. Law: it changes nothing, and refuses every request.
+Without this, the servers of the new group would never learn that they are to run the coordinator. Everything that
+is served was signed earlier. The module changes nothing and rejects every request.
 """
 
 from collections.abc import Callable, Iterable
@@ -19,11 +20,13 @@ from coordinator.propagation.transfer import encoding
 COME_BACK_S = limits.SILENT_S  # children of a MIC that has ended dial again within two seconds
 LOOK_S = 0.02
 
-_MOVES = errors.NoCoordinatorError("MIC moves to another server", hint="try again in a few seconds")
+_MOVES = errors.NoCoordinatorError(
+    "the coordinator is moving to another server", hint="try again in a few seconds"
+)
 
 
 class PassingOn:
-    """The state machine for a driver, and what its outputs need."""
+    """The state machine that serves the last configuration, together with the handling of its outputs."""
 
     def __init__(
         self, cluster: names.ClusterId, server: names.ServerId, past: state.State, clock: effects.Clock
@@ -38,10 +41,12 @@ class PassingOn:
         self._act: Callable[[Iterable[object]], None] = _nowhere
         self._drained = anyio.Event()
         self.expected: frozenset[names.ServerId] = frozenset()
-        """Servers whose ICs were linked to the MIC that has ended: their sites learn here where the next one is."""
+        """The servers whose site relays were connected to the previous coordinator. Their sites learn the new
+        coordinator's address here.
+        """
 
     def attach(self, act: Callable[[Iterable[object]], None]) -> None:
-        """Outputs go to `act`."""
+        """Send the machine's outputs to `act`."""
         self._act = act
         act(self.machine.serve(self._served, self._clock.monotonic()))
 
@@ -58,8 +63,8 @@ class PassingOn:
                 pass  # the next MIC sees it too
 
     async def drain(self) -> None:
-        """Return once every linked server has accepted it, after `limits.DRAIN_S` at the latest, and the expected ones have
-        come, after `COME_BACK_S`.
+        """Wait until every connected server has accepted the configuration (at most `limits.DRAIN_S`) and the
+        expected servers have connected (at most `COME_BACK_S`).
         """
         missing = set(self.expected)
         with anyio.move_on_after(COME_BACK_S):
@@ -70,7 +75,7 @@ class PassingOn:
             await self._drained.wait()
 
     def _informed(self) -> frozenset[names.ServerId]:
-        """Servers of linked ICs that have the document."""
+        """Return the servers of the connected site relays that have the document."""
         children, digest = self.machine.publisher.children.values(), self._served.content.digest
         return frozenset(child.peer for child in children if child.holds == digest)
 

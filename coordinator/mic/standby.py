@@ -1,7 +1,7 @@
-"""A standby MIC as its children see it: it answers every connection with `bye`.
+"""The state machine of a standby coordinator, which responds to every connection with `bye`.
 
-Pure. The child then tries the next MIC; the `bye` names all of them, for a server that does not know them yet.
-Law: it closes every link, and sends nothing of the configuration but the addresses of MIC.
+The child then tries the next coordinator. The `bye` message lists the addresses of all coordinators, in case the
+child does not know them yet, and contains nothing else from the configuration.
 """
 
 from collections.abc import Callable
@@ -23,7 +23,7 @@ class Standby:
 
     @property
     def deadline(self) -> float:
-        """Never: it has no timer of its own."""
+        """Return infinity, because a standby has no timers."""
         return self._deadline
 
     def handle(self, event: events.Input, now: float) -> tuple[object, ...]:
@@ -31,9 +31,9 @@ class Standby:
         self._deadline = now + _IDLE_S
         if not isinstance(event, events.Heard):
             return ()
-        bye = messages.Bye("this MIC stands by", AGAIN_S, self._mics())
+        bye = messages.Bye("this coordinator is a standby", AGAIN_S, self._mics())
         return (events.Send((event.link,), bye), events.Close(event.link, "stands by"))
 
     def drained(self, _link: names.LinkId, _now: float) -> tuple[object, ...]:
-        """Nothing waits for a drain here."""
+        """Do nothing, because a standby never waits for a connection to drain."""
         return ()

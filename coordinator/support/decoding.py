@@ -1,8 +1,8 @@
-"""Decodes bytes into text, for the whole program: files written by people, piped input, and secrets.
+"""Decodes bytes into text: users' files, piped input and secrets.
 
-The byte-order mark of a file determines its encoding; without one it is UTF-8, or UTF-16 where every other byte at
-its start is zero, as the YAML and JSON specifications say. Pure and light: no I/O, and no import that a small process
-does not have already. Law: a text gives the same result whichever editor, console or system saved it.
+A byte-order mark determines a file's encoding. Without one, the file is UTF-8, or UTF-16 if every other byte at
+its start is zero, as the YAML and JSON specifications prescribe. The same text therefore gives the same result
+regardless of the editor or system that saved it. The module does no I/O and imports nothing heavy.
 """
 
 import codecs
@@ -22,19 +22,21 @@ _MARKS = (  # the longer first: UTF-32 begins like UTF-16
 
 
 def words(*known: str) -> msgspec.Meta:
-    """Metadata of a string in an answer: its schema lists the known words, and a reader accepts the new words of a
-    newer server.
+    """Describe a string field of a response. The schema lists the known values, while a client also accepts new
+    values from a newer server.
     """
     return msgspec.Meta(extra_json_schema={"enum": sorted(known)})
 
 
 class NotTextError(errors.UsageError):
-    """The bytes are not text. Message and hint contain none of them, so both may be shown for a secret too."""
+    """The input is not valid text. The message and hint never quote the input, so they are safe to show for a
+    secret.
+    """
 
     def __init__(self, wanted: str, line: int, column: int, byte: int) -> None:
         super().__init__(f"not {wanted} (line {line}, column {column})", hint="save the file as UTF-8")
         self.wanted = wanted
-        """`UTF-8`, `UTF-16`, or `text` where the data contains zeros."""
+        """The expected encoding: `UTF-8`, `UTF-16`, or `text` if the data contains NUL bytes."""
         self.line = line
         self.column = column
         self.byte = byte
@@ -42,7 +44,9 @@ class NotTextError(errors.UsageError):
 
 
 def document(data: bytes) -> str:
-    """The text of a file, without its byte-order mark, lines ended by line feeds alone. Raises `NotTextError`."""
+    """Decode a file, remove its byte-order mark and convert its line endings to line feeds. Raises
+    `NotTextError`.
+    """
     size, encoding = _encoding(data)
     wanted = encoding[:6].rstrip("-").upper()
     try:
@@ -59,7 +63,7 @@ def document(data: bytes) -> str:
 
 
 def secret(data: bytes) -> str:
-    """A password, passphrase or token as a person types it: without line end, in composed characters. Raises
+    """Decode a password, passphrase or token, remove the line ending and normalise it to NFC. Raises
     `NotTextError`.
     """
     return composed(document(data).rstrip("\n"))

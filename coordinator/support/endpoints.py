@@ -1,8 +1,8 @@
-"""Parses addresses and URLs as people type them: `10.1.0.11:7401`, `[fd00::11]:7401`,
+"""Parses addresses and URLs as users type them: `10.1.0.11:7401`, `[fd00::11]:7401`,
 `https://tiercast.example:8443`.
 
-Used instead of `urlsplit`, which raises in some Python releases for texts that others accept. Pure. Law: no text
-raises; an invalid address gives None, and the caller reports it.
+This module replaces `urlsplit`, which raises in some Python releases for input that others accept. No function
+here raises: an invalid address yields None, and the caller reports it.
 """
 
 import ipaddress
@@ -40,7 +40,9 @@ def parse(text: str, default_port: int | None = None) -> Endpoint | None:
 
 
 def split_url(text: str) -> tuple[str, str, str]:
-    """Scheme in lower case, the host part, and the rest; all empty where the text is no URL."""
+    """Split a URL into its lower-case scheme, its host part and the rest. All three are empty if the text is not
+    a URL.
+    """
     match = _URL.fullmatch(text.strip())
     return (match[1].lower(), match[2], match[3]) if match else ("", "", "")
 

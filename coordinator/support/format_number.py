@@ -1,7 +1,8 @@
-"""Reads the format number of stored data before anything else of it. Pure.
+"""Reads the format version of stored data before the rest of the data is decoded.
 
-Stored data is an array or an object. In later formats an array begins with its number, although the first format has
-none; an object has it in a field. Law: data of a newer program is never reported as damaged, and never replaced.
+Stored data is an array or an object. An array starts with its version, except in the first format, which has
+none. An object has the version in a field. Data written by a newer release is never reported as damaged and never
+overwritten.
 """
 
 from types import ModuleType
@@ -12,7 +13,7 @@ import msgspec
 from coordinator import errors
 
 FIRST: Final = 1
-"""Also the number of data without one."""
+"""The first format version, which is also assumed for data that has none."""
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError)
 
 
@@ -21,7 +22,9 @@ class _Array(msgspec.Struct, array_like=True):
 
 
 def of(data: bytes, codec: ModuleType = msgspec.msgpack, field: str = "format") -> int:
-    """The number in `data`, which `codec` (`msgspec.msgpack` or `msgspec.json`) decodes; `FIRST` where there is none."""
+    """Return the format version of `data`, or `FIRST` if it has none. `codec` is `msgspec.msgpack` or
+    `msgspec.json`.
+    """
     try:
         result = codec.decode(data, type=_Array).first
     except _UNREADABLE:
@@ -37,10 +40,9 @@ def of(data: bytes, codec: ModuleType = msgspec.msgpack, field: str = "format") 
 
 
 def check(what: str, number: int, known: int = FIRST) -> None:
-    """Raises `NewerError` where the number is above the known one."""
+    """Raise `NewerError` if the format version is newer than this release supports."""
     if number > known:
         raise errors.NewerError(
-            f"{what} was written by a newer program: start that one; nothing was changed "
-            f"(got format {number}, have {known})",
-            hint="`tiercast version` says which one this is",
+            f"{what} was written by a newer version of Tiercast: it has format {number}, and this version supports up to {known}; nothing was changed",
+            hint="start the newer version; `tiercast version` shows which version is installed",
         )

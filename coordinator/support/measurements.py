@@ -1,6 +1,8 @@
-"""Metrics as values: a server and MIC send them as JSON, and `host.metrics` writes them for Prometheus.
+"""Represents metrics as values. Servers and the coordinator send them as JSON, and `host.metrics` renders them
+for Prometheus.
 
-Names begin with `tiercast_` and follow the conventions of Prometheus: base units, `_total` for what only rises.
+Names start with `tiercast_` and follow the Prometheus conventions: base units, and the suffix `_total` for
+counters.
 """
 
 import re
@@ -12,7 +14,9 @@ PREFIX = "tiercast_"
 _NAME = re.compile(r"tiercast_[a-z0-9_]{1,100}", re.ASCII)
 _LABEL = re.compile(r"[a-z][a-z0-9_]{0,62}", re.ASCII)
 RESTARTS = ("crash", "change", "probe", "request", "lost")
-"""Why a program was restarted. Each is 0 from the start on: Prometheus sees no rise where a series begins."""
+"""The reasons for restarting a program. Each counter is exported as 0 from the start, because Prometheus cannot
+detect an increase at the first sample of a series.
+"""
 
 
 class Sample(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -26,7 +30,7 @@ class Family(msgspec.Struct, frozen=True):
     """A metric with all its values."""
 
     name: str
-    """With prefix and suffix."""
+    """The full name, including prefix and suffix."""
     kind: str
     """`gauge` or `counter`."""
     help: str
@@ -34,7 +38,9 @@ class Family(msgspec.Struct, frozen=True):
 
     @property
     def usable(self) -> bool:
-        """Whether names are such as Prometheus reads, and of this system: what another program sent may be anything."""
+        """Return whether the names are valid for Prometheus and belong to Tiercast. Metrics received from another
+        process must be checked.
+        """
         labels = {label for sample in self.samples for label in sample.labels}
         counts = self.name.endswith("_total") == (self.kind == "counter")
         return counts and bool(_NAME.fullmatch(self.name)) and all(map(_LABEL.fullmatch, labels))
@@ -51,15 +57,15 @@ def values(name: str, text: str, label: str, numbers: Mapping[str, float]) -> Fa
 
 
 def labelled(name: str, text: str, numbers: Iterable[tuple[Mapping[str, str], float]]) -> Family:
-    """A metric with several labels. One whose name ends in `_total` only rises."""
+    """Create a metric with several labels. The metric is a counter if its name ends in `_total`."""
     samples = tuple(Sample(float(number), labels) for labels, number in numbers)
     return Family(PREFIX + name, "counter" if name.endswith("_total") else "gauge", text, samples)
 
 
 class Counts(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What MIC adds up of a server's own metrics."""
+    """The metrics of a server that the coordinator aggregates."""
 
     restarts: Mapping[str, Mapping[str, int]] = {}
     """By role and reason; roles whose program was never restarted are left out."""
     certificate_until: float = 0.0
-    """Seconds since 1970; 0: not known."""
+    """When the certificate expires, as Unix time, or 0 if unknown."""

@@ -1,4 +1,4 @@
-"""Writes a new file for a person, such as a snapshot or an export: all of it, or none."""
+"""Writes a new file for the user, such as a snapshot or an export, either completely or not at all."""
 
 import contextlib
 import os
@@ -11,9 +11,10 @@ from coordinator import errors
 
 @contextlib.contextmanager
 def created(target: pathlib.Path) -> Iterator[BinaryIO]:
-    """A new file, 0600, that is durable afterwards and removed after an error: a part of one would pass for a whole.
+    """Create a file with mode 0600. The file is synced on success and deleted on error, so a partial file is
+    never mistaken for a complete one.
 
-    It never replaces a file. Raises `FileExistsError`, and `OSError` with the name of the file.
+    An existing file is never replaced. Raises `FileExistsError`, or `OSError` with the name of the file.
     """
     number = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:

@@ -1,7 +1,7 @@
-"""Token buckets: a burst at once, then one request per interval. Pure; seconds are those of one monotonic clock.
+"""Implements token buckets, which admit a burst of requests and then one request per interval.
 
-Law: over any span of s seconds a bucket admits at most `burst + s / every_s`; a larger charge is compensated by
-waiting.
+The caller passes the time from a monotonic clock. In any period of s seconds, a bucket admits at most `burst + s
+/ every_s` requests. A larger charge is repaid by a longer wait.
 """
 
 from collections import OrderedDict
@@ -12,14 +12,14 @@ KEPT = 4096  # the least recently used bucket is removed first; by then it is fu
 
 
 class Pace(NamedTuple):
-    """The burst, and the interval in seconds after it."""
+    """A rate limit: the size of the burst, and the interval in seconds between later requests."""
 
     burst: float
     every_s: float
 
 
 class Bucket:
-    """One token bucket, stored as the amount spent and not regained yet."""
+    """One token bucket, stored as the amount that has been spent and not yet refilled."""
 
     __slots__ = ("_pace", "_updated", "spent")
 
@@ -35,7 +35,7 @@ class Bucket:
 
     @property
     def wait_s(self) -> float:
-        """Seconds until the next request is admitted; 0 where one is admitted at once."""
+        """Return the seconds until the next request is admitted, or 0 if it is admitted immediately."""
         return max(0.0, self.spent + 1.0 - self._pace.burst) * self._pace.every_s
 
 

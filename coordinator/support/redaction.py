@@ -1,8 +1,9 @@
-"""Formats exceptions without the input that their texts quote.
+"""Formats exceptions without the input that their messages quote.
 
-A library that cannot parse something quotes it, and that may be a password, a token or a key: `Invalid header value
-b'Bearer ...'`. Messages, logs and answers therefore take exception texts from here. Pure. Law: no function here
-returns a value of an input; type, place in the code and position in the input are always included.
+A library that fails to parse something often quotes it, and the input may be a password, a token or a key, as in
+`Invalid header value b'Bearer ...'`. All messages, logs and responses therefore take exception texts from this
+module. The result never contains an input value, but keeps the exception type, the location in the code and the
+position in the input.
 """
 
 import re
@@ -19,7 +20,7 @@ _WITHOUT_INPUT = (
     ArithmeticError, AttributeError, EOFError, ImportError, IndexError, MemoryError, NameError, OSError, RecursionError,
     msgspec.MsgspecError,
 )  # fmt: skip
-"""Exceptions whose texts name only types, fields, modules and the system's own reasons."""
+"""The exceptions whose messages contain only types, fields, modules and system error texts."""
 _SECRETS = re.compile(r"(tca_[0-9a-f]{12}_)[0-9a-f]{64}|(tc1\.[0-9a-f]{64}\.[0-9a-f]{12}\.)[0-9a-f]{64}")
 _QUOTED = re.compile(r" '(?!\\.')[^'<>]{2,}'")
 r"""Quotations of the input by the YAML reader, such as an alias or a tag; a single character like `'\t'` is allowed."""
@@ -33,34 +34,38 @@ _SECRET_SETTING = re.compile(
 
 
 def names_secret(name: str) -> bool:
-    """Whether a variable of this name usually holds a secret: `DB_PASSWORD`, and not `PASSWORD_FILE`; or one of
-    several, each in a line.
+    """Return whether a variable with this name usually holds a secret, such as `DB_PASSWORD` but not
+    `PASSWORD_FILE`. Several names may be given, one per line.
     """
     return _SECRET_NAME.search(name) is not None
 
 
 def masked(line: str) -> str:
-    """A line of a document with stars for the values of such names; every other character keeps its place."""
+    """Replace the values of secret-looking names in a line of a document with asterisks. All other characters
+    keep their positions.
+    """
     return _SECRET_SETTING.sub(lambda found: found[1] + "*" * len(found[2]), line)
 
 
 def without_secrets(text: str) -> str:
-    """Replace tokens and join lines by their public id."""
+    """Replace API tokens and join tokens with their public ids."""
     return _SECRETS.sub(r"\1\2[hidden]", text)
 
 
 def reason(wrong: BaseException) -> str:
-    """The reason of an error, for use after a colon; system messages begin in lower case."""
+    """Return an error's reason for use after a colon. System error texts are changed to start in lower case."""
     if isinstance(wrong, UnicodeDecodeError):
         return f"not {wrong.encoding.upper()} (byte {wrong.start})"
     if isinstance(wrong, UnicodeEncodeError):
-        return f"no character of {wrong.encoding.upper()} (character {wrong.start})"
+        return f"character {wrong.start} cannot be encoded as {wrong.encoding.upper()}"
     text = _text(wrong) or type(wrong).__name__
     return text.lower() if isinstance(wrong, OSError) and wrong.strerror else text
 
 
 def summary(wrong: BaseException) -> str:
-    """One line about an unexpected exception: type, text where it contains no input, place in the code."""
+    """Summarise an unexpected exception in one line: its type, its message if that quotes no input, and its
+    location in the code.
+    """
     if isinstance(wrong, BaseExceptionGroup):
         return summary(wrong.exceptions[0])
     place = _place(wrong.__traceback__)
@@ -68,7 +73,7 @@ def summary(wrong: BaseException) -> str:
 
 
 def stack(wrong: BaseException) -> str:
-    """As Python prints an exception with its causes, without texts that may contain input."""
+    """Format a traceback as Python does, but without messages that may quote input."""
     return "\n".join(_stack(wrong, CHAIN))
 
 
@@ -92,7 +97,9 @@ def _headline(wrong: BaseException) -> str:
 
 
 def _text(wrong: BaseException) -> str:
-    """The exception's text; empty where it may contain input. Our own exceptions follow the same rule."""
+    """Return the exception's message, or an empty string if the message may quote input. Tiercast's own
+    exceptions never quote secrets.
+    """
     if type(wrong).__module__.partition(".")[0] in _OWN:
         return str(wrong)
     if isinstance(wrong, OSError) and wrong.strerror:
@@ -108,7 +115,7 @@ def _text(wrong: BaseException) -> str:
 
 
 def _place(trace: types.TracebackType | None) -> str:
-    """`module:line`, the innermost one of this project where there is one."""
+    """Return the innermost `module:line` of a traceback, preferring frames in this project."""
     place = ""
     for frame, line in traceback.walk_tb(trace):
         module = str(frame.f_globals.get("__name__", ""))

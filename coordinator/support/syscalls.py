@@ -1,6 +1,8 @@
-"""Calls of Linux that a Python lacks where it was built for an old C library, as those of conda-forge are.
+"""Provides Linux system calls that are missing from Python builds for an old C library, such as those of
+conda-forge.
 
-Law: each behaves as its namesake in `os` or `signal`, which is used where it exists. All raise `OSError`.
+Each function behaves like the function of the same name in `os` or `signal`, and uses that function if it exists.
+All raise `OSError`.
 """
 
 import ctypes
@@ -17,7 +19,7 @@ _LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 def memfd_create(name: str) -> int:
-    """A descriptor of a new file in memory, which no other program inherits."""
+    """Create an anonymous file in memory, and return a descriptor that child programs do not inherit."""
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, _MFD_CLOEXEC)
     return _checked(_LIBC.memfd_create(name.encode(), _MFD_CLOEXEC))

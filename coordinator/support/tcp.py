@@ -1,8 +1,8 @@
-"""Connects over TCP so that a line that comes back after an outage is used within a second, and accepts connections.
+"""Opens and accepts TCP connections.
 
-The kernel repeats a first packet that was lost after 1 s, and then only after 3 and 7 s. A second attempt sends its own
-after 1 s instead, and is repeated a second later. asyncio's `sock_accept` loses a connection that arrives as the call is
-cancelled; `Accepting` does not.
+`connect` notices within a second when a network outage ends. The kernel retransmits a lost SYN after 1 s, but
+then only after 3 s and 7 s, so a second attempt is started to fill the gaps. `Accepting` exists because asyncio's
+`sock_accept` loses a connection that arrives while the call is being cancelled.
 """
 
 import asyncio  # noqa: TID251 the sockets of hop, api and store are asyncio's
@@ -17,7 +17,9 @@ _LAST_DATA_RECV: Final = struct.Struct("52xI")  # milliseconds, in `struct tcp_i
 
 
 async def connect(host: str, port: int, local_address: str | None = None) -> socket.socket:
-    """A connected socket; the caller limits the time. `local_address` is the source. Raises `OSError`."""
+    """Return a connected socket whose source address is `local_address`. The caller sets the timeout. Raises
+    `OSError`.
+    """
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     try:
@@ -28,8 +30,8 @@ async def connect(host: str, port: int, local_address: str | None = None) -> soc
 
 
 async def _first(found: Sequence[tuple[Any, ...]], local_address: str | None) -> socket.socket:
-    """Of these addresses the first that answers."""
-    problem: OSError = OSError("the name has no address")
+    """Connect to the first of these addresses that responds."""
+    problem: OSError = OSError("the host name does not resolve to an address")
     for family, kind, protocol, _name, address in found:
         made = socket.socket(family, kind, protocol)
         try:
@@ -49,7 +51,9 @@ async def _first(found: Sequence[tuple[Any, ...]], local_address: str | None) ->
 
 
 async def peeked(connected: socket.socket, size: int) -> bytes:
-    """Wait for so many bytes (SO_RCVLOWAT) or the end of the connection, and read them without removing them."""
+    """Wait until `size` bytes have arrived (SO_RCVLOWAT) or the connection ends, and return them without
+    consuming them.
+    """
     loop, ready = asyncio.get_running_loop(), asyncio.Event()
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
     loop.add_reader(connected.fileno(), ready.set)
@@ -68,7 +72,9 @@ def waited_s(connected: socket.socket) -> float:
 
 
 class Accepting:
-    """Hands on each connection to a listening socket until it is closed. Create it inside the running event loop."""
+    """Accepts connections on a listening socket and passes each one to a callback. Create it inside the running
+    event loop.
+    """
 
     def __init__(self, listener: socket.socket, take: Callable[[socket.socket, str], None]) -> None:
         """`take` gets the connection, which it must close, and the address of the peer."""
@@ -80,7 +86,7 @@ class Accepting:
         self._loop.add_reader(listener, self._ready)
 
     def close(self) -> None:
-        """The listening socket itself stays open. A second call has no effect."""
+        """Stop accepting connections. The listening socket stays open, and a second call has no effect."""
         if self._pause is not None:
             self._pause.cancel()
         if self._listener.fileno() >= 0:

@@ -1,6 +1,7 @@
-"""The header `traceparent` of W3C Trace Context: by it a pipeline finds the rollout that it began among its own traces.
+"""Handles the W3C Trace Context header `traceparent`, which links a rollout to the trace of the pipeline that
+started it.
 
-A header that cannot be read counts as none, as the standard wants it.
+As the standard requires, a malformed header is treated as absent.
 """
 
 import hashlib
@@ -27,7 +28,7 @@ class Context(msgspec.Struct, frozen=True):
 
 
 def read(header: str) -> Context | None:
-    """What the header says; None where it says nothing."""
+    """Parse the header. Return None if it is absent or malformed."""
     found = _FORM.fullmatch(header[:CHARACTERS].strip())
     if found is None or found[1] == _NO_VERSION or (found[1] == _PRESENT and found[5]):
         return None
@@ -37,11 +38,13 @@ def read(header: str) -> Context | None:
 
 
 def span(*names: str) -> str:
-    """The id of a span with this name: the same whenever it is asked for."""
+    """Derive a span id from a name. The same name always gives the same id."""
     return hashlib.sha256("\0".join(names).encode()).hexdigest()[:16]
 
 
 def of_rollout(header: str, rollout: str) -> str:
-    """The header that stands for a rollout, below the span that caused it; empty where that is unknown."""
+    """Return the header for a rollout's span as a child of the span that caused it, or an empty string if that
+    span is unknown.
+    """
     cause = read(header)
     return "" if cause is None else str(msgspec.structs.replace(cause, span=span(rollout)))

@@ -1,6 +1,6 @@
-"""zstd from Python's standard library, from 3.14 on; below that from its backport, which has the same interface.
+"""Imports zstd from the standard library on Python 3.14 and later, and from its backport on earlier versions.
 
-Law: no other module imports either of the two.
+No other module may import either of them directly.
 """
 
 import sys

@@ -128,7 +128,7 @@ async def test_a_conflict_with_if_match_is_a_failed_precondition() -> None:
 @pytest.mark.parametrize(
     "away",
     [
-        errors.NoCoordinatorError("no coordinator (MIC) answers now"),
+        errors.NoCoordinatorError("no coordinator is reachable"),
         ("no_coordinator", b""),
         ("unreachable", b""),
     ],
@@ -138,7 +138,7 @@ async def test_with_mic_away_the_answer_says_so_and_when_to_come_back(away: Any)
     mic.answers[base.Verb.STATUS] = away
     async with serving(mic) as client, client.get(f"{CFG}/status", headers=BEARER) as response:
         assert response.status == 503
-        assert "no coordinator (MIC) answers now" in (await problem(response)).detail
+        assert "no coordinator is reachable" in (await problem(response)).detail
         assert int(response.headers["Retry-After"]) > 0
 
 

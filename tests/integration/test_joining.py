@@ -88,14 +88,14 @@ def test_a_line_is_no_good_to_another_key_or_another_system_and_says_why(system:
     system.run(*system.join_words("c3", line))
     thief = system.world.run(*system.join_words("n4", line))
     assert thief.code == 9, thief
-    assert "was used by another key" in thief.talk
+    assert "was used by another machine" in thief.talk
     _, pin, line_id, secret = line.split(".")
     other = system.world.run(*system.join_words("n4", f"tc1.{'0' * 64}.{line_id}.{secret}"))
     assert other.code == 9, other
     assert f"another cluster (got CA {pin}, have {'0' * 64})" in other.talk
     guess = system.world.run(*system.join_words("n4", f"tc1.{pin}.{line_id}.{'0' * 64}"))
     assert guess.code == 9, guess
-    assert "does not fit" in guess.talk
+    assert "secret in this join token is wrong" in guess.talk
     for shown in (thief, other, guess):
         assert secret not in shown.talk + shown.out
     assert not (system.world.directory("n4") / "identity").exists()

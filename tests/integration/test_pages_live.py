@@ -48,5 +48,5 @@ def test_a_page_says_that_the_coordinator_is_away_and_goes_on_when_it_is_back():
         town.until(says_so, "the page says that the coordinator is away")
         expect(state).to_contain_text("live")
         page.goto(link)
-        expect(page.get_by_text("this link was used")).to_be_visible()
+        expect(page.get_by_text("this login link has expired")).to_be_visible()
         opened.close()

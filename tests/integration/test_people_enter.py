@@ -71,7 +71,7 @@ def test_the_first_login_tokens_a_lost_password_and_no_secret_anywhere(house: Ho
     assert house.token() not in {"", secret}
     assert "ada, administrator of acme" in house.world.run("whoami").out
     over = house.typed("whoami", TIERCAST_TOKEN=secret)
-    assert (over.returncode, "not known, or was revoked" in over.stderr) == (9, True)
+    assert (over.returncode, "unknown or was revoked" in over.stderr) == (9, True)
 
     made = house.typed("admin", "add", "ci", "--no-password", "--role", "operator")
     assert made.returncode == 0, made.stderr
@@ -87,7 +87,7 @@ def test_the_first_login_tokens_a_lost_password_and_no_secret_anywhere(house: Ho
     words = ("server", "reset-admin", "--name", "ada", "--password-stdin", "--dir", str(house.directory))
     reset = house.typed(*words, stdin=f"{OTHER}\n")
     assert reset.returncode == 0, reset.stderr
-    assert "ada of acme is an administrator with a new password" in reset.stdout
+    assert "ada@acme is now an administrator with a new password" in reset.stdout
     assert house.typed("whoami", TIERCAST_TOKEN=mine).returncode == 9
     entered = house.typed("login", "ada", "--password-stdin", stdin=f"{OTHER}\n")
     assert entered.returncode == 0, entered.stderr

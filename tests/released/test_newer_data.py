@@ -32,5 +32,5 @@ def test_a_server_with_newer_data_does_not_start(name: str, data: bytes, tmp_pat
         check=False,
     )
     assert ran.returncode == 10, ran.stderr
-    assert f"{name} was written by a newer program: start that one; nothing was changed" in ran.stderr
+    assert f"{name} was written by a newer version of Tiercast" in ran.stderr
     assert files(server) == before

@@ -416,4 +416,4 @@ async def test_no_token_reaches_a_log_whatever_fails(caplog: pytest.LogCaptureFi
     facts = [str(getattr(record, "facts", "")) for record in caplog.records]
     assert TOKEN not in caplog.text + "".join(facts)
     assert "Traceback" in caplog.text, "the crash itself is logged"
-    assert "request cannot be read" in caplog.text
+    assert "malformed HTTP request" in caplog.text

@@ -1,1 +1,1 @@
-"""The HTTP server of a ws role: connections, requests forwarded to MIC, cached answers, events."""
+"""The HTTP server of a web role. It forwards requests to the coordinator, caches responses and streams events."""

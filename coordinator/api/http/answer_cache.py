@@ -1,9 +1,9 @@
-"""Caches MIC's answers, and returns them with their age to the same caller and request while no MIC answers.
+"""Caches the coordinator's responses, and serves them with their age while no coordinator is reachable.
 
-A cached answer is stored under its caller's token, so it reveals nothing that MIC did not show that caller. For other
-requests, the configuration that this server itself has accepted is used, for callers that MIC has answered that
-kind of request here. Laws: answers are not served to tokens that MIC has refused since; number and bytes are bounded;
-changes, long polls and health checks are never answered from the cache.
+A response is cached per token and request, so it reveals nothing that the coordinator had not already shown to
+that caller. If the request is not cached, the configuration that this server has accepted is used, but only for a
+caller whose request of that kind the coordinator has answered before. Nothing is served to a token that has since
+been rejected. The cache is limited in entries and bytes, and never serves changes, long polls or health checks.
 """
 
 import hashlib
@@ -26,7 +26,7 @@ AWAY = frozenset({"no_coordinator", "no_quorum", "unreachable", "lost", "timed_o
 
 
 class Own(msgspec.Struct, frozen=True):
-    """The configuration that the server of this WS has accepted."""
+    """The configuration that this web role's server has accepted."""
 
     version: names.Version
     digest: names.Digest
@@ -58,7 +58,7 @@ class _Versioned(msgspec.Struct, frozen=True):
 
 
 def no_own() -> Own | None:
-    """For a WS without such a configuration."""
+    """Return None, for a web role that has no access to its server's configuration."""
     return None
 
 
@@ -70,7 +70,7 @@ class Kept:
         self._answers: OrderedDict[bytes, _Kept] = OrderedDict()
         self._bytes = 0
         self._callers: OrderedDict[tuple[bytes, str], float] = OrderedDict()
-        """By caller and verb, the time of MIC's last answer; without one, nothing is served."""
+        """When the coordinator last answered each caller and operation. Nothing is served without such an entry."""
         self._newest = names.NO_VERSION
 
     def keep(self, token: str, verb: str, question: bytes, data: bytes, now: float) -> None:
@@ -93,7 +93,9 @@ class Kept:
             self._drop(next(iter(self._answers)))
 
     def refused(self, token: str, verb: str, code: str) -> None:
-        """MIC has answered with this code: remove what the caller may not read any more."""
+        """Drop the responses that the caller may no longer read, after the coordinator rejected a request with
+        this code.
+        """
         if code not in REFUSALS:
             return
         caller = _caller(token)
@@ -131,7 +133,7 @@ class Kept:
 
 
 def _shown(own: Own, request: base.Show) -> Answer | None:
-    """The active revision, as far as its body contains it."""
+    """Build a response for the active revision from the document alone."""
     if request.draft or request.revision not in {0, own.version.revision}:
         return None
     view = base.RevisionView(own.version, "active", own.digest, len(own.body), "", "", 0.0)
@@ -143,7 +145,7 @@ def _shown(own: Own, request: base.Show) -> Answer | None:
 
 
 def question(request: msgspec.Struct | None) -> bytes:
-    """The request without its waiting time, as part of the key."""
+    """Encode the request without its wait time, for use in a cache key."""
     if request is None:
         return b"{}"
     plain = msgspec.to_builtins(request)

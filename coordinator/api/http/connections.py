@@ -1,11 +1,12 @@
-"""The listener of WS: limits the number of connections, and closes those that are slow or idle.
+"""The web role's listener, which limits the number of connections and closes slow or idle ones.
 
-aiohttp waits for a first request for ever, does not count connections during the TLS handshake, and would let idle
-connections lock out all others. Laws: at most `CONNECTIONS` are open, handshakes included; a connection is *at work*
-while its request is answered, otherwise it may be evicted, and the oldest one of the source with most connections
-goes first; so a source with few connections gets in while one is idle. A connection is closed where its first request
-head is incomplete after `HEAD_S`, where it is idle for `REST_S` after an answer, and where it reads nothing of its
-answer for `WRITE_S`.
+On its own, aiohttp waits indefinitely for a first request, does not count connections during the TLS handshake,
+and lets idle connections lock out other clients.
+
+At most `CONNECTIONS` connections are open, including handshakes. A connection is busy while its request is being
+handled. At the limit, the oldest idle connection of the source with the most connections is evicted. A connection
+is also closed if its first request header is incomplete after `HEAD_S`, if it is idle for `REST_S` after a
+response, or if the client reads nothing for `WRITE_S`.
 """
 
 import asyncio
@@ -39,7 +40,7 @@ _LOG = logs.Log("http")
 
 
 class Guest(asyncio.Protocol):
-    """One connection, from before its handshake on; passes its data to aiohttp's protocol."""
+    """One client connection, from before its TLS handshake. It passes received data to aiohttp's protocol."""
 
     def __init__(self, inner: web.RequestHandler, connected: socket.socket, source: str) -> None:
         self.inner = inner
@@ -110,7 +111,7 @@ class Guests:
         return len(self._all)
 
     def enter(self, guest: Guest) -> bool:
-        """Add a connection; False where the limit is reached and all of them are at work."""
+        """Add a connection. Return False if the limit is reached and all connections are busy."""
         if len(self._all) >= CONNECTIONS and not self._idle.push_out(guest.source):
             self._say_full(guest.source)
             return False
@@ -125,7 +126,7 @@ class Guests:
 
     @contextlib.contextmanager
     def at_work(self, protocol: web.RequestHandler) -> Iterator[None]:
-        """Mark a connection as at work while its request is answered, once the request is complete."""
+        """Mark a connection as busy while its request is being handled."""
         guest = self._all.get(protocol)
         if guest is None:  # of another listener
             yield
@@ -138,7 +139,7 @@ class Guests:
                 guest.ticket = self._idle.enter(guest.source, functools.partial(self._give_way, guest))
 
     def begun(self, protocol: web.RequestHandler) -> None:
-        """The connection has sent a request."""
+        """Record that the connection has sent a request."""
         if (guest := self._all.get(protocol)) is not None:
             guest.begun = True
 
@@ -148,7 +149,7 @@ class Guests:
         guest.give_way()
 
     def _say_full(self, source: str) -> None:
-        """Logged once until half of the connections are gone."""
+        """Log that the limit was reached. The message is not repeated until half of the connections have closed."""
         if not self._reported:
             _LOG.warning("too many connections", source=source, held=len(self._all))
         self._reported = True
@@ -158,19 +159,21 @@ GUESTS: web.AppKey[Guests] = web.AppKey("guests", Guests)
 
 
 class ProtocolSwitch(typing.Protocol):
-    """Of a port that also serves another protocol."""
+    """Chooses between HTTP/1.1 and a second protocol on the same port."""
 
     def context(self) -> ssl.SSLContext:
-        """TLS for the next connection of HTTP/1.1."""
+        """Return the TLS context for the next HTTP/1.1 connection."""
         ...
 
     async def serve_other(self, connected: socket.socket, guest: Guest) -> bool:
-        """Serve a connection of the other protocol until it ends; False, with no data read, where it is HTTP/1.1."""
+        """Serve a connection of the second protocol until it closes. Return False, without reading any data, if
+        the connection is HTTP/1.1.
+        """
         ...
 
 
 class Site(web.BaseSite):
-    """See the module. A `switch` replaces the context."""
+    """An aiohttp site that enforces this module's limits. If a `switch` is given, it provides the TLS context."""
 
     __slots__ = ("_address", "_port", "_switch")
 
@@ -192,7 +195,7 @@ class Site(web.BaseSite):
         return f"{self._address}:{self._port}"
 
     async def start(self) -> None:
-        """Raises `OSError` where the address is taken."""
+        """Start listening. Raises `OSError` if the address is in use."""
         await super().start()
         family = socket.AF_INET6 if ":" in self._address else socket.AF_INET
         listener = socket.create_server((self._address, self._port), family=family, backlog=self._backlog)
@@ -274,7 +277,9 @@ class _Listening:
 
 
 async def _name_https(connected: socket.socket) -> None:
-    """Answer a client that speaks plain HTTP: no TLS begins with a letter."""
+    """Tell a client that sent plain HTTP to use HTTPS. Such a client is easy to detect, because TLS never starts
+    with a letter.
+    """
     loop = asyncio.get_running_loop()
     await loop.sock_recv(connected, PLAIN_BYTES)  # closing with unread data would discard the answer
     await loop.sock_sendall(connected, PLAIN)

@@ -1,11 +1,13 @@
-"""Streams events to many clients at the cost of one: each event is encoded once, and one request to MIC waits for
-all.
+"""Streams events to many clients. Each event is encoded once, and a single long poll to the coordinator serves
+all clients.
 
-The first client that finds no pending request waits at MIC on behalf of all, with its own token. Tokens are not
-shared: every client's own token is checked by MIC when it connects, when it has missed something, every
-`RECHECK_S`, and after each change over this server that may have ended a token. Laws: a client only needs the id of its
-last event, and the ring of the last `RING` events is shared; one that is further behind gets `reset` with the present
-state; one that does not read is closed after `WRITE_S`.
+The first client that finds no pending poll sends one, with its own token. The coordinator still checks every
+client's token: when the client connects, when it has missed events, every `RECHECK_S` seconds, and after each
+request through this server that may have revoked a token.
+
+A client only needs the id of its last event, because the last `RING` events are shared. A client that is further
+behind receives a `reset` event with the current state. A client that stops reading is disconnected after
+`WRITE_S`.
 """
 
 from collections import deque
@@ -33,7 +35,7 @@ _AWAY = b'event: coordinator\ndata: {"state":"away"}\n\n'
 _BACK = b'event: coordinator\ndata: {"state":"active"}\n\n'
 
 Ask = Callable[[views.Events], Awaitable[views.EventsView]]
-"""Sends the client's own token. Raises `TiercastError`."""
+"""Requests events with the client's own token. Raises `TiercastError`."""
 
 
 def encoded(kind: str, number: str, data: bytes) -> bytes:
@@ -42,7 +44,7 @@ def encoded(kind: str, number: str, data: bytes) -> bytes:
 
 
 class Ring:
-    """The last events, encoded, by number within one term; `base` replaces everything before them."""
+    """The most recent events of one leadership term, encoded and numbered. `base` summarises all earlier events."""
 
     def __init__(self) -> None:
         self.last = ""
@@ -72,7 +74,9 @@ class Ring:
             self.last = event.id
 
     def after(self, last: str) -> bytes | None:
-        """Everything after that event, or a reset and what follows it; None where neither is kept."""
+        """Return the events after `last`, or a reset followed by later events. Return None if neither is
+        available.
+        """
         term, number = _parted(last)
         if term == self._term and number >= self._first:
             return b"".join(list(self._kept)[number - self._first :])
@@ -85,7 +89,7 @@ def _parted(last: str) -> tuple[str, int]:
 
 
 class Hub:
-    """The shared ring, and the request that waits at MIC."""
+    """The shared buffer of events, and the long poll that fills it."""
 
     def __init__(self, clock: effects.Clock, meters: metrics.Metrics) -> None:
         self._clock = clock
@@ -96,8 +100,8 @@ class Hub:
         self._news = anyio.Event()
         self._pending = anyio.CancelScope()
         self.doubts = 0
-        """How often tokens may have ended."""
-        self._gauge = meters.gauge("http_event_viewers", "Viewers of the stream of events")
+        """The number of times that a token may have been revoked."""
+        self._gauge = meters.gauge("http_event_viewers", "Clients connected to the event stream")
 
     async def serve(
         self, request: web.Request, ask: Ask, after: str, headers: dict[str, str]
@@ -105,7 +109,8 @@ class Hub:
         """Serve one client until it disconnects. Raises `BusyError`, and what its first request raises."""
         if self._viewers >= VIEWERS:
             raise bodies.BusyError(
-                f"too many are following events (have {VIEWERS})", hint="try again later, or another server"
+                f"too many clients are following events (limit {VIEWERS})",
+                hint="try again later, or use another web role",
             )
         self._viewers += 1
         self._gauge.set(self._viewers)
@@ -123,19 +128,21 @@ class Hub:
             self._gauge.set(self._viewers)
 
     def doubt(self) -> None:
-        """A token may have ended: every client's is checked at once."""
+        """Recheck every client's token immediately, because a token may have been revoked."""
         self.doubts += 1
         self._pending.cancel()  # its answer is asked for again
 
     # --- called by clients ----------------------------------------------------------------------------------------
 
     def joined(self, last: str) -> None:
-        """A client follows from that event on."""
+        """Record that a client starts following after this event."""
         if not self._ring.last or (self._viewers == 1 and not self._asking):
             self._ring.begin(last)
 
     def after(self, last: str) -> tuple[bytes | None, str]:
-        """The events that a client has not received, None where they are not kept; and the id of the last of them."""
+        """Return the events that a client has missed (None if they are no longer available), and the id of the
+        newest event.
+        """
         return self._ring.after(last), self._ring.last
 
     @property
@@ -147,7 +154,7 @@ class Hub:
         return self._clock.monotonic()
 
     async def news(self, ask: Ask) -> None:
-        """Return after an event or a while: sends the shared request to MIC where none is pending."""
+        """Wait for an event or a timeout, and send the shared long poll if none is pending."""
         if self._asking:
             with anyio.move_on_after(KEEP_ALIVE_S):
                 await self._news.wait()
@@ -225,8 +232,8 @@ class _Viewer:
             await self._ask_again()
 
     async def _ask_again(self) -> None:
-        """Request missed events with the client's own token, which also checks it. An unreachable MIC decides
-        nothing.
+        """Fetch missed events with the client's own token, which also verifies the token. The client stays
+        connected if the coordinator is unreachable.
         """
         try:
             view = await self._ask(views.Events(after=self._last))
@@ -248,10 +255,10 @@ class _Viewer:
         await self._write(data or _ALIVE)
 
     async def _write(self, data: bytes) -> None:
-        """Raises `ConnectionError` where the client does not read."""
+        """Write to the client. Raises `ConnectionError` if the client does not read."""
         with anyio.move_on_after(WRITE_S) as scope:
             await self._response.write(data)
         if scope.cancelled_caught:
             self._response.force_close()
-            raise ConnectionResetError("a viewer does not read")
+            raise ConnectionResetError("an event stream client stopped reading")
         self._wrote = self._hub.now

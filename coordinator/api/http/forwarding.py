@@ -1,6 +1,7 @@
-"""Forwards a request to MIC with the caller's own token, waits for the answer, and caches it.
+"""Forwards a request to the coordinator with the caller's token, waits for the response, and caches it.
 
-Law: long polls leave capacity on the link; every request ends; a cached answer is marked as such.
+Long polls never use the connection's whole capacity, every request has a timeout, and a response from the cache
+is marked as such.
 """
 
 from collections.abc import Callable
@@ -22,27 +23,27 @@ ENDING = frozenset(
         base.Verb.PERSON_PASSWORD,
     )
 )  # fmt: skip
-"""Verbs after which a token may have no right any more."""
+"""The operations after which a token may have lost its rights."""
 UPSTREAM_S = requests.ASK_TIMEOUT_S + 5.0  # the link's own timeout is shorter
 
 
 class Upstream(Protocol):
-    """The link to MIC."""
+    """The connection to the coordinator."""
 
     @property
     def may_wait(self) -> int:
-        """How many requests may wait for news at once."""
+        """The maximum number of concurrent long polls."""
         ...
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
-        """(code, data): the code is empty on success; otherwise `data` is a JSON `Problem` or empty. Raises
-        `TiercastError`.
+        """Send a request and return its error code and data. The code is empty on success; otherwise the data is
+        a JSON `Problem` or empty. Raises `TiercastError`.
         """
         ...
 
 
 class Asking(msgspec.Struct, frozen=True):
-    """The caller's token and address, and what names the request."""
+    """The caller's token and address, and the ids of the request."""
 
     token: str
     source: str
@@ -60,7 +61,7 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class SaidNoError(errors.TiercastError):
-    """A problem from MIC, as an exception."""
+    """A problem that the coordinator returned, raised as an exception."""
 
     def __init__(self, problem: base.Problem) -> None:
         super().__init__(problem.detail, hint=problem.hint)
@@ -68,7 +69,7 @@ class SaidNoError(errors.TiercastError):
 
 
 def _nothing() -> None:
-    """Until a listener is set."""
+    """Do nothing. This is the default until a listener is set."""
 
 
 class _Indexed(msgspec.Struct, frozen=True):
@@ -83,20 +84,22 @@ class Upward:
         self._upstream = upstream
         self._kept = memory
         self.waiting = 0
-        """Requests that wait for news."""
+        """The number of pending long polls."""
         self.on_ending: Callable[[], None] = _nothing
         """Called after each verb of `ENDING` that MIC has carried out."""
 
     async def ask(self, route: routes.Route, asking: Asking, request: msgspec.Struct | None) -> Answer:
-        """Send the request; repeatedly where the caller waits longer than one request may. Raises `TiercastError`."""
+        """Send the request. If the caller wants to wait longer than one poll may last, repeat it. Raises
+        `TiercastError`.
+        """
         wait_s = getattr(request, "wait_s", 0.0)
         if wait_s <= 0:
             return await self._kept_or_asked(route, asking, request)
         assert request is not None
         if self.waiting >= self._upstream.may_wait:
             raise bodies.BusyError(
-                f"too many wait for news at this web role (have {self._upstream.may_wait})",
-                hint="ask without waiting, or ask another web role",
+                f"too many long-polling requests at this web role (limit {self._upstream.may_wait})",
+                hint="send the request without waiting, or use another web role",
             )
         self.waiting += 1
         try:
@@ -140,14 +143,16 @@ class Upward:
         return None if answer is None else Answer("", answer.data, answer.header)
 
     async def events(self, asking: Asking, request: views.Events) -> views.EventsView:
-        """For a client of the event stream. Raises `TiercastError`."""
+        """Fetch events for a client of the event stream. Raises `TiercastError`."""
         code, data = await self._once(base.Verb.EVENTS, asking, request)
         if code:
             raise SaidNoError(problems.answered(code, data))
         return msgspec.json.decode(data, type=views.EventsView)
 
     async def known(self, asking: Asking) -> None:
-        """Raises `SaidNoError` where MIC does not accept the token, and what a request raises."""
+        """Verify the caller's token. Raises `SaidNoError` if the coordinator rejects it, or the errors of a
+        request.
+        """
         code, data = await self._once(base.Verb.WHOAMI, asking, None)
         if code:
             raise SaidNoError(problems.answered(code, data))
@@ -161,12 +166,10 @@ class Upward:
             with anyio.fail_after(UPSTREAM_S):
                 code, data = await self._upstream.ask(verb, msgspec.msgpack.encode(call))
         except TimeoutError:
-            raise errors.TimedOutError(
-                "the coordinator (MIC) did not answer in time", hint="try again"
-            ) from None
+            raise errors.TimedOutError("the coordinator did not respond in time", hint="try again") from None
         if code == errors.NotAllowedError.code and not data:  # from the relay; MIC itself gives a reason
             raise errors.NoCoordinatorError(
-                "the certificate of this web role has run out and is being renewed", hint="try again shortly"
+                "the certificate of this web role has expired and is being renewed", hint="try again shortly"
             )
         over = verb is base.Verb.LOGOUT and not code
         self._kept.refused(asking.token, verb, errors.UnauthenticatedError.code if over else code)

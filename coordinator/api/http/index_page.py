@@ -1,16 +1,16 @@
-"""The answer to a program that requests `/`: the name of the product, and links. Browsers get the pages.
+"""Builds the plain-text page that programs get at `/`. Browsers get the web UI instead.
 
-Law: the same text for every client, without the names or the version of the system.
+The page is the same for every client, and reveals neither names from the system nor its version.
 """
 
 from coordinator.apitypes import routes
 
 _TEXT = """\
-This is the web role of a Tiercast system. A browser shows its pages here.
+This is the web role of a Tiercast system. Open this address in a browser to use the web UI.
 
-From a terminal, on a machine that has a context of this system:
+From a terminal, on a machine that has a context for this system:
 
-    tiercast web       opens the pages, logged in
+    tiercast web       opens the web UI and logs you in
     tiercast status
     tiercast --help
 
@@ -18,12 +18,12 @@ From a program, with a token (tiercast admin token create NAME):
 
     curl --cacert ca.pem -H "Authorization: Bearer TOKEN" https://HERE/api/admin/v1/cfg/status
 
-For everyone:
+Available without a token:
 
 """
 
 
 def text() -> str:
-    """The page with the open paths of the table."""
+    """Return the page, including the paths that need no authentication."""
     width = max(len(path) for path in routes.OPEN)
     return _TEXT + "".join(f"    {path.ljust(width)}  {what}\n" for path, what in routes.OPEN.items())

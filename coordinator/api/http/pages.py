@@ -1,6 +1,6 @@
-"""Files of the pages, from the package: served from memory, checked by the browser with their digest.
+"""Serves the web UI's files from memory. Browsers revalidate them by their digest.
 
-Law: a name that is no file of the package is not found; no path is built from what a request says.
+Only files of the package are served. No file system path is ever built from a request.
 """
 
 import gzip
@@ -17,7 +17,7 @@ POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; manifest-src 'self'; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 )
-"""Scripts and styles come from this server alone, and no text can become markup."""
+"""The content security policy: scripts and styles come only from this server, and text can never become markup."""
 _TYPES = {
     ".html": "text/html",
     ".css": "text/css",
@@ -27,11 +27,11 @@ _TYPES = {
 
 _GZIP = re.compile(r"\bgzip\b(?!\s*;\s*q=0(\.0*)?\s*(,|$))", re.IGNORECASE)
 _File = tuple[str, str, bytes, bytes]
-"""Type, tag, content, and the content as gzip."""
+"""A file's media type, ETag, content and gzip-compressed content."""
 
 
 class Pages:
-    """All of them, read once."""
+    """All files of the web UI, read once at start-up."""
 
     def __init__(self) -> None:
         folder = importlib.resources.files("coordinator.api") / "pages"
@@ -42,7 +42,7 @@ class Pages:
         }
 
     def answer(self, request: web.Request, name: str) -> web.Response:
-        """Raises `HTTPNotFound`."""
+        """Serve one file. Raises `HTTPNotFound`."""
         if name not in self._files:
             raise web.HTTPNotFound
         kind, tag, body, small = self._files[name]

@@ -1,6 +1,7 @@
-"""`/metrics` for Prometheus: those of this process to all, those of the system or of a server to who has a token.
+"""Serves `/metrics` for Prometheus.
 
-Laws: MIC checks the token; without a MIC the page is still answered, and `tiercast_system_up` is 0.
+This process's metrics need no token. The metrics of the system or of a server need a token, which the coordinator
+checks. If no coordinator is reachable, the page is still served, with `tiercast_system_up` set to 0.
 """
 
 from typing import TypeVar
@@ -24,16 +25,16 @@ _View = TypeVar("_View", bound=msgspec.Struct)
 
 
 class Page:
-    """Of one web server."""
+    """The metrics endpoint of one web server."""
 
     def __init__(self, upward: forwarding.Upward, meters: metrics.Metrics) -> None:
         self._upward = upward
         self._meters = meters
-        waiting = meters.gauge("http_waiting_requests", "Requests that wait for news")
+        waiting = meters.gauge("http_waiting_requests", "Pending long-polling requests")
         waiting.set_function(lambda: upward.waiting)
 
     async def answer(self, request: web.Request, request_id: str) -> web.Response:
-        """Raises `TiercastError` where the token is refused, or a server cannot be asked."""
+        """Serve the metrics. Raises `TiercastError` if the token is rejected or the server is unreachable."""
         held = session.token(request)
         asking = forwarding.Asking(held, request.remote or "", request_id)
         if "server" in request.query:
@@ -48,7 +49,9 @@ class Page:
         except errors.TiercastError as problem:
             if problem.code in _REFUSED:
                 raise
-        up = measurements.value("system_up", "Whether a MIC answered with what follows", bool(families))
+        up = measurements.value(
+            "system_up", "Whether the coordinator responded with the system metrics", bool(families)
+        )
         return _text(self._meters.text() + metrics.text((up, *families)))
 
     async def targets(self, request: web.Request, request_id: str) -> web.Response:
@@ -74,7 +77,7 @@ class Page:
 
     @staticmethod
     def _read(answer: forwarding.Answer, kind: type[_View]) -> _View:
-        """Raises `SaidNoError`."""
+        """Decode a response. Raises `SaidNoError` if it is an error."""
         if answer.code:
             raise forwarding.SaidNoError(problems.answered(answer.code, answer.data))
         return msgspec.json.decode(answer.data, type=kind)

@@ -1,4 +1,4 @@
-"""Logs requests: one line and two metrics each. Never a query, a body or a token."""
+"""Writes one log line and updates two metrics for each request. Queries, bodies and tokens are never logged."""
 
 import logging
 
@@ -10,7 +10,9 @@ _LOG = logs.Log("api")
 
 
 class Library(logging.Logger):
-    """aiohttp's own log. It quotes invalid input, which may contain a token, so only the event itself is logged."""
+    """Replaces aiohttp's logger. aiohttp quotes invalid input, which may contain a token, so only the kind of
+    event is logged.
+    """
 
     def __init__(self) -> None:
         super().__init__("aiohttp.server", logging.ERROR)
@@ -19,16 +21,20 @@ class Library(logging.Logger):
     def exception(self, msg: object, *args: object, exc_info: object = True, **_rest: object) -> None:
         """Log an error that is not the client's fault."""
         if isinstance(exc_info, http_exceptions.HttpProcessingError):
-            _LOG.info("request cannot be read", source=args[0] if args else "")
+            _LOG.info("malformed HTTP request", source=args[0] if args else "")
         else:
-            _LOG.error("request broke in the library", at=str(msg)[:60], problem=type(exc_info).__name__)
+            _LOG.error(
+                "unexpected error in the HTTP server", at=str(msg)[:60], problem=type(exc_info).__name__
+            )
 
 
 _SECONDS = (0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 30.0)
 
 
 class Observed:
-    """The metrics of requests. Labels are bounded: the path is that of the table, not the caller's."""
+    """The request metrics. The path label is the route's pattern rather than the requested path, which limits the
+    number of series.
+    """
 
     def __init__(self, meters: metrics.Metrics) -> None:
         self.meters = meters
@@ -36,7 +42,7 @@ class Observed:
             "http_requests_total", "HTTP requests answered", ("method", "path", "status")
         )
         self._seconds = meters.histogram(
-            "http_request_seconds", "Time until the answer", ("path",), buckets=_SECONDS
+            "http_request_seconds", "Time taken to respond", ("path",), buckets=_SECONDS
         )
 
     def answered(

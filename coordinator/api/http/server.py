@@ -1,9 +1,8 @@
-"""The HTTP server of WS: routes requests by the table of routes and forwards them over one `Upstream`, the link to
-MIC.
+"""The web role's HTTP server, which matches requests against the route table and forwards them to the
+coordinator.
 
-It only translates: MIC gets the caller's token and address with every request and decides. Laws: every answer has a
-request id; every error is a problem document; no token, query or body is logged; waiting requests are bounded, so
-that they never use the whole link.
+The server makes no decisions: the coordinator receives the caller's token and address with every request. Every
+response has a request id, and every error is a problem document. Tokens, queries and bodies are never logged.
 """
 
 import functools
@@ -39,7 +38,9 @@ LINGER_S = 2.0  # the rest of a refused request is read for so long, so that the
 REQUEST_ID = "X-Request-Id"
 IDEMPOTENCY_KEY = "Idempotency-Key"
 MOVED = "Tiercast-Moved-To"
-"""Header of answers at a former address: the present one, for contexts."""
+"""The response header that tells a client at a former address about the current one, so that it can update its
+context.
+"""
 LAST_EVENT = "Last-Event-ID"
 LAST_EVENT_CHARACTERS = 64
 
@@ -75,10 +76,10 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     own: Callable[[], answer_cache.Own | None] = answer_cache.no_own,
     admin: bool = True,
 ) -> web.Application:
-    """The aiohttp application; `ready` says whether there is a link to a MIC, `own` returns the configuration that
-    this server has accepted.
+    """Create the aiohttp application.
 
-    Without `admin`, only open paths and monitoring are served.
+    `ready` reports whether a coordinator is connected, and `own` returns the configuration that this server has
+    accepted. Without `admin`, only the unauthenticated paths and monitoring are served.
     """
     guests = connections.Guests()
     asks = forwarding.Upward(upstream, clock, answer_cache.Kept(own))
@@ -118,7 +119,9 @@ async def serve(
     context: ssl.SSLContext | None,
     switch: connections.ProtocolSwitch | None = None,
 ) -> web.AppRunner:
-    """Listen; `await runner.cleanup()` ends it within `SHUTDOWN_S`. Raises `OSError` where the address is taken."""
+    """Start listening. `await runner.cleanup()` stops the server within `SHUTDOWN_S`. Raises `OSError` if the
+    address is in use.
+    """
     runner = web.AppRunner(
         app,
         access_log=None,
@@ -141,18 +144,18 @@ async def serve(
 
 
 class Also:
-    """A further address at which a server answers."""
+    """An additional address on which the server listens."""
 
     def __init__(self, site: web.BaseSite) -> None:
         self._site = site
 
     async def close(self, _reason: str) -> None:
-        """Stop listening there; requests that are being answered go on."""
+        """Stop listening on this address. Requests in progress continue."""
         await self._site.stop()
 
 
 async def also(runner: web.AppRunner, address: str, port: int, context: ssl.SSLContext | None) -> Also:
-    """Answer at this address too, until the runner ends. Raises `OSError`."""
+    """Also listen on this address until the runner stops. Raises `OSError`."""
     site = connections.Site(runner, address, port, context, None)
     await site.start()
     return Also(site)
@@ -202,7 +205,7 @@ class _Front:
                             request[_ID])  # fmt: skip
 
     async def respond(self, route: routes.Route, request: web.Request) -> web.StreamResponse:
-        """Answer a request for one row of the table."""
+        """Handle a request for one route."""
         trace = request.headers.get(trace_context.HEADER, "") if route.mutates else ""
         trace = trace[: trace_context.CHARACTERS]
         asking = forwarding.Asking(session.token(request), request.remote or "", request[_ID], trace)
@@ -234,7 +237,7 @@ async def _given(route: routes.Route, request: web.Request) -> parameters.Given:
     query = {key: request.query.getall(key) for key in request.query}
     if (request.charset or "utf-8").lower() not in {"utf-8", "utf8"}:
         raise parameters.MediaTypeError(
-            f"charset not read here (got {str(request.charset)[:40]!r})", hint="send UTF-8"
+            f"unsupported charset {str(request.charset)[:40]!r}", hint="send UTF-8"
         )
     return parameters.Given(
         path=dict(request.match_info),
@@ -251,21 +254,19 @@ def _repeatable(request: web.Request) -> str:
     """The client's idempotency key, by which MIC recognises a repetition."""
     key = request.headers.get(IDEMPOTENCY_KEY, "")
     if key and not _KEY.fullmatch(key):
-        raise errors.UsageError(
-            "the Idempotency-Key cannot be used", hint="1 to 128 visible ASCII characters"
-        )
+        raise errors.UsageError("invalid Idempotency-Key", hint="use 1 to 128 visible ASCII characters")
     return key
 
 
 def _sharpened(problem: base.Problem, request: web.Request, route: routes.Route) -> base.Problem:
-    """Adjust a problem to HTTP: missing If-Match, and a change with an unknown outcome."""
+    """Adapt a problem to HTTP semantics: a failed If-Match, or a change whose outcome is unknown."""
     if problem.code == "conflict" and hdrs.IF_MATCH in request.headers:
         return msgspec.structs.replace(problem, code="precondition")
     if problem.code in {"timed_out", "lost"} and route.mutates:
         return base.Problem(
             "unknown_outcome",
-            f"{problem.detail}; it may or may not have been done",
-            f"send it again with the same {IDEMPOTENCY_KEY}, or look at the history",
+            f"{problem.detail}; the change may or may not have been made",
+            f"send the request again with the same {IDEMPOTENCY_KEY}, or check the history",
         )
     return problem
 
@@ -281,9 +282,9 @@ def _problem(problem: base.Problem, request_id: str) -> web.Response:
 
 def _of_library(refused: web.HTTPException, request: web.Request) -> web.Response:
     code = statuses.code_of(refused.status)
-    hint = "the paths stand in /api/openapi.json" if code in {"not_found", "method"} else ""
+    hint = "/api/openapi.json lists all paths" if code in {"not_found", "method"} else ""
     values = {
-        "not_found": f"there is nothing at {request.path[:100]}",
+        "not_found": f"unknown path {request.path[:100]}",
         "method": f"{request.method[:20]} is not supported at {request.path[:100]}",
     }
     response = _problem(base.Problem(code, values.get(code, refused.reason.lower()), hint), request[_ID])
@@ -293,18 +294,18 @@ def _of_library(refused: web.HTTPException, request: web.Request) -> web.Respons
 
 
 async def _unhurried(_request: web.Request) -> None:
-    """`bodies.read` answers `Expect: 100-continue`, after it has checked the head."""
+    """Do not answer `Expect: 100-continue` yet. `bodies.read` does so after it has checked the headers."""
 
 
 async def _harden(_request: web.Request, response: web.StreamResponse) -> None:
-    """Pages state their own policy."""
+    """Add the security headers. The web UI's files set their own content security policy."""
     for name, value in _HEADERS.items():
         response.headers.setdefault(name, value)
     response.headers[hdrs.SERVER] = _HEADERS[hdrs.SERVER]
 
 
 async def _welcome(shown: pages.Pages, text: str, request: web.Request) -> web.Response:
-    """Pages for a browser, text for everything else."""
+    """Serve the web UI to a browser, and plain text to other clients."""
     return shown.answer(request, pages.INDEX) if pages.wanted(request) else web.Response(text=text)
 
 

@@ -1,8 +1,9 @@
-"""The session of a person in a browser: their token in a cookie that no script can read.
+"""Manages browser sessions, which keep the user's token in a cookie that scripts cannot read.
 
-Laws: MIC judges every request by that token, so a session has the rights of its person and ends when the token does. A
-cookie counts only in requests that pages of this server make: a browser says where a request comes from, and a change
-carries a word besides that other sites cannot read. A one-time link lets in once, within `LINK_S`.
+The coordinator authorises every request by that token, so a session has the user's rights and ends when the token
+does. The cookie is accepted only in requests from this server's own pages: the browser reports a request's
+origin, and a change must also carry an anti-forgery header that other sites cannot read. A one-time login link
+works once, within `LINK_S`.
 """
 
 import collections
@@ -28,16 +29,20 @@ LINKS = 100
 CODE_BYTES = 16
 _BEARER = re.compile(r"bearer +([\x21-\x7e]+) *", re.ASCII | re.IGNORECASE)
 _OWN, _LENT = "own.", "lent."
-"""Before the token in a cookie: made by this session and ended with it, or that of the command line that made the link."""
+"""The prefix of the token in a cookie: either the session created the token and revokes it at logout, or the
+token belongs to the command line that created the login link.
+"""
 _SAFE = {"GET", "HEAD"}
 _FORGOTTEN = answer_cache.AWAY | {errors.UnauthenticatedError.code}
-"""Problems of a logout after which the browser need not keep the token."""
+"""The errors during logout after which the browser should still discard the token."""
 _HERE = {"same-origin", "none"}
 _Answer = TypeVar("_Answer", bound=msgspec.Struct)
 
 
 def token(request: web.Request) -> str:
-    """Of the program or the session that asks; empty without one. Raises `NotAllowedError` on a forged change."""
+    """Return the request's token from its header or cookie, or an empty string. Raises `NotAllowedError` if a
+    change lacks the anti-forgery header.
+    """
     match = _BEARER.fullmatch(request.headers.get(hdrs.AUTHORIZATION, ""))
     if match is not None:
         return match[1]
@@ -46,13 +51,14 @@ def token(request: web.Request) -> str:
         given = request.headers.get(FORGERY, "")
         if not hmac.compare_digest(given.encode(), _word(held).encode()):
             raise errors.NotAllowedError(
-                f"a change from a page carries {FORGERY}", hint="load the page again, and log in"
+                f"a change from the web UI must include a valid {FORGERY} header",
+                hint="reload the page and log in again",
             )
     return held
 
 
 def _held(request: web.Request) -> str:
-    """The token of the cookie, where a page of this server asks."""
+    """Return the token in the cookie, if the request comes from one of this server's pages."""
     if request.headers.get("Sec-Fetch-Site", "same-origin") not in _HERE:
         return ""
     return request.cookies.get(COOKIE, "").removeprefix(_OWN).removeprefix(_LENT)
@@ -63,7 +69,7 @@ def _word(text: str) -> str:
 
 
 class Sessions:
-    """Of one web server; it remembers nothing but links that were not used yet."""
+    """The session endpoints of one web server. The only state is the set of unused login links."""
 
     def __init__(self, upward: forwarding.Upward, random: effects.Random) -> None:
         self._upward = upward
@@ -74,7 +80,7 @@ class Sessions:
         """Raises `TiercastError`."""
         from_here = request.headers.get("Sec-Fetch-Site", "none") in _HERE
         if request.content_type != parameters.JSON or not from_here:
-            raise errors.NotAllowedError("only pages of this server log in here")
+            raise errors.NotAllowedError("logins are only accepted from this server's own web UI")
         arguments = await _login(request)
         if arguments.code:
             return _let_in(_LENT + self._redeemed(arguments.code), 0.0)
@@ -83,7 +89,7 @@ class Sessions:
         return _let_in(_OWN + made.token, made.expires - self._upward.clock.wall())
 
     async def link(self, request: web.Request, request_id: str) -> web.Response:
-        """For the command line: a code that lets a browser in with the token that asks. Raises `TiercastError`."""
+        """Create a one-time code with which a browser can log in with the caller's token. Raises `TiercastError`."""
         held = token(request)
         await self._asked(base.Verb.WHOAMI, request, (held, request_id), kv.Nothing(), base.Who)
         code = self._random.token(CODE_BYTES)
@@ -99,8 +105,10 @@ class Sessions:
         return _json(sessions.Session(account, _word(held)))
 
     async def logout(self, request: web.Request, request_id: str) -> web.Response:
-        """The token ends too, unless it was lent by the command line. While no MIC answers, the browser forgets it all
-        the same, and it ends with its time. Raises `TiercastError`.
+        """End the session and revoke its token, unless the token belongs to the command line.
+
+        If no coordinator is reachable, the browser still discards the token, which remains valid until it
+        expires. Raises `TiercastError`.
         """
         held = token(request)
         if request.cookies.get(COOKIE, "").startswith(_OWN):
@@ -117,7 +125,8 @@ class Sessions:
         until, held = self._links.pop(code, (0.0, ""))
         if self._upward.clock.monotonic() >= until:
             raise errors.UnauthenticatedError(
-                "this link was used, or is too old", hint="make another one: tiercast web"
+                "this login link has expired or was already used",
+                hint="create a new link with `tiercast web`",
             )
         return held
 
@@ -141,7 +150,9 @@ async def _login(request: web.Request) -> sessions.Login:
     try:
         return msgspec.json.decode(body, type=sessions.Login)
     except (msgspec.DecodeError, UnicodeDecodeError):  # its text may hold the password
-        raise errors.UsageError("a login has name, domain and password, or code") from None
+        raise errors.UsageError(
+            "a login request must contain either name, domain and password, or code"
+        ) from None
 
 
 def _json(answer: msgspec.Struct, status: int = 200) -> web.Response:
@@ -149,7 +160,9 @@ def _json(answer: msgspec.Struct, status: int = 200) -> web.Response:
 
 
 def _let_in(value: str, left_s: float) -> web.Response:
-    """`left_s` 0: until the browser is closed."""
+    """Build the response that sets the session cookie. If `left_s` is 0, the cookie lasts until the browser is
+    closed.
+    """
     response = web.Response(status=204)
     age = int(left_s) if left_s > 0 else None
     response.set_cookie(COOKIE, value, max_age=age, path="/", secure=True, httponly=True, samesite="Strict")

@@ -1,1 +1,1 @@
-"""Converts HTTP requests to requests for MIC: the body within its bounds, path, query and headers."""
+"""Converts the path, query, headers and body of an HTTP request into a request for the coordinator."""

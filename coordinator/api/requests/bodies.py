@@ -1,7 +1,7 @@
-"""Reads a request's body within limits of size, time and the total memory of all bodies.
+"""Reads request bodies, with limits on their size, their upload time and their total memory.
 
-Laws: no more than the limit is ever in memory; a body that is announced as too large, or compressed, is refused
-before it is read; large bodies are read only after MIC has accepted the token.
+A body that is compressed or declared as too large is rejected before it is read. A large body is read only after
+the coordinator has accepted the caller's token.
 """
 
 import contextlib
@@ -29,7 +29,7 @@ class SlowError(errors.TiercastError):
 
 
 class BusyError(errors.TiercastError):
-    """Too many requests at once; a retry may succeed."""
+    """There are too many concurrent requests. A retry may succeed."""
 
     code = "busy"
 
@@ -42,7 +42,7 @@ class Budget:
 
     @contextlib.contextmanager
     def held(self, size_bytes: int) -> Iterator[None]:
-        """Raises `BusyError`."""
+        """Reserve memory for a body for the duration of the block. Raises `BusyError`."""
         if size_bytes > self._left:
             raise BusyError("too many documents are being uploaded", hint="try again shortly")
         self._left -= size_bytes
@@ -53,9 +53,13 @@ class Budget:
 
 
 def announced(request: web.Request, body: routes.Body) -> int:
-    """The maximum size of the body, from the request's head. Raises `TooLargeError`, `MediaTypeError`."""
+    """Return the largest size that the body can have, according to the headers. Raises `TooLargeError` or
+    `MediaTypeError`.
+    """
     if request.headers.get(hdrs.CONTENT_ENCODING, "identity").lower() != "identity":
-        raise parameters.MediaTypeError("a compressed body is not read here", hint="send it as it is")
+        raise parameters.MediaTypeError(
+            "compressed request bodies are not supported", hint="send the body without Content-Encoding"
+        )
     length = request.content_length
     if length is None:
         return body.size_bytes if request.body_exists else 0
@@ -79,11 +83,15 @@ async def read(request: web.Request, body: routes.Body) -> bytes:
                     raise _too_large(size, body.size_bytes)
                 parts.append(chunk)
     except TimeoutError:
-        raise SlowError(f"the body did not arrive in time (got {size} bytes in {READ_S:.0f} s)") from None
+        raise SlowError(
+            f"the request body did not arrive in time: received {size} bytes in {READ_S:.0f} s"
+        ) from None
     return b"".join(parts)
 
 
 def _too_large(got: int, have: int) -> errors.TooLargeError:
     if have == 0:
-        return errors.TooLargeError(f"no body is read here (got {got} bytes)")
-    return errors.TooLargeError(f"the body is too large (got {got} bytes or more, have {have})")
+        return errors.TooLargeError(
+            f"this endpoint does not accept a request body, but the request has {got} bytes"
+        )
+    return errors.TooLargeError(f"the request body is too large: at least {got} bytes (limit {have})")

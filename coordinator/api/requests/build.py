@@ -1,7 +1,8 @@
-"""Builds the request for MIC from path, query and body, by the fields of its type.
+"""Builds a request for the coordinator from the path, query and body of an HTTP request, using the fields of the
+request's type.
 
-MIC checks permissions and whether names exist. No I/O. Law: returns the request, or raises a `TiercastError` that
-says what to write instead.
+Invalid input raises a `TiercastError` that says how to correct it. The coordinator checks permissions and whether
+the names exist.
 """
 
 import functools
@@ -57,7 +58,7 @@ def _plain(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
 
 
 def _document(route: routes.Route, given: parameters.Given) -> base.File | None:
-    """The document itself, where the body may be one and is one."""
+    """Return the body as a document, if the route accepts one and the body is one."""
     takes_one = _fields(route.request).keys() & {"files", "source"}
     return parameters.document(given) if takes_one else None
 
@@ -77,7 +78,7 @@ def _in_path(route: routes.Route, given: parameters.Given, key: str) -> str | in
         return parameters.name(given, key)
     text = given.path[key]
     if not parameters.NUMBER.fullmatch(text):
-        raise errors.NotFoundError(f"no such {key} (got {text[:40]!r})", hint=f"a {key} is a number")
+        raise errors.NotFoundError(f"invalid {key} {text[:40]!r}", hint=f"the {key} must be a number")
     return int(text)
 
 
@@ -94,7 +95,10 @@ def _in_query(route: routes.Route, given: parameters.Given) -> dict[str, Any]:
 
 def _cursor(after: Any) -> str:  # noqa: ANN401 of the history it is a number
     if len(str(after)) > CURSOR_CHARACTERS:
-        raise errors.UsageError("after is none of our cursors", hint="send what `next` said")
+        raise errors.UsageError(
+            "the value of `after` is not a valid cursor",
+            hint="use the value of `next` from the previous response",
+        )
     return str(after)
 
 
@@ -140,7 +144,8 @@ def _show(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
     if _DRAFT.fullmatch(which):
         return base.Show(draft=which, document=document)
     raise errors.NotFoundError(
-        f"no such revision (got {which[:40]!r})", hint="name a number, a draft such as d-7f3a, or active"
+        f"invalid revision {which[:40]!r}",
+        hint="use a revision number, a draft id such as d-7f3a, or `active`",
     )
 
 
@@ -158,31 +163,33 @@ def _exactly_one(source: base.Source) -> None:
     given = sum(map(bool, (source.files, source.draft, source.revision)))
     if given != 1:
         raise errors.UsageError(
-            f"a source is files, a draft or a revision (got {given} of them, have 1)",
-            hint='for instance {"source": {"draft": "d-7f3a"}}',
+            f"the source must have exactly one of files, draft and revision, but it has {given}",
+            hint='for example: {"source": {"draft": "d-7f3a"}}',
         )
 
 
 def _compared(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struct:
-    """The expected active version: from If-Match, where it is sent, else from the body."""
+    """Set the version that the change expects to be active, from If-Match if that header is present, and from the
+    body otherwise.
+    """
     if "if_generation" not in request.__struct_fields__ or given.if_match in {"", "*"}:
         return request
     match = _ETAG.fullmatch(given.if_match)
     if match is None:
         raise errors.UsageError(
-            f"If-Match is not an ETag of ours (got {given.if_match[:40]!r})",
-            hint='it looks like "<generation>.<revision>", in quotes: "1.42"',
+            f"If-Match contains an invalid ETag: {given.if_match[:40]!r}",
+            hint='use the form "<generation>.<revision>" including the quotes, as in "1.42"',
         )
     return msgspec.structs.replace(request, if_generation=int(match[1]), if_revision=int(match[2]))
 
 
 def _repeatable(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struct:
-    """A change of keys with an Idempotency-Key is carried out once."""
+    """Use the Idempotency-Key as the request id of a change to keys, so that the change is made only once."""
     key, own = given.idempotency_key, getattr(request, "request", None)
     if own is None or not key:
         return request
     if own and own != key:
         raise errors.UsageError(
-            "the Idempotency-Key and the body's `request` differ", hint="one of them is enough"
+            "the Idempotency-Key and the body's `request` differ", hint="send only one of them"
         )
     return msgspec.structs.replace(request, request=key)

@@ -1,7 +1,7 @@
-"""Parses the parameters of HTTP requests (path, query, media type, body) for the builders in `build`.
+"""Parses the path, query, media type and body of HTTP requests for the builders in `build`.
 
-Checks the format only. No I/O. Law: each function returns its value, or raises a `TiercastError` that says what to
-write instead.
+Only the format is checked. Each function returns its value or raises a `TiercastError` that says how to correct
+the input.
 """
 
 import re
@@ -20,8 +20,8 @@ from coordinator.support import decoding, redaction
 JSON = "application/json"
 YAML = frozenset({"application/yaml", "application/x-yaml", "text/yaml", "text/x-yaml"})
 WAIT_S = min(limits.HTTP_WAIT_S, requests.ASK_TIMEOUT_S - 5.0)
-"""Maximum waiting time of one request to MIC, below the timeout of the link. WS repeats the request for a client that
-waits longer.
+"""The longest that one request to the coordinator may wait, which is shorter than the connection's timeout. The
+web role repeats the request for clients that wait longer.
 """
 
 NUMBER = re.compile(r"\d{1,15}", re.ASCII)
@@ -60,13 +60,13 @@ class _Kind(msgspec.Struct, frozen=True):
 
 
 def document(given: Given) -> base.File | None:
-    """The document, where the body is one; None where it is a request in JSON."""
+    """Return the body as a document, or None if the body is a JSON request."""
     called = given.query.get("name", "")
     if given.media_type in YAML:
         return base.File(called or "document.yaml", _text(given.body))
     if given.media_type != JSON:
         raise MediaTypeError(
-            f"media type not read here (got {given.media_type[:60] or 'none'!r})",
+            f"unsupported media type {given.media_type[:60] or 'none'!r}",
             hint="send application/json, or the document itself as application/yaml or application/json",
         )
     try:
@@ -87,7 +87,7 @@ def decoded(given: Given, kind: type[_Request], *, may_be_empty: bool = False) -
         return kind()
     if given.media_type != JSON:
         raise MediaTypeError(
-            f"media type not read here (got {given.media_type[:60] or 'none'!r})",
+            f"unsupported media type {given.media_type[:60] or 'none'!r}",
             hint="send application/json",
         )
     try:
@@ -99,7 +99,7 @@ def decoded(given: Given, kind: type[_Request], *, may_be_empty: bool = False) -
 def _unreadable(wrong: Exception) -> SyntaxFormError:
     text = "nested too deeply" if isinstance(wrong, RecursionError) else redaction.reason(wrong)
     return SyntaxFormError(
-        f"the body cannot be used: {text[:300]}", hint="/api/openapi.json tells what it must look like"
+        f"invalid request body: {text[:300]}", hint="see /api/openapi.json for the expected format"
     )
 
 
@@ -107,13 +107,13 @@ def _text(body: bytes) -> str:
     try:
         return decoding.document(body)
     except decoding.NotTextError as wrong:
-        raise SyntaxFormError(f"the body is {wrong.message}", hint=wrong.hint) from None
+        raise SyntaxFormError(f"the request body is {wrong.message}", hint=wrong.hint) from None
 
 
 def number(given: Given, key: str) -> int:
     text = given.query[key]
     if not NUMBER.fullmatch(text):
-        raise errors.UsageError(f"{key} is not a whole number (got {text[:40]!r})")
+        raise errors.UsageError(f"{key} must be a whole number, not {text[:40]!r}")
     return int(text)
 
 
@@ -121,7 +121,7 @@ def moment(given: Given, key: str) -> float:
     text = given.query[key]
     if not NUMBER.fullmatch(text):
         raise errors.UsageError(
-            f"{key} is a moment in seconds since 1970 (got {text[:40]!r})", hint=f"such as {key}=1700000000"
+            f"{key} must be a Unix time in seconds, not {text[:40]!r}", hint=f"for example: {key}=1700000000"
         )
     return float(text)
 
@@ -129,7 +129,7 @@ def moment(given: Given, key: str) -> float:
 def flag(given: Given, key: str) -> bool:
     text = given.query[key].lower()
     if text not in _TRUE | _FALSE:
-        raise errors.UsageError(f"{key} is neither true nor false (got {text[:40]!r})")
+        raise errors.UsageError(f"{key} must be true or false, not {text[:40]!r}")
     return text in _TRUE
 
 
@@ -137,7 +137,7 @@ def word(given: Given, key: str, known: tuple[str, ...]) -> str:
     text = given.query[key]
     if text not in known:
         raise errors.UsageError(
-            f"{key} is {' or '.join(filter(None, known))} or is left out (got {text[:40]!r})"
+            f"{key} must be {' or '.join(filter(None, known))} if it is given, not {text[:40]!r}"
         )
     return text
 
@@ -145,32 +145,41 @@ def word(given: Given, key: str, known: tuple[str, ...]) -> str:
 def name(given: Given, key: str) -> str:
     text = given.path[key]
     if not _NAME.fullmatch(text):
-        raise errors.NotFoundError(f"no such {key} (got {text[:80]!r})")
+        raise errors.NotFoundError(f"invalid {key} {text[:80]!r}")
     return text
 
 
 def check_query(raw: str) -> None:
-    """Refuses escapes that are not UTF-8, which would otherwise be taken for the characters that they are written with."""
+    """Reject percent-escapes that are not valid UTF-8, which would otherwise be read as literal text."""
     try:
         urllib.parse.unquote_to_bytes(raw).decode()
     except UnicodeDecodeError:
-        raise SyntaxFormError("a parameter is not UTF-8", hint="%C3%A9 is an é") from None
+        raise SyntaxFormError(
+            "a query parameter is not valid UTF-8",
+            hint="percent-encode text as UTF-8, for example %C3%A9 for é",
+        ) from None
 
 
 def known_query(given: Mapping[str, list[str]], known: tuple[str, ...]) -> dict[str, str]:
-    """Refuses duplicate and unknown parameters, so that a misspelt one is never ignored."""
+    """Return the query parameters. Duplicate and unknown parameters are rejected, so that a misspelt one is never
+    ignored.
+    """
     for key, values in given.items():
         if key not in known:
             raise errors.UsageError(
                 f"unknown parameter {key[:40]!r}", hint=findings.near(key, known, _have(known))
             )
         if len(values) > 1:
-            raise errors.UsageError(f"{key} is given {len(values)} times", hint="once is enough")
+            raise errors.UsageError(
+                f"{key} is given {len(values)} times", hint="give each parameter only once"
+            )
     result = {key: values[0] for key, values in given.items()}
     if any("\ud800" <= character <= "\udfff" for value in result.values() for character in value):
-        raise SyntaxFormError("a parameter is not UTF-8")
+        raise SyntaxFormError("a query parameter is not valid UTF-8")
     return result
 
 
 def _have(known: tuple[str, ...]) -> str:
-    return f"known here: {', '.join(known)}" if known else "none is known here"
+    return (
+        f"this endpoint accepts: {', '.join(known)}" if known else "this endpoint accepts no query parameters"
+    )

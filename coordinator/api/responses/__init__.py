@@ -1,1 +1,1 @@
-"""Converts MIC's answers to HTTP: status, headers and problem documents."""
+"""Converts the coordinator's responses to HTTP status codes, headers and problem documents."""

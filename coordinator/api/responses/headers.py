@@ -1,6 +1,7 @@
-"""Status and headers for an answer of MIC; its body is returned unchanged. No I/O.
+"""Derives the HTTP status and headers from a response of the coordinator. The body is passed on unchanged.
 
-The ETag is `"<generation>.<revision>"` of the active or shown revision, for use in If-Match of the next apply.
+The ETag is `"<generation>.<revision>"` of the active or requested revision. Clients send it in the If-Match
+header of their next apply.
 """
 
 from collections.abc import Mapping
@@ -47,7 +48,7 @@ def meaning(route: routes.Route, body: bytes) -> Meaning:
 
 
 def _applied(applied: base.Applied) -> Meaning:
-    """202 only where a rollout was started: not where nothing changes, nor for a dry run."""
+    """Return 202 if the apply started a rollout, and 200 for a dry run or if nothing changed."""
     if applied.unchanged or not applied.rollout:
         return Meaning(200, _etag(_Versioned(applied.version)))
     location = {"Location": f"{routes.CFG}/rollouts/{applied.rollout}"}

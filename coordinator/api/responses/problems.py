@@ -1,4 +1,6 @@
-"""RFC 9457 problem documents, from MIC's `Problem` or a local error; never from a stack trace."""
+"""Builds RFC 9457 problem documents from the coordinator's errors and from local ones. A problem never contains a
+stack trace.
+"""
 
 import msgspec
 
@@ -11,7 +13,7 @@ TYPE_PREFIX = "urn:tiercast:problem:"
 
 
 class Document(msgspec.Struct, frozen=True, kw_only=True):
-    """The members of the RFC, and additional ones."""
+    """The members that the RFC defines, and Tiercast's extension members."""
 
     type: str
     title: str
@@ -44,29 +46,37 @@ def of_error(error: errors.TiercastError) -> base.Problem:
 
 
 def answered(code: str, data: bytes) -> base.Problem:
-    """MIC's answer with a code: a `Problem` in JSON, or only the code from a relay."""
+    """Decode an error response. The coordinator sends a `Problem` as JSON, while a relay sends only the code."""
     try:
         return _by_older(msgspec.json.decode(data, type=base.Problem))
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return base.Problem(code, *_TOLD.get(code, (f"the coordinator answered with {code!r} alone", "")))
+        return base.Problem(
+            code, *_TOLD.get(code, (f"the coordinator returned the error code {code!r} without details", ""))
+        )
 
 
 def _by_older(problem: base.Problem) -> base.Problem:
-    """The web role has looked at the request before: MIC fails to know a part of it only where it is older."""
+    """Explain the error of a released coordinator that does not know an operation or a field.
+
+    The web role has already validated the request, so only an older coordinator can fail in this way.
+    """
     if problem.detail.startswith("no such verb"):
-        told = "the coordinator (MIC) runs an older version, which cannot do this"
-        return msgspec.structs.replace(problem, detail=told, hint="upgrade the servers with mic")
+        told = "the coordinator runs an older version that does not support this operation"
+        return msgspec.structs.replace(problem, detail=told, hint="upgrade the servers that run the mic role")
     if "unknown field `" in problem.detail and not problem.hint:
-        hint = "the coordinator (MIC) runs an older version: leave that option out, or upgrade the servers with mic"
+        hint = "the coordinator runs an older version: omit that option, or upgrade the servers that run the mic role"
         return msgspec.structs.replace(problem, hint=hint)
     return problem
 
 
 _TOLD = {
-    "no_coordinator": ("no coordinator (MIC) answers now", "everything runs on as it is; try again shortly"),
-    "unreachable": ("no coordinator (MIC) answers now", "everything runs on as it is; try again shortly"),
-    "lost": ("the link to the coordinator (MIC) broke before it answered", "try again shortly"),
-    "timed_out": ("the coordinator (MIC) did not answer in time", "try again"),
-    "busy": ("too many requests are under way", "try again shortly"),
-    "too_large": ("the request is larger than a link carries", "split the document, or shorten it"),
+    "no_coordinator": ("no coordinator is reachable", "running programs are not affected; try again shortly"),
+    "unreachable": ("no coordinator is reachable", "running programs are not affected; try again shortly"),
+    "lost": ("the connection to the coordinator was lost before it responded", "try again shortly"),
+    "timed_out": ("the coordinator did not respond in time", "try again"),
+    "busy": ("too many requests are in progress", "try again shortly"),
+    "too_large": (
+        "the request is too large to forward to the coordinator",
+        "make the document smaller, for example with templates",
+    ),
 }

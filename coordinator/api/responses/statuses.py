@@ -1,6 +1,6 @@
-"""Maps an error's code to the HTTP status, the title, and whether the client may retry; the only place that does.
+"""Maps each error code to an HTTP status, a title, and whether the client may retry.
 
-Law: every code of `coordinator.errors` has a row; a code without one is a defect and gives 500.
+Every code in `coordinator.errors` has a row. A code without a row is a bug and results in status 500.
 """
 
 import msgspec
@@ -14,33 +14,33 @@ class Row(msgspec.Struct, frozen=True):
     status: int
     title: str
     retry: bool = False
-    """The same request may succeed later: the answer has Retry-After."""
+    """Whether the same request may succeed later. If so, the response has a Retry-After header."""
 
 
 BY_CODE: dict[str, Row] = {
     # errors of the request
-    "syntax": Row(400, "The request cannot be read"),
+    "syntax": Row(400, "The request is malformed"),
     "usage": Row(400, "Invalid parameters"),
     "unauthenticated": Row(401, "Not authenticated"),
     "not_allowed": Row(403, "Not allowed"),
     "not_found": Row(404, "Not found"),
-    "method": Row(405, "No such method here"),
+    "method": Row(405, "Method not allowed"),
     "slow": Row(408, "The request did not arrive in time"),
     "conflict": Row(409, "The base revision has changed"),
-    "refused": Row(409, "A rule of change forbids the request"),
+    "refused": Row(409, "A rule forbids this change"),
     "in_use": Row(409, "In use"),
     "clock_skew": Row(409, "The clocks are too far apart"),
-    "precondition": Row(412, "The active revision is another one"),
+    "precondition": Row(412, "The active revision does not match If-Match"),
     "too_large": Row(413, "Too large"),
-    "media_type": Row(415, "Media type not known here"),
-    "reused_key": Row(422, "The Idempotency-Key was used for something else"),
+    "media_type": Row(415, "Unsupported media type"),
+    "reused_key": Row(422, "The Idempotency-Key was used for a different request"),
     "invalid": Row(422, "The document is invalid"),
     "busy": Row(429, "Too many requests", retry=True),
     # errors of the system
     "internal": Row(500, "Our fault"),
     "damaged": Row(500, "Local data is damaged"),
-    "newer": Row(500, "Local data was written by a newer program"),
-    "protocol": Row(502, "The coordinator's answer cannot be used"),
+    "newer": Row(500, "Local data was written by a newer version"),
+    "protocol": Row(502, "The coordinator's response is invalid"),
     "signature": Row(502, "Invalid signature"),
     "identity": Row(502, "The coordinator's identity is wrong"),
     "no_quorum": Row(503, "No quorum", retry=True),
@@ -48,8 +48,8 @@ BY_CODE: dict[str, Row] = {
     "needs_recovery": Row(503, "The coordinator needs recovery"),
     "unreachable": Row(503, "Not reachable", retry=True),
     "lost": Row(503, "No answer", retry=True),
-    "timed_out": Row(504, "No answer in time", retry=True),
-    "unknown_outcome": Row(504, "It may or may not have been done", retry=True),
+    "timed_out": Row(504, "The request timed out", retry=True),
+    "unknown_outcome": Row(504, "The outcome of the request is unknown", retry=True),
     "no_space": Row(507, "No space left"),
 }
 OF_STATUS = {404: "not_found", 405: "method", 408: "slow", 413: "too_large", 415: "media_type"}
@@ -62,5 +62,5 @@ def row(code: str) -> Row:
 
 
 def code_of(status: int) -> str:
-    """The code for a status that aiohttp chose."""
+    """Return the error code for a status that aiohttp generated."""
     return OF_STATUS.get(status, "syntax" if status < 500 else "internal")

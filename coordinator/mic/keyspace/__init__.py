@@ -1,1 +1,1 @@
-"""Rules for the users' keys: permissions, quota, rates, transactions."""
+"""Enforces the rules for users' keys: permissions, quota, rate limits and transactions."""

@@ -1,8 +1,8 @@
-"""Names of users' keys, and the permissions on them.
+"""Maps the names of users' keys to store keys, and decides who may read and write them.
 
-Pure. Deny by default: keys outside `/kv/` are never writable, and readable only below the prefixes of `SHOWN`, by
-administrators of the master domain. Accounts of another domain can use the keys below `/kv/@<their domain>/`, and no
-other key can ever start with that prefix.
+Access is denied by default. Keys outside `/kv/` are never writable; administrators of the master domain can read
+those under the prefixes in `SHOWN`. Accounts of another domain can use only the keys under `/kv/@<their
+domain>/`, and no other key can start with that prefix.
 """
 
 import base64
@@ -16,8 +16,8 @@ from coordinator.support import redaction
 
 AREA = "kv"
 SHOWN = (b"/config/", b"/rollouts/", b"/seen/", b"/acks/", b"/audit/", b"/members/")
-"""Readable prefixes of the system's own keys. Not `/private/`, and not `/domains/`, which has digests of tokens and
-passwords.
+"""The prefixes of system keys that can be read. `/private/` is excluded, and so is `/domains/`, which holds the
+hashes of tokens and passwords.
 """
 
 
@@ -25,20 +25,23 @@ def full(name: bytes) -> bytes:
     """The key in the store. Raises `UsageError`, `TooLargeError`."""
     key = name if name.startswith(b"/") else keys.KV + name
     if key == keys.KV:
-        raise errors.UsageError("a key needs a name", hint="such as app/leader, which is /kv/app/leader")
+        raise errors.UsageError(
+            "the key must not be empty",
+            hint="use a name such as app/leader, which is stored as /kv/app/leader",
+        )
     return _bounded(key)
 
 
 def full_prefix(name: bytes) -> bytes:
-    """As `full`; an empty name is everything below `/kv/`. Raises `TooLargeError`."""
+    """Like `full`, but for a prefix. An empty name stands for everything under `/kv/`. Raises `TooLargeError`."""
     return _bounded(name if name.startswith(b"/") else keys.KV + name)
 
 
 def _bounded(key: bytes) -> bytes:
     if len(key) > limits.STORE_KEY_BYTES:
         raise errors.TooLargeError(
-            f"a key is too long (got {len(key)} bytes, have {limits.STORE_KEY_BYTES})",
-            hint="the name counts with /kv/",
+            f"the key is too long: {len(key)} bytes (limit {limits.STORE_KEY_BYTES})",
+            hint="the length includes the prefix /kv/",
         )
     return key
 
@@ -61,12 +64,12 @@ class Rights:
             self._below(key, writes=False)
         elif not key.startswith(SHOWN):
             raise errors.NotAllowedError(
-                f"these keys cannot be read (got {shown(key)!r})",
-                hint=f"to be read: /kv/, and by administrators {', '.join(data.decode() for data in SHOWN)}",
+                f"keys under {shown(key)!r} cannot be read",
+                hint=f"you can read keys under /kv/; administrators can also read {', '.join(data.decode() for data in SHOWN)}",
             )
         elif not self._of_master or self._person.rank < accounts.Rank.ADMINISTRATOR:
             raise errors.NotAllowedError(
-                f"keys of the system are read by administrators of the master domain (got {shown(key)!r})"
+                f"{shown(key)!r} is a system key, which only administrators of the master domain can read"
             )
         else:
             self._narrowed(key, writes=False)
@@ -75,19 +78,19 @@ class Rights:
         """Check a key, or every key with this prefix. Raises `NotAllowedError`."""
         if not key.startswith(keys.KV):
             raise errors.NotAllowedError(
-                f"the system's keys cannot be written (got {shown(key)!r})",
-                hint="yours stand below /kv/",
+                f"{shown(key)!r} is a system key and cannot be written",
+                hint="store your own keys under /kv/",
             )
         if self._person.rank < accounts.Rank.OPERATOR:
             raise errors.NotAllowedError(
-                f"writing keys needs another role (got {self._person.rank.word}, have need of operator)"
+                f"writing keys requires the operator role; your role is {self._person.rank.word}"
             )
         self._below(key, writes=True)
 
     def _below(self, key: bytes, *, writes: bool) -> None:
         if not self._of_master and not key.startswith(own := of_domain(self._person.domain)):
             raise errors.NotAllowedError(
-                f"people of domain {self._person.domain} have the keys below {shown(own)} (got {shown(key)!r})"
+                f"access to {shown(key)!r} is denied: accounts of domain {self._person.domain} can only use keys under {shown(own)}"
             )
         self._narrowed(key, writes=writes)
 
@@ -95,13 +98,11 @@ class Rights:
         if not scopes.reach_key(self._person.scopes, AREA, key, writes=writes):
             have = ", ".join(map(str, self._person.scopes))
             act = "write" if writes else "read"
-            raise errors.NotAllowedError(
-                f"this token may not {act} that key (got {shown(key)!r}, have {have})"
-            )
+            raise errors.NotAllowedError(f"this token may not {act} {shown(key)!r}; its scopes are {have}")
 
 
 def shown(key: bytes) -> str:
-    """A key for a message."""
+    """Format a key for use in a message."""
     return key[:80].decode("utf-8", "backslashreplace")
 
 
@@ -113,13 +114,13 @@ def given(text: str, encoding: kv.Encoding) -> bytes:
         why = (
             redaction.reason(wrong)
             if isinstance(wrong, UnicodeError)
-            else "not padded, or of other characters"
+            else "the padding is missing or a character is invalid"
         )
         raise errors.UsageError(f"a key or value is not {encoding or 'UTF-8'}: {why}") from None
 
 
 def item(item: port.KeyValue, *, encoding: kv.Encoding = "", keys_only: bool = False) -> kv.Item:
-    """A key for the answer; base64 on request, or where the value is not text."""
+    """Convert a stored key for a response. Base64 is used on request, or if the value is not text."""
     value = b"" if keys_only else item.value
     written: kv.Encoding = encoding if encoding or (_is_text(item.key) and _is_text(value)) else "base64"
     return kv.Item(

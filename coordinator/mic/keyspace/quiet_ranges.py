@@ -1,8 +1,8 @@
-"""Remember key ranges in which watches have seen no change for a long time.
+"""Remembers key ranges in which open watches have seen no change.
 
-A client that reconnects requests the changes since the last one that it received, which may be long ago. If a watch
-of the same range was open until then, it is known that there were none, even if the history was compacted. Pure. Law:
-`reach` returns only a revision up to which the range is certainly unchanged.
+A client that reconnects asks for the changes since the last one that it received, which may be long ago. If a
+watch on the same range was open during that time, the coordinator knows that nothing changed, even if the history
+has been compacted. `reach` only returns a revision up to which the range is certain to be unchanged.
 """
 
 from collections.abc import Callable

@@ -1,6 +1,7 @@
-"""The quota use of the users' keys, counted by a watch over `/kv/`, with space reserved for pending transactions.
+"""Tracks how much of the quota the users' keys use, by watching `/kv/` and reserving space for pending
+transactions.
 
-Law: stored and pending data together never exceed the quota; the configuration is not counted.
+Stored and pending data together never exceed the quota. The configuration does not count towards the quota.
 """
 
 import contextlib
@@ -16,7 +17,7 @@ COUNTED_S = 15.0  # counting a full quota takes about a second
 
 
 class Usage:
-    """Counts the keys of one MIC; `follow` runs as long as that MIC is active."""
+    """Counts the users' keys. `follow` runs for as long as this coordinator is the leader."""
 
     def __init__(self, store: port.Store) -> None:
         self._store = store
@@ -31,7 +32,7 @@ class Usage:
         return len(self._sizes)
 
     async def follow(self) -> None:
-        """Until cancelled. Raises `NoQuorumError` once the store has closed."""
+        """Keep the count current until cancelled. Raises `NoQuorumError` once the store has closed."""
         watch = self._store.watch(state_keys.KV)
         try:
             while True:
@@ -61,7 +62,7 @@ class Usage:
             await self._counted.wait()
             return
         raise errors.NoCoordinatorError(
-            "the keys below /kv/ are still being counted", hint="try again shortly"
+            "the coordinator is still counting the keys under /kv/", hint="try again shortly"
         )
 
     @contextlib.asynccontextmanager
@@ -75,14 +76,13 @@ class Usage:
         waiting = sum(size for _revision, size in self._held.values())
         if growth and self.size_bytes + waiting + growth > limits.KV_QUOTA_BYTES:
             raise errors.NoSpaceError(
-                f"the quota of the keys below /kv/ is full (got {growth} bytes more, "
-                f"have {self.size_bytes + waiting} of {limits.KV_QUOTA_BYTES})",
-                hint="delete keys, or give them leases; the configuration is not affected",
+                f"the quota for keys under /kv/ is exhausted: the request needs {growth} more bytes, and {self.size_bytes + waiting} of {limits.KV_QUOTA_BYTES} are in use",
+                hint="delete keys, or attach them to leases so that they expire; configuration changes are not affected",
             )
         if fresh and self.keys + fresh > limits.KV_KEYS:
             raise errors.NoSpaceError(
-                f"there are too many keys below /kv/ (got {fresh} more, have {self.keys} of {limits.KV_KEYS})",
-                hint="delete keys, or give them leases; the configuration is not affected",
+                f"too many keys under /kv/: the request adds {fresh} to the existing {self.keys} (limit {limits.KV_KEYS})",
+                hint="delete keys, or attach them to leases so that they expire; configuration changes are not affected",
             )
         held = Held()
         self._held[held] = (0, growth)
@@ -96,7 +96,9 @@ class Usage:
 
 
 class Held:
-    """Space reserved for one transaction; `revision` is the store's after it, 0 where nothing was written."""
+    """The space reserved for one transaction. `revision` is the store's revision after the transaction, or 0 if
+    nothing was written.
+    """
 
     revision = 0
 

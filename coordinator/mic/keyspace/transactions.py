@@ -1,8 +1,8 @@
-"""Users' transactions on the store, under this MIC's term, with lower priority than the configuration's writes.
+"""Runs users' transactions on the store, with lower priority than configuration changes.
 
-Laws: every transaction and every lease command is conditional on the term (I7); a lost term never selects the branch
-that writes; a request id is carried out once; an answered transaction is in the store, and a transaction with an
-unknown outcome is reported as such.
+Every transaction and lease command is conditional on this coordinator's leadership term (invariant I7), and a
+lost term never selects a branch that writes. Each request id is executed once. A transaction that was
+acknowledged is in the store, and one whose outcome is unknown is reported as unknown.
 """
 
 import contextlib
@@ -30,7 +30,7 @@ YIELD_S = 1.0  # longest wait for a change of the configuration; then both go on
 
 
 class BusyError(errors.TiercastError):
-    """Too many requests at once; a retry may succeed."""
+    """There are too many concurrent requests. A retry may succeed."""
 
     code = "busy"
 
@@ -44,7 +44,7 @@ class Branches(msgspec.Struct, frozen=True):
 
 
 class Keyspace:
-    """Writes the users' keys for the verbs of `kv`; one per term of leadership."""
+    """Writes users' keys on behalf of the `kv` operations. There is one instance per leadership term."""
 
     def __init__(
         self, store: port.Store, held: leadership.Office, clock: effects.Clock, turn: anyio.Lock
@@ -67,7 +67,7 @@ class Keyspace:
         self._remembered: deque[tuple[float, int]] = deque()
         """Creation time of each lease for request markers, and the number of markers under it."""
         self.renewed: dict[int, float] = {}
-        """By lease, the monotonic second of its last renewal."""
+        """The monotonic time of each lease's last renewal."""
 
     async def commit(self, arguments: Branches, request: str = "") -> port.TxnResult:
         """Run a transaction, once per `request`.
@@ -80,7 +80,9 @@ class Keyspace:
 
     @contextlib.asynccontextmanager
     async def alone(self) -> AsyncIterator[Callable[[Branches], Awaitable[port.TxnResult]]]:
-        """No other user's write is done until this is left; only leases may end. Gives what takes the place of `commit`."""
+        """Block all other users' writes for the duration of the block; only leases can still expire. Yields a
+        function to use instead of `commit`.
+        """
         async with self._lock.alone():
             yield self._committed
 
@@ -118,14 +120,15 @@ class Keyspace:
             return await act
         except errors.ConflictError as wrong:
             raise leadership.DeposedError(
-                "another MIC has become active", hint="send the request again; the active MIC answers"
+                "another coordinator has become the leader",
+                hint="send the request again; the new leader will handle it",
             ) from wrong
 
     # --- transactions -----------------------------------------------------------------------------------------------
 
     async def _done(self, request: Branches, marker: "_Marker | None") -> port.TxnResult:
-        """Try the success branch first; where its conditions fail, the other branch, conditional on the values that
-        were found.
+        """Try the success branch first. If its conditions fail, run the failure branch on the condition that the
+        compared values are still the same.
         """
         for _ in range(TRIES):
             result, results = await self._first(request, marker)
@@ -145,13 +148,16 @@ class Keyspace:
             if not other.repeated:
                 self._check_term(other.responses[0])
         raise errors.ConflictError(
-            "the keys of this transaction keep changing", hint="nothing was done; try again"
+            "the keys of this transaction are being changed too frequently by other clients",
+            hint="nothing was written; try again",
         )
 
     async def _first(
         self, request: Branches, marker: "_Marker | None"
     ) -> tuple[port.TxnResult | None, dict[bytes, port.KeyValue | None]]:
-        """The result, or None with the present values of the compared keys."""
+        """Try the success branch. Return its result or, if a condition failed, None and the current values of the
+        compared keys.
+        """
         compared = tuple(dict.fromkeys(compare.key for compare in request.compare))
         reads = (commands.read(keys.TERM), *map(commands.read, (marker.key,) if marker else ()))
         plain = (
@@ -182,7 +188,7 @@ class Keyspace:
         success: Sequence[commands.Operation],
         failure: Sequence[commands.Operation],
     ) -> port.TxnResult:
-        """Repeated under the same request id until the outcome is known."""
+        """Commit a transaction, retrying with the same request id until the outcome is known."""
         if not self._session:
             self._session = await self.store.open_session()
         self._number += 1
@@ -210,18 +216,20 @@ class Keyspace:
         self._session = 0  # a new session starts without the forgotten results
         if doubtful:
             return errors.UnknownOutcomeError(
-                "the store did not say whether it was done",
-                hint="read the keys, or repeat it with the same key",
+                "the store did not confirm whether the transaction was committed",
+                hint="read the keys to find out, or repeat the request with the same Idempotency-Key",
             )
         return leadership.DeposedError(
-            "this MIC is no longer the active one", hint="send the request again; the active MIC answers"
+            "this coordinator is no longer the leader",
+            hint="send the request again; the new leader will handle it",
         )
 
     def _check_term(self, response: port.Response) -> None:
         item = _item(response)
         if item is None or item.value != self._office.guard.operand:
             raise leadership.DeposedError(
-                "another MIC has become active", hint="send the request again; the active MIC answers"
+                "another coordinator has become the leader",
+                hint="send the request again; the new leader will handle it",
             )
 
     # --- requests that may be repeated ------------------------------------------------------------------------------
@@ -237,8 +245,8 @@ class Keyspace:
             self._remembered.popleft()
         if sum(count for _made, count in self._remembered) >= limits.KV_REPEATABLE:
             raise BusyError(
-                f"too many requests that may be repeated (have {limits.KV_REPEATABLE} in {MARKER_TTL_S / 60:.0f} minutes)",
-                hint="send them without an Idempotency-Key, or several operations in one transaction",
+                f"too many requests with an Idempotency-Key (limit {limits.KV_REPEATABLE} in {MARKER_TTL_S / 60:.0f} minutes)",
+                hint="send requests without an Idempotency-Key, or combine several operations in one transaction",
             )
         made, count = self._remembered.pop()
         self._remembered.append((made, count + 1))
@@ -261,8 +269,8 @@ class _Marker(msgspec.Struct, frozen=True):
         """The result of the first execution. Raises `ReusedKeyError`."""
         if item.value[1:] != self.digest:
             raise errors.ReusedKeyError(
-                "this request id was used before, for another change of keys",
-                hint="choose another Idempotency-Key for another request",
+                "this request id was already used for a different change",
+                hint="use a new Idempotency-Key for each distinct request",
             )
         return port.TxnResult(item.value[:1] == b"1", item.mod_revision, repeated=True)
 

@@ -1,6 +1,7 @@
-"""Lets many users' writes run side by side, and one alone where it depends on keys that no condition of the store can name.
+"""A readers-writer lock for users' writes.
 
-Law: whatever runs under `alone` has no other write beside it; one that waits for that goes before writes that come later.
+Most writes run concurrently. A write that depends on keys which no store condition can express takes the lock
+exclusively, and has priority over writes that arrive later.
 """
 
 import contextlib
@@ -10,7 +11,7 @@ import anyio
 
 
 class WriteLock:
-    """Of one keyspace."""
+    """The lock of one keyspace."""
 
     def __init__(self) -> None:
         self._turn = anyio.Lock()
@@ -19,7 +20,7 @@ class WriteLock:
 
     @contextlib.asynccontextmanager
     async def shared(self) -> AsyncIterator[None]:
-        """Beside others of its kind."""
+        """Hold the lock together with other shared writes."""
         if self._turn.locked():
             async with self._turn:
                 pass
@@ -32,7 +33,7 @@ class WriteLock:
 
     @contextlib.asynccontextmanager
     async def alone(self) -> AsyncIterator[None]:
-        """With no other write under way."""
+        """Hold the lock exclusively."""
         async with self._turn:
             while self._inside:
                 self._left = anyio.Event()

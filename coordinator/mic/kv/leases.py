@@ -1,7 +1,8 @@
-"""Users' leases, which delete their keys when they expire. Each has a record in the store, under the lease itself.
+"""Manages users' leases, which delete their keys when they expire.
 
-Laws: only leases with a record can be renewed or revoked, which protects those of the system; since a lease deletes
-its keys, only its creator may revoke it, with the rights it was created with, or a user who may write all keys.
+Each lease has a record in the store that is attached to the lease itself. Only leases with such a record can be
+renewed or revoked, which protects the system's own leases. Revoking a lease deletes its keys, so it is allowed
+only to the lease's creator, with the rights that the creator had then, and to users who may write all keys.
 """
 
 from coordinator import errors, limits
@@ -22,13 +23,12 @@ async def grant(
     access = _writer(ctx, caller)
     if not limits.KV_LEASE_MIN_S <= request.ttl_s <= limits.KV_LEASE_MAX_S:
         raise errors.UsageError(
-            f"a lease lasts {limits.KV_LEASE_MIN_S:g} s to {limits.KV_LEASE_MAX_S / 86400:g} days"
-            f" (got {request.ttl_s:.10g} s)"
+            f"invalid lease TTL: {request.ttl_s:.10g} s (must be between {limits.KV_LEASE_MIN_S:g} s and {limits.KV_LEASE_MAX_S / 86400:g} days)"
         )
     held = await access.space.store.scan(keys.KV_LEASES, limit=limits.KV_LEASES)
     if len(held.items) >= limits.KV_LEASES:
         raise errors.NoSpaceError(
-            f"there are too many leases (have {limits.KV_LEASES})", hint="end some of them"
+            f"too many leases (limit {limits.KV_LEASES})", hint="revoke leases that you no longer need"
         )
     lease = await access.space.grant(request.ttl_s)
     kept = records.UserLease(request.ttl_s, caller.name, _scopes(caller))
@@ -83,7 +83,7 @@ async def listed(
 
 
 def _writer(ctx: context.RequestContext, caller: context.Caller) -> operations.Access:
-    """Raises `NotAllowedError` for a caller who may write no key at all."""
+    """Return the caller's access to keys. Raises `NotAllowedError` if the caller may not write any key."""
     access = operations.Access(ctx, caller)
     reach = [
         scope.prefix.encode()
@@ -101,14 +101,16 @@ def _scopes(caller: context.Caller) -> tuple[str, ...]:
 
 
 def _own(ctx: context.RequestContext, caller: context.Caller, kept: records.UserLease) -> records.UserLease:
-    """Raises `NotAllowedError` for the lease of another user, unless the caller may write all keys."""
+    """Return the lease's record. Raises `NotAllowedError` if the lease belongs to another user, unless the caller
+    may write all keys.
+    """
     if (kept.holder, kept.scopes) != (caller.name, _scopes(caller)):
         try:
             key_access.Rights(caller.person, ctx.master_domain).may_write(keys.KV)
         except errors.NotAllowedError:
             raise errors.NotAllowedError(
-                f"this lease is of {kept.holder}, and keys that you may not write may end with it",
-                hint="use the token that made it, or one that may write all of /kv/",
+                f"this lease belongs to {kept.holder}, and may hold keys that you are not allowed to write",
+                hint="use the token that created the lease, or a token that may write all of /kv/",
             ) from None
     return kept
 
@@ -116,5 +118,5 @@ def _own(ctx: context.RequestContext, caller: context.Caller, kept: records.User
 async def _kept(store: port.Store, lease: int) -> records.UserLease:
     item = await store.get(keys.kv_lease(lease)) if lease > 0 else None
     if item is None:
-        raise errors.NotFoundError(f"there is no such lease, or it has ended (got {lease})")
+        raise errors.NotFoundError(f"lease {lease} does not exist or has expired")
     return records.USER_LEASE.decode(item.value)

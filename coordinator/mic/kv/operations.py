@@ -1,8 +1,7 @@
-"""Operations on the users' keys: range, put, delete, transactions, watch and usage, below `/kv/` of MIC's store.
+"""Handles the operations on users' keys under `/kv/`: range, put, delete, transaction, watch and usage.
 
-They are linearizable; only MIC stores these keys, and they are not propagated to children. They have a quota and a
-rate limit for each token, and changes of the configuration have priority over them. Law: the rights to every key of a
-request are checked before any part of it is executed.
+The operations are linearizable. The keys have a quota, each token has a rate limit, and configuration changes
+take priority. The permissions for all keys of a request are checked before any part of the request is executed.
 """
 
 from collections.abc import Sequence
@@ -25,20 +24,23 @@ class Access:
     """Checks the rate limit, the rights and the names of one request."""
 
     def __init__(self, ctx: context.RequestContext, caller: context.Caller) -> None:
-        """Raises `BusyError`, `NoCoordinatorError`, `NeedsRecoveryError`."""
+        """Charge the request to the caller's rate limit. Raises `BusyError`, `NoCoordinatorError` or
+        `NeedsRecoveryError`.
+        """
         if not ctx.may_change().left_s:
             raise leadership.DeposedError(
-                "this MIC is no longer the active one", hint="send the request again; the active MIC answers"
+                "this coordinator is no longer the leader",
+                hint="send the request again; the new leader will handle it",
             )
-        assert ctx.kv is not None, "there is one wherever there is an office"
+        assert ctx.kv is not None, "the leader always has a keyspace"
         self.space = ctx.kv
         self.rights = key_access.Rights(caller.person, ctx.master_domain)
         self.holder = caller.name
         self._token, self._clock = caller.person.token, ctx.clock
         if not ctx.kv.rates.admits(caller.person.token, ctx.kv.pace, ctx.clock.monotonic()):
             raise transactions.BusyError(
-                f"too many requests with this token (have {limits.KV_REQUESTS_PER_S:.0f} a second)",
-                hint="put several operations into one transaction",
+                f"too many requests with this token (limit {limits.KV_REQUESTS_PER_S:.0f} per second)",
+                hint="combine several operations in one transaction",
             )
 
     def charge(self, keys_read: int) -> None:
@@ -67,8 +69,8 @@ class Access:
 async def get(
     ctx: context.RequestContext, caller: context.Caller, request: asked_of.Range
 ) -> asked_of.Ranged:
-    """One page. Raises `NotAllowedError`, `UsageError`, `ConflictError` (a compacted revision), and the errors of a
-    scan.
+    """Read one page of keys. Raises `NotAllowedError`, `UsageError`, `ConflictError` if the revision was
+    compacted, or the errors of a scan.
     """
     access = Access(ctx, caller)
     store = access.space.store
@@ -107,7 +109,7 @@ def _fitting(
 async def watch(
     ctx: context.RequestContext, caller: context.Caller, request: asked_of.Watch
 ) -> asked_of.Watched:
-    """Answer as soon as a key has changed, or without events after `wait_s`. Raises `NotAllowedError`, and the errors
+    """Respond as soon as a key changes, or without events after `wait_s`. Raises `NotAllowedError` or the errors
     of a watch.
     """
     access = Access(ctx, caller)
@@ -131,7 +133,9 @@ async def watch(
 
 
 def _watched(events: Sequence[port.Event], revision: int, encoding: asked_of.Encoding) -> asked_of.Watched:
-    """Whole transactions only; the client requests the rest next."""
+    """Build a response that contains only complete transactions. The client fetches the remainder with its next
+    request.
+    """
     size = 0
     for count, event in enumerate(events):
         size += len(event.item.key) + len(event.item.value)
@@ -182,7 +186,9 @@ async def delete(
 
 
 async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: asked_of.Txn) -> asked_of.Done:
-    """Raises the errors of `Keyspace.commit`, and `UsageError`, `TooLargeError`, `NotAllowedError`; it is atomic."""
+    """Run a transaction atomically. Raises `UsageError`, `TooLargeError`, `NotAllowedError` or the errors of
+    `Keyspace.commit`.
+    """
     access = Access(ctx, caller)
     branches = transactions.Branches(
         tuple(_compare(access, compare, arguments.encoding) for compare in arguments.compare),
@@ -208,22 +214,22 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: as
 
 
 def check(branches: transactions.Branches) -> None:
-    """Raises `TooLargeError`, `UsageError`."""
+    """Check a transaction against the size limits. Raises `TooLargeError` or `UsageError`."""
     operations = (*branches.success, *branches.failure)
     count = len(operations) + len(branches.compare)
     if count > limits.KV_TXN_OPERATIONS:
         raise errors.TooLargeError(
-            f"too many operations in one transaction (got {count}, have {limits.KV_TXN_OPERATIONS})"
+            f"too many operations in one transaction: {count} (limit {limits.KV_TXN_OPERATIONS})"
         )
     if not operations:
         raise errors.UsageError(
-            "a transaction needs something to do", hint="an operation in success or failure"
+            "the transaction contains no operations", hint="add an operation to success or failure"
         )
     size = sum(len(compare.key) for compare in (*branches.compare, *operations))
     size += sum(len(put.value) for put in operations if isinstance(put, commands.Put))
     if size > limits.KV_TXN_BYTES:
         raise errors.TooLargeError(
-            f"a transaction is too large (got {size} bytes, have {limits.KV_TXN_BYTES})"
+            f"the transaction is too large: {size} bytes (limit {limits.KV_TXN_BYTES})"
         )
     commands.check(commands.Txn(branches.compare, branches.success, branches.failure))
 
@@ -235,15 +241,13 @@ async def bounded(access: Access, branches: transactions.Branches) -> None:
             case commands.Put(lease=lease) if (
                 lease and await access.space.store.get(keys.kv_lease(lease)) is None
             ):
-                raise errors.NotFoundError(
-                    f"there is no such lease (got {lease})", hint="tiercast kv lease list"
-                )
+                raise errors.NotFoundError(f"lease {lease} does not exist", hint="tiercast kv lease list")
             case commands.Delete(key, end) if end:
                 page = await access.space.store.scan(key, limit=limits.KV_DELETE_KEYS)
                 if page.more:
                     raise errors.TooLargeError(
-                        f"too many keys to delete at once (have {limits.KV_DELETE_KEYS})",
-                        hint="name longer prefixes",
+                        f"too many keys to delete in one request (limit {limits.KV_DELETE_KEYS})",
+                        hint="delete the keys in several requests with longer prefixes",
                     )
             case _:
                 pass
@@ -272,16 +276,18 @@ def _compare(access: Access, compare: asked_of.Compare, encoding: asked_of.Encod
 
 
 def _operand_fits(compare: asked_of.Compare) -> None:
-    """Refuse an operand in the other field, since the condition would compare with 0 or with nothing instead."""
+    """Reject a condition whose operand is in the wrong field, because it would silently compare with 0 or an
+    empty value.
+    """
     if compare.target == "value":
         if compare.number and not compare.value:
             raise errors.UsageError(
-                f"a condition on the value has a number (got {compare.number})",
+                f"a condition on the value must compare with a string, but it has the number {compare.number}",
                 hint=f'write "value": "{compare.number}"',
             )
     elif not compare.number and compare.value not in {"", "0"}:
         raise errors.UsageError(
-            f"a condition on {compare.target} needs a number (got value {compare.value[:40]!r})",
+            f"a condition on {compare.target} must compare with a number, but it has the value {compare.value[:40]!r}",
             hint='write "number": 2',
         )
 

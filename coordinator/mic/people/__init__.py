@@ -1,1 +1,1 @@
-"""Accounts of people and programs: login, tokens, domains, audit."""
+"""Manages the accounts of users and programs: logins, tokens, domains and the audit log."""

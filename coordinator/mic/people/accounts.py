@@ -1,7 +1,8 @@
-"""Administration of accounts: list, add, remove, roles, passwords.
+"""Handles the requests that list, add and remove accounts and that change their roles and passwords.
 
-An administrator of the master domain manages the accounts of every domain, any other administrator those of the own
-domain. Law: a change of an account and its effects on the account's tokens are one transaction.
+An administrator of the master domain manages the accounts of every domain. Any other administrator manages only
+the accounts of their own domain. A change to an account and its effects on the account's tokens are committed in
+one transaction.
 """
 
 import re
@@ -17,6 +18,7 @@ from coordinator.host import durations
 from coordinator.mic.people import last_administrator
 from coordinator.mic.request import context
 from coordinator.store import commands
+from coordinator.support import wording
 from coordinator.trust import passwords
 
 AREA = "people"
@@ -27,56 +29,61 @@ _NAME = re.compile(rf"[A-Za-z][A-Za-z0-9_.-]{{0,{limits.NAME_CHARACTERS - 1}}}",
 
 
 def domain_meant(ctx: context.RequestContext, caller: context.Caller, domain: str) -> str:
-    """The requested domain, else the caller's own. Raises `NotAllowedError`, `NotFoundError`."""
+    """Return the requested domain, or the caller's domain if none was requested. Raises `NotAllowedError` or
+    `NotFoundError`.
+    """
     own, master = caller.person.domain, ctx.master_domain
     meant = domain or own
     if own not in {meant, master}:
         raise errors.NotAllowedError(
-            f"{meant[:64]!r} is kept by its own administrators and those of the master domain (got {own}, have {master})",
+            f"you cannot manage domain {meant[:64]!r}: your account is in {own}, and only accounts in {master} can manage other domains",
             hint=f"ask an administrator of {master}",
         )
     if meant not in {master, *ctx.state.document.domains}:
         have = ", ".join(sorted(ctx.state.document.domains))
-        raise errors.NotFoundError(f"there is no domain {meant[:64]!r} in the document (have {have})")
+        raise errors.NotFoundError(
+            f"domain {meant[:64]!r} is not defined in the document; the defined domains are {have}"
+        )
     return meant
 
 
 def domain_kept(ctx: context.RequestContext, caller: context.Caller, domain: str) -> str:
-    """As `domain_meant`; accounts of the master domain may also clean up a domain that the document no longer has."""
+    """Like `domain_meant`, but also let accounts of the master domain clean up a domain that was removed from the
+    document.
+    """
     if caller.person.domain == ctx.master_domain and domain:
         return domain
     return domain_meant(ctx, caller, domain)
 
 
 def check_reach(caller: context.Caller, *ranks: accounts.Rank) -> None:
-    """Check that a token with scopes may manage these ranks, because with a password they could do all that their
-    rank allows.
+    """Raise `NotAllowedError` unless the caller's scopes allow managing accounts of these ranks.
 
-    Raises `NotAllowedError`.
+    The check is needed because a caller who sets an account's password gains all rights of that account.
     """
     most = scopes.highest(caller.person.scopes, AREA)
     if max(ranks, default=0) > most:
         needed = max(ranks).word
         held = ", ".join(map(str, caller.person.scopes))
         raise errors.NotAllowedError(
-            f"this token does not keep people of that role (got {needed}, have {held})",
-            hint=f"a token with the scope {AREA}:{needed}, or without scopes",
+            f"this token cannot manage accounts with the role {needed}; its scopes are {held}",
+            hint=f"use a token with the scope {AREA}:{needed}, or a token without scopes",
         )
 
 
-def name_meant(name: str, what: str = "a person or program") -> str:
+def name_meant(name: str, what: str = "an account") -> str:
     """Raises `UsageError`."""
     if not _NAME.fullmatch(name):
         raise errors.UsageError(
-            f"this is no name for {what} (got {name[:80]!r})",
-            hint="a letter, then letters, digits, dots, - and _; at most 63",
+            f"{name[:80]!r} is not a valid name for {what}",
+            hint="a name must start with a letter, contain only letters, digits, '.', '-' and '_', and have at most 63 characters",
         )
     return name
 
 
 def account(name: str, domain: str) -> str:
-    """The account's path for messages and login limits. An invalid name may be a password typed in the wrong place,
-    so it is never shown.
+    """Return the account's name for use in messages and login limits. An invalid name is never shown, because it
+    may be a password typed into the wrong field.
     """
     if not _NAME.fullmatch(name) or not _NAME.fullmatch(domain):
         return "no name"
@@ -86,22 +93,26 @@ def account(name: str, domain: str) -> str:
 def note_meant(note: str) -> str:
     """Raises `UsageError`."""
     if len(note) > limits.NOTE_CHARACTERS or not note.isprintable():
-        raise errors.UsageError(f"a note is one line of at most {limits.NOTE_CHARACTERS} characters")
+        raise errors.UsageError(
+            f"a note must be a single line of at most {limits.NOTE_CHARACTERS} characters"
+        )
     return note
 
 
 async def find(ctx: context.RequestContext, domain: str, name: str) -> accounts.PersonRecord:
-    """Raises `NotFoundError`."""
+    """Return the account. Raises `NotFoundError`."""
     person = await accounts.find(ctx.store, domain, name)
     if person is None:
-        raise errors.NotFoundError(f"there is no {name[:64]!r} in {domain}", hint="tiercast admin list")
+        raise errors.NotFoundError(
+            f"account {name[:64]!r} does not exist in domain {domain}", hint="tiercast admin list"
+        )
     return person
 
 
 async def commit(
     ctx: context.RequestContext, caller: context.Caller, operations: Iterable[commands.Operation], detail: str
 ) -> None:
-    """`turn` must be held. Raises what `RequestContext.commit` raises."""
+    """Commit the operations with an audit entry. The caller must hold the write lock."""
     await ctx.commit(context.Change(tuple(operations), ctx.state, caller=caller, detail=detail))
 
 
@@ -114,7 +125,7 @@ def puts(
 async def followed(
     ctx: context.RequestContext, domain: str, changed: Sequence[accounts.PersonRecord]
 ) -> list[commands.Operation]:
-    """The changes of tokens that follow from a new rank of these accounts."""
+    """Return the token updates that follow from changing the rank of these accounts."""
     ranks = {person.name: person.rank for person in changed}
     held = await accounts.tokens_of(ctx.store, domain)
     own = (token for token in held if token.name in ranks and token.kind is not accounts.Kind.FIRST)
@@ -131,7 +142,7 @@ def drops(records: Iterable[accounts.TokenRecord | accounts.PersonRecord]) -> li
 async def listed(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.ListPeople
 ) -> apitypes_people.PeopleView:
-    """The accounts that the caller may see, by domain and name."""
+    """List the accounts that the caller may see, sorted by domain and name."""
     everywhere = caller.person.domain == ctx.master_domain and not request.domain
     domain = "" if everywhere else domain_meant(ctx, caller, request.domain)
     tokens = await accounts.tokens_of(ctx.store, domain)
@@ -150,7 +161,9 @@ async def listed(
 async def add(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.AddPerson
 ) -> apitypes_people.Done:
-    """Raises `UsageError`, `ConflictError` on a name that is taken, `NotAllowedError`, `CrowdedError`."""
+    """Add an account. Raises `UsageError`, `NotAllowedError`, `CrowdedError`, or `ConflictError` if the name is
+    taken.
+    """
     domain, name = domain_meant(ctx, caller, request.domain), name_meant(request.name)
     rank, note = accounts.rank(request.role), note_meant(request.note)
     check_reach(caller, rank)
@@ -165,17 +178,21 @@ async def add(
                 caller.name,
                 rank,
             ):
-                return apitypes_people.Done(f"{name} of {domain} was added, {rank.word}", unchanged=True)
-            raise errors.ConflictError(f"there is {name} in {domain} already", hint="tiercast admin list")
+                return apitypes_people.Done(
+                    f"added {name} to domain {domain} with the role {rank.word}", unchanged=True
+                )
+            raise errors.ConflictError(
+                f"account {name} already exists in domain {domain}", hint="tiercast admin list"
+            )
         if len(await accounts.known(ctx.store, domain)) >= limits.PEOPLE_PER_DOMAIN:
             raise errors.NoSpaceError(
-                f"{domain} has as many people as are kept (have {limits.PEOPLE_PER_DOMAIN})"
+                f"domain {domain} has reached its limit of {limits.PEOPLE_PER_DOMAIN} accounts"
             )
         made = accounts.PersonRecord(
             domain, name, rank, stored, note, ctx.clock.wall(), caller.name, caller.request
         )
-        await commit(ctx, caller, puts(made), f"{name} of {domain} added, {rank.word}")
-    return apitypes_people.Done(f"{name} of {domain} was added, {rank.word}")
+        await commit(ctx, caller, puts(made), f"added {name}@{domain} as {rank.word}")
+    return apitypes_people.Done(f"added {name} to domain {domain} with the role {rank.word}")
 
 
 async def remove(
@@ -191,49 +208,53 @@ async def remove(
         check_reach(caller, person.rank)
         await last_administrator.not_the_last(ctx, person, None)
         tokens = await accounts.tokens_of(ctx.store, domain, person.name)
-        await commit(ctx, caller, drops((person, *tokens)), f"{person.name} of {domain} removed")
+        await commit(ctx, caller, drops((person, *tokens)), f"removed {person.name}@{domain}")
     return apitypes_people.Done(
-        f"{person.name} of {domain} was removed, and {counted(len(tokens), 'token')} with them"
+        f"removed {person.name} from domain {domain} and revoked {wording.count(len(tokens), 'token')}"
     )
 
 
 async def set_role(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.SetRole
 ) -> apitypes_people.Done:
-    """Takes effect at once, for every token. Raises as `remove`, and `UsageError`."""
+    """Change an account's role. The change applies immediately to all of its tokens. Raises the same errors as
+    `remove`, and `UsageError`.
+    """
     domain, rank = domain_meant(ctx, caller, request.domain), accounts.rank(request.role)
     async with ctx.write_lock:
         ctx.may_change()
         person = await find(ctx, domain, request.name)
         check_reach(caller, rank, person.rank)
-        text = f"{person.name} of {domain} is {rank.word}"
+        text = f"{person.name}@{domain} has the role {rank.word}"
         if person.rank is rank:
             return apitypes_people.Done(text, unchanged=True)
         after = msgspec.structs.replace(person, rank=rank)
         await last_administrator.not_the_last(ctx, person, after)
         operations = puts(after) + await followed(ctx, domain, [after])
-        await commit(ctx, caller, operations, f"{text}, was {person.rank.word}")
+        await commit(ctx, caller, operations, f"{text} (previously {person.rank.word})")
     return apitypes_people.Done(text)
 
 
 async def set_password(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.SetPassword
 ) -> apitypes_people.Done:
-    """One's own with the present password, that of others as an administrator; every other login of the account ends.
+    """Set an account's password, and end the account's other logins.
 
-    Raises `UsageError`, `NotAllowedError`, `NotFoundError`, `UnauthenticatedError`, `CrowdedError`.
+    Users change their own password by giving the current one; only an administrator can set another user's.
+    Raises `UsageError`, `NotAllowedError`, `NotFoundError`, `UnauthenticatedError` or `CrowdedError`.
     """
     domain, name = domain_meant(ctx, caller, request.domain), request.name or caller.person.name
     own = (domain, name) == (caller.person.domain, caller.person.name)
     if not own and caller.person.rank < accounts.Rank.ADMINISTRATOR:
         raise errors.NotAllowedError(
-            f"the password of another is set by an administrator (got {caller.person.rank.word})"
+            f"only an administrator can set another user's password; your role is {caller.person.rank.word}"
         )
     ctx.may_change()
     person = await find(ctx, domain, name)
     if own and not person.password and caller.person.rank < accounts.Rank.ADMINISTRATOR:
         raise errors.NotAllowedError(
-            f"{name} has no password, and a token makes none", hint="an administrator sets it"
+            f"{name} has no password, and a token cannot be used to set the first one",
+            hint="ask an administrator to set the password",
         )
     if not (own and person.password):
         check_reach(caller, person.rank)
@@ -253,9 +274,9 @@ async def set_password(
             if token.kind is accounts.Kind.LOGIN and token.id != caller.person.token
         ]
         after = msgspec.structs.replace(now, password=stored)
-        await commit(ctx, caller, puts(after) + drops(ended), f"password of {name} of {domain} set")
+        await commit(ctx, caller, puts(after) + drops(ended), f"set the password of {name}@{domain}")
     return apitypes_people.Done(
-        f"the password of {name} of {domain} was set; {len(ended)} other logins ended"
+        f"set the password of {name}@{domain} and ended {wording.count(len(ended), 'other login')}"
     )
 
 
@@ -266,26 +287,22 @@ async def proven(
     password: str,
     tried: str = "",
 ) -> None:
-    """Check an account's password within the limits on attempts; without an account (None) it takes as long.
+    """Verify an account's password, subject to the limits on login attempts.
 
-    Raises `UnauthenticatedError`, `CrowdedError`.
+    The check takes just as long if the account does not exist (None). Raises `UnauthenticatedError` or
+    `CrowdedError`.
     """
     if person is not None:
         tried = account(person.name, person.domain)
     wait_s = ctx.password_workers.tries.take(tried, caller.source, ctx.clock.monotonic())
     if wait_s > 0:
         raise password_workers.CrowdedError(
-            f"too many tries from {caller.source or 'there'} (for {tried!r})",
+            f"too many login attempts for {tried!r} from {caller.source or 'this address'}",
             hint=f"try again in {durations.written(wait_s)}",
         )
     if not await ctx.password_workers.matches(password, "" if person is None else person.password):
         raise errors.UnauthenticatedError(
             f"wrong name or password (for {tried!r})",
-            hint="forgotten: an administrator sets another, `tiercast admin passwd NAME`",
+            hint="if you forgot the password, an administrator can set a new one with `tiercast admin passwd NAME`",
         )
     ctx.password_workers.tries.entered(tried, caller.source, ctx.clock.monotonic())
-
-
-def counted(number: int, thing: str) -> str:
-    """A number with its unit: `1 token`, `2 tokens`."""
-    return f"{number} {thing}" if number == 1 else f"{number} {thing}s"

@@ -1,8 +1,9 @@
-"""Reads the audit: by page, filtered, followed, and completely for an export.
+"""Reads the audit log: in pages, with filters, as a stream, or completely for an export.
 
-`request.context` writes it: every change with its transaction, every refusal by itself. Count and entry size are
-bounded; the oldest entries are removed, and every page has the number of the first entry that is kept. Law: one
-answer examines little more than `limits.AUDIT_LOOKED_AT` entries and says where to continue.
+Each change is logged in its own transaction, and each rejection in a separate write. The number and size of
+entries are limited and the oldest entries are deleted, so every page reports the number of the oldest entry that
+remains. One request examines about `limits.AUDIT_LOOKED_AT` entries at most, and its response says where to
+continue.
 """
 
 import anyio
@@ -17,7 +18,7 @@ WAIT_S = 25.0  # below the 30 s after which a request over a link times out
 BLOCK = 200  # entries read at once
 OK = "ok"
 REFUSED = "refused"
-"""As a filter: every outcome except `ok`."""
+"""A filter value that matches every outcome except `ok`."""
 
 _Found = tuple[int, records.AuditEntry]
 
@@ -25,7 +26,9 @@ _Found = tuple[int, records.AuditEntry]
 async def listed(
     ctx: context.RequestContext, _caller: context.Caller, request: people.ListAudit
 ) -> people.AuditPage:
-    """Newest first and below `before`; or oldest first and above `after`, waiting until there is an entry."""
+    """Return one page of entries: newest first below `before`, or oldest first above `after`. With `after`, wait
+    until there is an entry.
+    """
     if request.oldest_first and request.wait_s > 0:
         with anyio.move_on_after(min(request.wait_s, WAIT_S)):
             while ctx.state.audit_next <= request.after + 1 and ctx.step_down_reason is None:
@@ -49,7 +52,7 @@ def _start(request: people.ListAudit, first: int, last: int) -> int:
 async def _page(
     ctx: context.RequestContext, request: people.ListAudit, numbers: range
 ) -> tuple[list[people.AuditView], int]:
-    """Matching entries of these numbers in that order, and the first number that was not examined."""
+    """Return the matching entries among `numbers`, in that order, and the first number that was not examined."""
     limit = max(1, min(request.limit, limits.AUDIT_PAGE))
     shown: list[people.AuditView] = []
     for passed in range(0, min(len(numbers), limits.AUDIT_LOOKED_AT), BLOCK):

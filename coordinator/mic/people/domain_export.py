@@ -1,7 +1,8 @@
-"""Exports the accounts and entities of one domain to a file, and imports them: into another system, or from a backup.
+"""Exports the accounts and entities of one domain to a file, and imports such a file into another system or as a
+backup.
 
-The file contains password hashes and no tokens. Laws: a file with a wrong digest is refused; an account that exists
-and differs is a conflict and is listed, and nothing is imported unless `replace` is set.
+The file contains password hashes but no tokens. A file with a wrong digest is rejected. If an account already
+exists with different content, the import lists the conflict and imports nothing, unless `replace` is set.
 """
 
 import hashlib
@@ -15,6 +16,7 @@ from coordinator.domains import accounts
 from coordinator.mic.people import accounts as keeping
 from coordinator.mic.people import last_administrator
 from coordinator.mic.request import context
+from coordinator.support import wording
 from coordinator.trust import passwords
 
 FORMAT = "tiercast-domain/1"
@@ -29,13 +31,17 @@ def digest(file: apitypes_people.Carried) -> str:
 async def export(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.ExportDomain
 ) -> apitypes_people.Carried:
-    """Raises `NotAllowedError`, and what a commit raises: the export is audited, because it contains hashes."""
+    """Export a domain. The export is audited, because it contains password hashes. Raises `NotAllowedError` or
+    the errors of a commit.
+    """
     domain = keeping.domain_kept(ctx, caller, request.domain)
     async with ctx.write_lock:
         ctx.may_change()
         held, entities = await accounts.known(ctx.store, domain), await accounts.entities(ctx.store, domain)
         keeping.check_reach(caller, *(item.rank for item in held))  # the hashes allow offline guessing
-        await keeping.commit(ctx, caller, (), f"{domain} exported, {len(held)} people")
+        await keeping.commit(
+            ctx, caller, (), f"exported domain {domain} with {wording.count(len(held), 'account')}"
+        )
     file = apitypes_people.Carried(
         format=FORMAT,
         domain=domain,
@@ -56,7 +62,7 @@ async def export(
 async def take(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.ImportDomain
 ) -> apitypes_people.Imported:
-    """Raises `UsageError` on a file that cannot be used, `ConflictError` on conflicts, `NotAllowedError`."""
+    """Import a domain. Raises `UsageError` if the file is invalid, `ConflictError` or `NotAllowedError`."""
     domain = keeping.domain_meant(ctx, caller, request.domain or request.file.domain)
     new = _read(request.file, domain, ctx.clock.wall(), caller.name)
     async with ctx.write_lock:
@@ -65,7 +71,8 @@ async def take(
         if judged.conflicts and not request.replace and not request.dry_run:
             shown = ", ".join(judged.conflicts[:NAMED])
             raise errors.ConflictError(
-                f"in {domain} already, and different: {shown}", hint="--replace takes them from the file"
+                f"these entries already exist in domain {domain} and differ from the file: {shown}",
+                hint="use --replace to overwrite them with the entries from the file",
             )
         if request.dry_run:
             return msgspec.structs.replace(judged, dry_run=True)
@@ -80,7 +87,7 @@ async def take(
         await last_administrator.still_enters(ctx, domain, changed)
         operations = keeping.puts(*wanted) + await keeping.followed(ctx, domain, changed)
         if operations:
-            text = f"{domain} imported, {len(judged.added)} added, {len(judged.conflicts)} replaced"
+            text = f"imported domain {domain}: {len(judged.added)} added, {len(judged.conflicts)} replaced"
             await keeping.commit(ctx, caller, operations, text)
         return msgspec.structs.replace(judged, replaced=judged.conflicts, conflicts=())
 
@@ -89,20 +96,26 @@ _Record = accounts.PersonRecord | accounts.EntityRecord
 
 
 def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> list[_Record]:
-    """Raises `UsageError`."""
+    """Validate the file and return its records. Raises `UsageError`."""
     if file.format != FORMAT:
-        raise errors.UsageError(f"the file is of another kind (got {file.format[:40]!r}, have {FORMAT})")
+        raise errors.UsageError(
+            f"the file is not a domain export: its format is {file.format[:40]!r}, but must be {FORMAT}"
+        )
     if digest(file) != file.digest:
         raise errors.UsageError(
-            "the file was changed, or is damaged: its digest does not hold",
-            hint="export it again; it is not edited by hand",
+            "the file was edited or is damaged: its digest does not match its content",
+            hint="export the domain again, and do not edit the file",
         )
     if max(len(file.people), len(file.entities)) > limits.PEOPLE_PER_DOMAIN:
-        raise errors.UsageError(f"too many people or entities in it (have {limits.PEOPLE_PER_DOMAIN})")
+        raise errors.UsageError(
+            f"the file contains too many accounts or entities (limit {limits.PEOPLE_PER_DOMAIN})"
+        )
     result: list[_Record] = []
     for carried_person in file.people:
         if carried_person.password and not passwords.usable(carried_person.password):
-            raise errors.UsageError(f"the password hash of {carried_person.name[:64]!r} is not one of ours")
+            raise errors.UsageError(
+                f"the password hash of {carried_person.name[:64]!r} is not in a format that Tiercast uses"
+            )
         name, note = keeping.name_meant(carried_person.name), keeping.note_meant(carried_person.note)
         result.append(
             accounts.PersonRecord(
@@ -113,12 +126,14 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
         name, role = keeping.name_meant(thing.name, "an entity"), keeping.name_meant(thing.role, "a role")
         result.append(accounts.EntityRecord(domain, name, role, keeping.note_meant(thing.note), wall, by))
     if len({_called(entity) for entity in result}) < len(result):
-        raise errors.UsageError("a name stands in it twice")
+        raise errors.UsageError("the file contains the same name twice")
     return result
 
 
 async def _judged(ctx: context.RequestContext, domain: str, new: list[_Record]) -> apitypes_people.Imported:
-    """Raises `NoSpaceError`, `NotFoundError` on a role that is not here."""
+    """Determine what an import would add and replace. Raises `NoSpaceError`, or `NotFoundError` if an entity's
+    role does not exist.
+    """
     here: dict[str, _Record] = {_called(person): person for person in await accounts.known(ctx.store, domain)}
     here |= {_called(item): item for item in await accounts.entities(ctx.store, domain)}
     added = [item for item in new if _called(item) not in here]
@@ -129,12 +144,12 @@ async def _judged(ctx: context.RequestContext, domain: str, new: list[_Record]) 
             and names.RoleName(entity.role) not in ctx.state.expanded.roles
         ):
             raise errors.NotFoundError(
-                f"{entity.name} is attached to the role {entity.role}, which is not here",
+                f"{entity.name} is attached to the role {entity.role}, which does not exist in this system",
                 hint="add that role first",
             )
     if len(here) + len(added) > 2 * limits.PEOPLE_PER_DOMAIN:
         raise errors.NoSpaceError(
-            f"{domain} would have more people than are kept (have {limits.PEOPLE_PER_DOMAIN})"
+            f"the import would take domain {domain} over its limit of {limits.PEOPLE_PER_DOMAIN} accounts"
         )
     return apitypes_people.Imported(
         domain=domain,

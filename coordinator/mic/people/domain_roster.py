@@ -1,7 +1,7 @@
-"""The roster for a domain centre, sent over its own link: the domains and their accounts; no password, no token.
+"""Sends a domain centre (`dc` role) the list of domains and their accounts, without passwords or tokens.
 
-No person's token is needed: the link has authenticated the server, and authorization requires that the document
-places this dc role there. Law: nothing in it grants access; MIC checks every token itself.
+The request needs no user token: the connection has authenticated the server, and the document must place the `dc`
+role on that server. Nothing in the list grants access, because the coordinator checks every token itself.
 """
 
 from coordinator import errors, names
@@ -15,16 +15,16 @@ from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import messages
 
 OVER = frozenset({messages.ChildKind.DC})
-"""Links on which the verb is accepted; the link identifies the caller."""
+"""The kinds of connection on which this operation is accepted. The connection identifies the caller."""
 
 
 async def roster(ctx: context.RequestContext, child: children.Child | None) -> apitypes_people.Roster:
-    """Raises `NotAllowedError`, and what the store raises."""
+    """Return the domains and their accounts. Raises `NotAllowedError` or the errors of the store."""
     if child is None or child.hello.kind not in OVER:
-        raise errors.NotAllowedError(f"{apitypes_people.ROSTER} is asked by a dc role alone")
+        raise errors.NotAllowedError("only a dc role may request the list of accounts")
     placed = ctx.state.expanded.roles.get(names.RoleName(child.hello.name))
     if placed is None or placed.server != child.admit.server or placed.type != core_params.DC:
-        raise errors.NotAllowedError(f"the document places no such dc role on {child.admit.server}")
+        raise errors.NotAllowedError(f"the document does not place this dc role on {child.admit.server}")
     master = ctx.master_domain
     centre = accounts.Person(child.hello.name, accounts.Rank.VIEWER, "", master)
     caller = context.Caller(centre.name, child.peer, apitypes_people.ROSTER, "", centre)

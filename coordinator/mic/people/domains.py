@@ -1,7 +1,8 @@
-"""The domains of the document with their number of accounts and the entities attached to roles.
+"""Lists the document's domains, and attaches entities to roles.
 
-An *entity* is data of a domain that is stored in a role, such as users in a directory or printers in a spooler.
-Attaching it keeps that role on its server (rule D7) until the entity is attached elsewhere; it has no other effect.
+An *entity* is data of a domain that a role stores, such as the users in a directory or the printers in a spooler.
+Attaching an entity prevents the role from moving to another server (rule D7) until the entity is attached
+elsewhere. It has no other effect.
 """
 
 from collections import Counter
@@ -17,12 +18,13 @@ from coordinator.mic.keyspace import key_access
 from coordinator.mic.people import accounts as keeping
 from coordinator.mic.request import context, visibility
 from coordinator.store import commands
+from coordinator.support import wording
 
 
 async def listed(
     ctx: context.RequestContext, caller: context.Caller, _request: apitypes_people.ListDomains
 ) -> apitypes_people.DomainsView:
-    """All domains for accounts of the master domain, else the caller's own."""
+    """List all domains if the caller belongs to the master domain, and only the caller's domain otherwise."""
     own, master, document = caller.person.domain, ctx.master_domain, ctx.state.document
     people, entities = await accounts.known(ctx.store), await accounts.entities(ctx.store)
     kept = {item.domain for item in people} | {item.domain for item in entities}
@@ -65,31 +67,34 @@ async def attach(
         _running(ctx, caller, request.role)
         held = {entity.name: entity for entity in await accounts.entities(ctx.store, domain)}
         before = held.get(name)
-        text = f"{name} of {domain} is attached to {request.role}"
+        text = f"attached {name} of domain {domain} to {request.role}"
         if before is not None and (before.role, before.note) == (request.role, note):
             return apitypes_people.Done(text, unchanged=True)
         if before is None and len(held) >= limits.ENTITIES_PER_DOMAIN:
             raise errors.NoSpaceError(
-                f"{domain} has as many entities as are kept (have {limits.ENTITIES_PER_DOMAIN})"
+                f"domain {domain} has reached its limit of {limits.ENTITIES_PER_DOMAIN} entities"
             )
         made = accounts.EntityRecord(domain, name, request.role, note, ctx.clock.wall(), caller.name)
-        was = f", was attached to {before.role}" if before is not None else ""
+        was = f" (previously attached to {before.role})" if before is not None else ""
         await keeping.commit(ctx, caller, keeping.puts(made), text + was)
     return apitypes_people.Done(text + was)
 
 
 def _running(ctx: context.RequestContext, caller: context.Caller, role: str) -> None:
-    """Raises `NotFoundError` where no such role runs that the caller may see."""
+    """Raise `NotFoundError` unless the role runs on a server that the caller may see."""
     placed = ctx.state.expanded.roles.get(names.RoleName(role))
     seen = visibility.sites(ctx, caller.person)
     there = placed is not None and (seen is None or placed.site in seen)
     if placed is None or not there:
         known = [item for item, held in ctx.state.expanded.roles.items() if seen is None or held.site in seen]
         raise errors.NotFoundError(
-            f"there is no role {role[:64]!r}", hint=findings.near(role[:64], known, "tiercast roles")
+            f"role {role[:64]!r} does not exist", hint=findings.near(role[:64], known, "tiercast roles")
         )
     if not placed.running:
-        raise errors.NotFoundError(f"the role {role} runs nowhere", hint="attach it to one that does")
+        raise errors.NotFoundError(
+            f"role {role} does not run on any server",
+            hint="attach the entity to a role that is enabled and placed on a server",
+        )
 
 
 async def detach(
@@ -102,9 +107,10 @@ async def detach(
         held = {entity.name: entity for entity in await accounts.entities(ctx.store, domain)}
         if request.name not in held:
             raise errors.NotFoundError(
-                f"there is no entity {request.name[:64]!r} of {domain}", hint="tiercast domains list"
+                f"entity {request.name[:64]!r} does not exist in domain {domain}",
+                hint="tiercast domains list",
             )
-        text = f"{request.name} of {domain} is detached from {held[request.name].role}"
+        text = f"detached {request.name} of domain {domain} from {held[request.name].role}"
         await keeping.commit(ctx, caller, [commands.delete(held[request.name].key)], text)
     return apitypes_people.Done(text)
 
@@ -113,16 +119,19 @@ async def detach(
 
 
 class Kept(msgspec.Struct, frozen=True):
-    """Stored data that can forbid a change."""
+    """The stored data that can block a change of the document."""
 
     attached: Mapping[names.RoleName, tuple[str, ...]]
-    """Entities by role, for D7."""
+    """The entities attached to each role, for rule D7."""
     inhabited: Mapping[str, str]
-    """By domain, its accounts and data, in words, for D11."""
+    """A description of each domain's accounts and data, for rule D11."""
 
 
 async def kept(ctx: context.RequestContext, leaving: Iterable[str] = ()) -> Kept:
-    """The present state; hold `turn` where a decision depends on it. Users' keys count only for domains in `leaving`."""
+    """Read the data that can block a change. Users' keys are considered only for the domains in `leaving`.
+
+    Hold the write lock if a decision depends on the result.
+    """
     entities, people = await accounts.entities(ctx.store), await accounts.known(ctx.store)
     master, attached = ctx.master_domain, dict[names.RoleName, tuple[str, ...]]()
     for entity in entities:
@@ -131,21 +140,17 @@ async def kept(ctx: context.RequestContext, leaving: Iterable[str] = ()) -> Kept
     living, things = Counter(item.domain for item in people), Counter(item.domain for item in entities)
     inhabited = {
         domain: " and ".join(
-            _counted(number, *words) for number, *words in _both(living[domain], things[domain])
+            wording.count(number, *words) for number, *words in _both(living[domain], things[domain])
         )
         for domain in {*living, *things}
     }
     for domain in leaving:
         if (await ctx.store.scan(key_access.of_domain(domain), limit=1)).items:
-            text = f"keys below {key_access.of_domain(domain).decode()}"
+            text = f"keys under {key_access.of_domain(domain).decode()}"
             inhabited[domain] = f"{inhabited[domain]} and {text}" if domain in inhabited else text
     return Kept(attached, inhabited)
 
 
 def _both(living: int, things: int) -> tuple[tuple[int, str, str], ...]:
-    both = ((living, "person", "people"), (things, "entity", "entities"))
+    both = ((living, "account", "accounts"), (things, "entity", "entities"))
     return tuple(item for item in both if item[0])
-
-
-def _counted(number: int, item: str, many: str) -> str:
-    return f"{number} {item if number == 1 else many}"

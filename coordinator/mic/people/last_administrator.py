@@ -1,7 +1,7 @@
-"""Law: at least one account can log in as an administrator of the master domain.
+"""Ensures that at least one administrator of the master domain can always log in.
 
-An account with a password can; the one-time secret of `server init` counts while it exists; other tokens do not,
-because they expire.
+An account with a password counts, and so does the one-time secret of `server init` while it exists. Other tokens
+do not count, because they expire.
 """
 
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ from coordinator.mic.request import context
 async def not_the_last(
     ctx: context.RequestContext, person: accounts.PersonRecord, after: accounts.PersonRecord | None
 ) -> None:
-    """Raises `RefusedError` where no administrator of the master domain could log in afterwards."""
+    """Raise `RefusedError` if no administrator of the master domain could log in after this change."""
     if not _enters(ctx, person) or (after is not None and _enters(ctx, after)):
         return
     others = [
@@ -24,12 +24,12 @@ async def not_the_last(
         return
     raise errors.RefusedError(
         f"{person.name} is the last administrator of {person.domain} who can log in",
-        hint="first add another one: tiercast admin add NAME --role administrator",
+        hint="add another administrator first: tiercast admin add NAME --role administrator",
     )
 
 
 def _enters(ctx: context.RequestContext, person: accounts.PersonRecord) -> bool:
-    """Whether the account has a password; tokens expire."""
+    """Return whether the account can log in permanently, which requires a password."""
     administrates = person.rank is accounts.Rank.ADMINISTRATOR and person.domain == ctx.master_domain
     return administrates and bool(person.password)
 
@@ -37,25 +37,25 @@ def _enters(ctx: context.RequestContext, person: accounts.PersonRecord) -> bool:
 async def still_enters(
     ctx: context.RequestContext, domain: str, new: Sequence[accounts.PersonRecord]
 ) -> None:
-    """Check the state after these accounts are imported. Raises `RefusedError`."""
+    """Raise `RefusedError` if no administrator could log in after these accounts are imported."""
     after = {person.name: person for person in (*await accounts.known(ctx.store, domain), *new)}
     if (
         domain == ctx.master_domain
         and not any(_enters(ctx, person) for person in after.values())
         and not await firsts(ctx)
     ):
-        raise errors.RefusedError(f"no administrator could log in to {domain} afterwards")
+        raise errors.RefusedError(f"after this import, no administrator could log in to domain {domain}")
 
 
 async def somebody_enters(ctx: context.RequestContext) -> None:
-    """Raises `RefusedError` where no administrator of the master domain has a password."""
+    """Raise `RefusedError` if no administrator of the master domain has a password."""
     if not any(_enters(ctx, person) for person in await accounts.known(ctx.store, ctx.master_domain)):
         raise errors.RefusedError(
             "no other administrator of the master domain can log in",
-            hint="`tiercast login` creates an account with the one-time secret, which then expires",
+            hint="run `tiercast login` first: it uses the one-time secret to create an administrator account",
         )
 
 
 async def firsts(ctx: context.RequestContext) -> tuple[accounts.TokenRecord, ...]:
-    """The one-time secret of `server init`, until the first login."""
+    """Return the one-time secret of `server init`, which exists until the first login."""
     return tuple(token for token in await accounts.tokens_of(ctx.store) if token.kind is accounts.Kind.FIRST)

@@ -1,8 +1,8 @@
-"""Login by password, the first login by the secret of `server init`, logout, and the reset of an administrator's
-password on the machine of the active MIC.
+"""Handles password logins, the first login with the secret of `server init`, logouts, and the local reset of an
+administrator's password.
 
-Laws: an unknown name and a wrong password get the same answer after the same time; the one-time secret ends with the
-first login of an administrator of the master domain, in the same transaction.
+An unknown name and a wrong password produce the same response after the same time. The one-time secret is deleted
+in the same transaction as the first login of an administrator of the master domain.
 """
 
 import msgspec
@@ -13,13 +13,16 @@ from coordinator.domains import accounts
 from coordinator.mic.people import accounts as keeping
 from coordinator.mic.people import last_administrator, tokens
 from coordinator.mic.request import context
+from coordinator.support import wording
 from coordinator.trust import passwords
 
 
 async def login(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.Login
 ) -> apitypes_people.Issued:
-    """Raises `UnauthenticatedError`, `CrowdedError`, `UsageError`, and what a commit raises."""
+    """Verify a password and issue a login token. Raises `UnauthenticatedError`, `CrowdedError`, `UsageError` or
+    the errors of a commit.
+    """
     ctx.may_change()
     ttl_s = tokens.ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
     domain = request.domain or ctx.master_domain
@@ -43,7 +46,7 @@ async def login(
 
 
 def _as(ctx: context.RequestContext, caller: context.Caller, person: accounts.PersonRecord) -> context.Caller:
-    """The caller with its account, once authenticated."""
+    """Return the caller as the account that has just been authenticated."""
     result = accounts.Person(person.name, person.rank, "", person.domain)
     return msgspec.structs.replace(caller, name=result.called(ctx.master_domain), person=result)
 
@@ -51,7 +54,7 @@ def _as(ctx: context.RequestContext, caller: context.Caller, person: accounts.Pe
 async def _over(
     ctx: context.RequestContext, person: accounts.PersonRecord
 ) -> tuple[accounts.TokenRecord, ...]:
-    """The one-time secrets that a login of this account ends."""
+    """Return the one-time secrets that a login of this account invalidates."""
     if person.domain != ctx.master_domain or person.rank is not accounts.Rank.ADMINISTRATOR:
         return ()
     return await last_administrator.firsts(ctx)
@@ -60,13 +63,13 @@ async def _over(
 async def claim(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.Claim
 ) -> apitypes_people.Issued:
-    """Create the first administrator with the one-time secret, and end the secret. Raises `NotAllowedError`,
-    `ConflictError`, `UsageError`.
+    """Create the first administrator with the one-time secret, and invalidate the secret. Raises
+    `NotAllowedError`, `ConflictError` or `UsageError`.
     """
     if not caller.person.first:
         raise errors.NotAllowedError(
             "only the one-time secret of `server init` can create the first account",
-            hint="log in by name and password",
+            hint="log in with a name and password",
         )
     name, ttl_s = keeping.name_meant(request.name), tokens.ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
     plain = passwords.checked(request.password, name)
@@ -76,21 +79,31 @@ async def claim(
     async with ctx.write_lock:
         if await accounts.find(ctx.store, domain, name) is not None:
             raise errors.ConflictError(
-                f"there is {name} in {domain} already",
-                hint=f"choose another name; if that is you: tiercast login {name}@{domain}",
+                f"account {name} already exists in domain {domain}",
+                hint=f"choose another name or, if the account is yours, run: tiercast login {name}@{domain}",
             )
         if not await last_administrator.firsts(ctx):
-            raise errors.NotAllowedError("another login came first", hint="log in by name and password")
+            raise errors.NotAllowedError(
+                "the one-time secret was just used by another login", hint="log in with a name and password"
+            )
         wall = ctx.clock.wall()
         person = accounts.PersonRecord(
-            domain, name, accounts.Rank.ADMINISTRATOR, stored, "from the secret of init", wall, caller.name
+            domain,
+            name,
+            accounts.Rank.ADMINISTRATOR,
+            stored,
+            "created with the one-time secret",
+            wall,
+            caller.name,
         )
         named = _as(ctx, caller, person)
         made, token, operations = await tokens.made(
             ctx, named, tokens.Wanted(person, accounts.Kind.LOGIN, ttl_s)
         )
         operations += [*keeping.puts(person), *keeping.drops(await last_administrator.firsts(ctx))]
-        await keeping.commit(ctx, named, operations, f"the one-time secret of init became {name} of {domain}")
+        await keeping.commit(
+            ctx, named, operations, f"created {name}@{domain} with the one-time secret of `server init`"
+        )
     return tokens.issued(made, token)
 
 
@@ -100,7 +113,8 @@ async def logout(
     """Revoke the token of the request. Raises `RefusedError` for the one-time secret."""
     if caller.person.first:
         raise errors.RefusedError(
-            "the one-time secret of init would be lost", hint="`tiercast login` creates an account with it"
+            "logging out would destroy the one-time secret of `server init`",
+            hint="run `tiercast login` first to create an account with the secret",
         )
     async with ctx.write_lock:
         ctx.may_change()
@@ -111,10 +125,10 @@ async def logout(
 
 
 async def reset_administrator(ctx: context.RequestContext, name: str, password: str) -> apitypes_people.Done:
-    """For root on MIC's machine: create or reset this administrator of the master domain with this password.
+    """Create or reset an administrator of the master domain, on behalf of root on the coordinator's machine.
 
-    Every token of the account ends, and the one-time secret. Raises `UsageError`, `NeedsRecoveryError`, and what a
-    commit raises.
+    All tokens of the account are revoked, and so is the one-time secret. Raises `UsageError`,
+    `NeedsRecoveryError` or the errors of a commit.
     """
     keeping.name_meant(name)
     plain = passwords.checked(password, name)
@@ -130,6 +144,6 @@ async def reset_administrator(ctx: context.RequestContext, name: str, password: 
         after = msgspec.structs.replace(person, rank=accounts.Rank.ADMINISTRATOR, password=stored)
         ended = (*await accounts.tokens_of(ctx.store, domain, name), *await last_administrator.firsts(ctx))
         operations = keeping.puts(after) + keeping.drops({token.id: token for token in ended}.values())
-        text = f"{name} of {domain} is an administrator with a new password"
+        text = f"{name}@{domain} is now an administrator with a new password"
         await keeping.commit(ctx, caller, operations, text)
-    return apitypes_people.Done(f"{text}; {keeping.counted(len(ended), 'token')} ended")
+    return apitypes_people.Done(f"{text}; revoked {wording.count(len(ended), 'token')}")

@@ -1,9 +1,7 @@
-"""Saves the number of password attempts in the store for the next MIC, so that a change of MIC does not reset the
-limits.
+"""Saves the counts of failed logins in the store, so that a coordinator failover does not reset the limits.
 
-One small value, written a moment after failed attempts, however many there were; it never delays a request. Law: a
-successor counts all attempts of the former MIC except those of its last `KEEP_S` seconds, as far as they fit
-(`login_limits.KEPT_MOST`).
+The counts are one small value that is written shortly after a failed attempt and never delays a request. The next
+leader knows all attempts except those of the last `KEEP_S` seconds, up to `login_limits.KEPT_MOST` entries.
 """
 
 import anyio
@@ -23,21 +21,21 @@ _LOG = logs.Log("mic")
 
 
 async def recall(ctx: context.RequestContext) -> None:
-    """Load the attempts that the former MIC saved. Raises what the store raises."""
+    """Load the login attempts that the previous leader saved. Raises the errors of the store."""
     item = await ctx.store.get(keys.TRIES)
     if item is None:
         return
     try:
         kept = records.TRIED.decode(item.value)
     except msgspec.DecodeError as wrong:  # not a reason to fail the start: `store check` reports it
-        _LOG.warning("tries not recalled", reason=redaction.reason(wrong))
+        _LOG.warning("could not load the saved login attempts", reason=redaction.reason(wrong))
         return
     now, ago_s = ctx.clock.monotonic(), ctx.clock.wall() - kept.wall
     ctx.password_workers.tries.restore(login_limits.Kept(kept.spent, kept.entered), now, ago_s)
 
 
 async def keep(ctx: context.RequestContext) -> None:
-    """Save attempts while this MIC is active."""
+    """Save the login attempts for as long as this coordinator is the leader."""
     written = ctx.password_workers.tries.marks
     while ctx.office is not None and ctx.step_down_reason is None:
         await anyio.sleep(KEEP_S)
@@ -48,7 +46,7 @@ async def keep(ctx: context.RequestContext) -> None:
             await _write(ctx)
             written = marks
         except errors.TiercastError as problem:
-            _LOG.warning("tries not kept", reason=problem.message)
+            _LOG.warning("could not save the login attempts", reason=problem.message)
 
 
 async def _write(ctx: context.RequestContext) -> None:

@@ -1,7 +1,7 @@
-"""Certificates of programs: each stands for one token, ends with it, and is renewed by its holder.
+"""Issues and renews client certificates for programs. Each certificate represents one token and expires with it.
 
-Laws: such a certificate is no server's identity and has no rights but the token's; only a token that was made with one is
-renewed, and never for longer than it was to live at first.
+Such a certificate is never accepted as a server's identity, and has only the rights of its token. Only a token
+that was created with a certificate can be renewed, and never for longer than its original lifetime.
 """
 
 import hmac
@@ -21,7 +21,7 @@ DAY_S = 86400.0
 
 
 def issue(ctx: context.RequestContext, record: accounts.TokenRecord, public: bytes) -> str:
-    """PEM."""
+    """Issue a certificate for the token, and return it as PEM."""
     wall = ctx.clock.wall()
     span = certificates.Span(wall, (record.expires - wall) / DAY_S)
     return authority.issue_program(ctx.deps.authority, record.id, record.name, public, span).decode()
@@ -30,28 +30,32 @@ def issue(ctx: context.RequestContext, record: accounts.TokenRecord, public: byt
 async def renew(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.RenewToken
 ) -> apitypes_people.Renewed:
-    """Raises `UsageError`, `RefusedError` where the token that asks has no certificate."""
+    """Extend the calling token and issue a new certificate. Raises `UsageError`, or `RefusedError` if the token
+    has no certificate.
+    """
     public, _digest = enroll.requested(request.request_pem)
     if not _has(ctx, caller.person.token, request.certificate_pem):
         raise errors.RefusedError(
-            "this is not the certificate of the token that asks",
-            hint="tiercast admin token create NAME --certificate DIR makes a token with one",
+            "this certificate does not belong to the token that sent the request",
+            hint="create a token with a certificate: tiercast admin token create NAME --certificate DIR",
         )
     async with ctx.write_lock:
         ctx.may_change()
         item = await ctx.store.get(accounts.token_key(caller.person.token))
         if item is None:
-            raise errors.UnauthenticatedError("this token was revoked meanwhile")
+            raise errors.UnauthenticatedError("this token was revoked while the request was being processed")
         held, wall = accounts.TOKEN.decode(item.value), ctx.clock.wall()
         renewed = msgspec.structs.replace(held, made=wall, expires=wall + held.expires - held.made)
-        report = f"token {held.id} of {held.name} of {held.domain} renewed"
+        report = f"renewed token {held.id} of {held.name}@{held.domain}"
         await keeping.commit(ctx, caller, keeping.puts(renewed), report)
     ca_pem = ctx.deps.authority.ca_pem.decode()
     return apitypes_people.Renewed(renewed.id, renewed.expires, issue(ctx, renewed, public), ca_pem)
 
 
 def _has(ctx: context.RequestContext, token: str, pem: str) -> bool:
-    """Whether MIC issued this certificate for the token: by its mark, or after a change of the signing key by its CA."""
+    """Return whether the coordinator issued this certificate for the token. The certificate's mark proves that
+    or, after a rotation of the signing key, its CA.
+    """
     data, roots = pem.encode(errors="replace"), ctx.state.content.trust.content.roots
     try:
         result = certificates.program(x509.load_pem_x509_certificate(data))

@@ -1,7 +1,7 @@
-"""API tokens and login tokens: create, list, revoke.
+"""Creates, lists and revokes API tokens and login tokens.
 
-Laws: a token is shown once and stored as a hash; it expires, has at most the rank of its account, and no scope that
-the creating token lacks; expired tokens are removed when space is needed.
+A token is shown once and stored only as a hash. Every token expires, has at most the rank of its account, and has
+no scope that the token which created it lacks. Expired tokens are deleted when space is needed.
 """
 
 import msgspec
@@ -34,11 +34,11 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 def ttl(seconds: float, most: float) -> float:
-    """Raises `UsageError`."""
+    """Validate a token's lifetime. Raises `UsageError`."""
     if not TTL_MIN_S <= seconds <= most:
         raise errors.UsageError(
-            f"a token lives from {TTL_MIN_S:.0f} s to {most / 86400:.0f} days (got {seconds:g} s)",
-            hint="such as --ttl 12h or --ttl 90d",
+            f"invalid token lifetime: {seconds:g} s (must be between {TTL_MIN_S:.0f} s and {most / 86400:.0f} days)",
+            hint="for example, use --ttl 12h or --ttl 90d",
         )
     return seconds
 
@@ -46,7 +46,7 @@ def ttl(seconds: float, most: float) -> float:
 async def made(
     ctx: context.RequestContext, caller: context.Caller, wanted: Wanted
 ) -> tuple[accounts.TokenRecord, tokens.Token, list[commands.Operation]]:
-    """A new token and the operations to commit with it. Raises `NoSpaceError`, `RefusedError`."""
+    """Create a token, and return it with the operations that store it. Raises `NoSpaceError` or `RefusedError`."""
     person, wall, new = wanted.person, ctx.clock.wall(), tokens.new_token(ctx.deps.random)
     every = await accounts.tokens_of(ctx.store)
     expired = [token for token in every if token.expired(wall)][:SWEPT]
@@ -61,7 +61,7 @@ async def made(
     repeated = [token for token in own if caller.request and token.request == caller.request]
     gone = [*expired, *repeated, *_too_many(person, [token for token in own if token not in repeated])]
     if len(every) - len(gone) >= limits.TOKENS:
-        raise errors.NoSpaceError(f"there are as many tokens as are kept (have {limits.TOKENS})")
+        raise errors.NoSpaceError(f"the system has reached its limit of {limits.TOKENS} tokens")
     cap = wanted.rank or person.rank
     record = accounts.TokenRecord(
         new.id, tokens.digest(new.text), person.name, cap, wall, person.domain, wanted.kind,
@@ -71,20 +71,22 @@ async def made(
 
 
 def _too_many(person: accounts.PersonRecord, own: list[accounts.TokenRecord]) -> list[accounts.TokenRecord]:
-    """The oldest login, where this account has no space for another token. Raises `RefusedError`."""
+    """If the account has reached its token limit, return its oldest login, which is then replaced. Raises
+    `RefusedError` if there is none.
+    """
     if len(own) < limits.TOKENS_PER_PERSON:
         return []
     logins = [token for token in own if token.kind is accounts.Kind.LOGIN]
     if not logins:
         raise errors.RefusedError(
-            f"{person.name} has as many tokens as one person may (have {limits.TOKENS_PER_PERSON})",
+            f"{person.name} has reached the limit of {limits.TOKENS_PER_PERSON} tokens per account",
             hint="tiercast admin token list, then tiercast admin token revoke ID",
         )
     return logins[:1]
 
 
 def issued(record: accounts.TokenRecord, token: tokens.Token) -> apitypes_people.Issued:
-    """The answer that shows the token, once."""
+    """Build the response that contains the new token. The token cannot be retrieved again."""
     return apitypes_people.Issued(
         token=token.text,
         id=record.id,
@@ -102,11 +104,13 @@ def issued(record: accounts.TokenRecord, token: tokens.Token) -> apitypes_people
 async def create(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.CreateToken
 ) -> apitypes_people.Issued:
-    """Raises `UsageError`, `NotFoundError`, `NotAllowedError`, `NoSpaceError`, `RefusedError`."""
+    """Create an API token. Raises `UsageError`, `NotFoundError`, `NotAllowedError`, `NoSpaceError` or
+    `RefusedError`.
+    """
     if caller.person.first and not request.name:
         raise errors.UsageError(
-            "the one-time secret of init belongs to no person",
-            hint="`tiercast login` first, or name a person",
+            "the one-time secret of `server init` does not belong to an account",
+            hint="run `tiercast login` first, or specify an account name",
         )
     domain = keeping.domain_meant(ctx, caller, request.domain)
     held = _scopes(request.scopes, caller.person)
@@ -119,12 +123,14 @@ async def create(
             keeping.check_reach(caller, person.rank)
         rank = accounts.rank(request.role) if request.role else person.rank
         if rank > person.rank:
-            raise errors.UsageError(f"{person.name} is no {rank.word} (have {person.rank.word})")
+            raise errors.UsageError(
+                f"cannot create a token with the role {rank.word}, because {person.name} only has the role {person.rank.word}"
+            )
         wanted = Wanted(person, accounts.Kind.API, ttl_s, rank, held, note)
         record, token, operations = await made(ctx, caller, wanted)
-        text = f"token {record.id} of {person.name} of {domain} made, {rank.word}"
+        text = f"created token {record.id} for {person.name}@{domain} with the role {rank.word}"
         shown = ", ".join(map(str, held))
-        await keeping.commit(ctx, caller, operations, f"{text}, for {shown}" if shown else text)
+        await keeping.commit(ctx, caller, operations, f"{text}, limited to {shown}" if shown else text)
     answer = issued(record, token)
     if not public:
         return answer
@@ -133,24 +139,24 @@ async def create(
 
 
 def _scopes(texts: tuple[str, ...], person: accounts.Person) -> accounts.Scopes:
-    """Raises `UsageError`, `NotAllowedError`."""
+    """Parse and validate the scopes of a new token. Raises `UsageError` or `NotAllowedError`."""
     if len(texts) > limits.SCOPES_PER_TOKEN:
-        raise errors.UsageError(f"too many scopes (got {len(texts)}, have {limits.SCOPES_PER_TOKEN})")
+        raise errors.UsageError(f"too many scopes: {len(texts)} (limit {limits.SCOPES_PER_TOKEN})")
     held = tuple(scopes.parse(text) for text in texts) or person.scopes
     for scope in held:
         if scope.area not in permissions.AREAS:
             have = f"have {', '.join(sorted(permissions.AREAS))}"
             hint = findings.near(scope.area, permissions.AREAS, have)
-            raise errors.UsageError(f"no scope is called so (got {scope.area!r})", hint=hint)
+            raise errors.UsageError(f"unknown scope {scope.area!r}", hint=hint)
         if scope.area in scopes.RANKED and scope.writes and not scope.prefix:
             ways = ", ".join(f"{scope.area}:{rank}" for rank in scopes.RANKED[scope.area])
             raise errors.UsageError(
-                f"{scope.area} to change needs the highest role that it may give (got {str(scope)!r})",
-                hint=f"{ways}; or {scope.area}:r to look",
+                f"the scope {str(scope)!r} must specify the highest role that the token may grant",
+                hint=f"use {ways}; or use {scope.area}:r for read-only access",
             )
     if not scopes.within(held, person.scopes):
         raise errors.NotAllowedError(
-            f"a token makes none that reaches further (have {', '.join(map(str, person.scopes))})"
+            f"a token cannot create a token with wider scopes than its own ({', '.join(map(str, person.scopes))})"
         )
     return held
 
@@ -158,7 +164,7 @@ def _scopes(texts: tuple[str, ...], person: accounts.Person) -> accounts.Scopes:
 async def listed(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.ListTokens
 ) -> apitypes_people.TokensView:
-    """Tokens without their secrets, by domain, name and age."""
+    """List the tokens without their secrets, sorted by domain, name and age."""
     everywhere = caller.person.domain == ctx.master_domain and not request.domain
     domain = "" if everywhere else keeping.domain_meant(ctx, caller, request.domain)
     wall = ctx.clock.wall()
@@ -177,8 +183,8 @@ async def listed(
 async def revoke(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.RevokeToken
 ) -> apitypes_people.Done:
-    """Takes effect at once. Raises `NotFoundError`, `RefusedError` for a one-time secret while no administrator has a
-    password.
+    """Revoke a token with immediate effect. Raises `NotFoundError`, or `RefusedError` for the one-time secret
+    while no administrator has a password.
     """
     async with ctx.write_lock:
         ctx.may_change()
@@ -187,12 +193,12 @@ async def revoke(
         record = next((token for token in every if token.id == request.token), None)
         if record is None:
             raise errors.NotFoundError(
-                f"there is no token {request.token[:64]!r}", hint="tiercast admin token list"
+                f"token {request.token[:64]!r} does not exist", hint="tiercast admin token list"
             )
         if (record.domain, record.name) != (mine, caller.person.name):
             keeping.check_reach(caller, record.rank)
         if record.kind is accounts.Kind.FIRST:
             await last_administrator.somebody_enters(ctx)
-        text = f"token {record.id} of {record.name} of {record.domain} revoked"
+        text = f"revoked token {record.id} of {record.name}@{record.domain}"
         await keeping.commit(ctx, caller, keeping.drops((record,)), text)
     return apitypes_people.Done(text)

@@ -1,1 +1,1 @@
-"""Servers and their certificates: join, enroll, renew, revoke, expel; rotation of keys."""
+"""Manages servers and their certificates: joining, enrolment, renewal, revocation and key rotation."""

@@ -1,4 +1,6 @@
-"""Signs, stores and publishes admissions: the last step of every change of a server's place."""
+"""Signs, stores and publishes membership records (admissions). This is the last step of every change to a
+server's membership.
+"""
 
 import msgspec
 
@@ -30,7 +32,9 @@ def change(
     caller: context.Caller | None = None,
     detail: str = "",
 ) -> context.Change:
-    """A change of these admissions alone; hold `ctx.write_lock` until it is committed."""
+    """Build a change that stores only these membership records. Hold `ctx.write_lock` until the change is
+    committed.
+    """
     seats = signed(ctx, admissions)
     past = msgspec.structs.replace(ctx.state, content=ctx.state.content.take_all(seats))
     return context.Change(puts(seats), past, caller=caller, detail=detail, publish=True)

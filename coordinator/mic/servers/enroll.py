@@ -1,7 +1,7 @@
-"""Enrols a new server: issues its certificate and commits its admission before it answers.
+"""Enrols a new server: issues its certificate, and commits its membership record before responding.
 
-Law: a name belongs to one live server; a repeated request with the same key gets the same identity, one with another
-key is refused.
+A name belongs to at most one server that has not been revoked. A repeated request with the same key receives the
+same identity, and a request for the same name with another key is rejected.
 """
 
 import re
@@ -24,7 +24,9 @@ _NAME = re.compile(rf"[A-Za-z][A-Za-z0-9_-]{{0,{limits.NAME_CHARACTERS - 1}}}") 
 
 
 async def enroll(ctx: context.RequestContext, caller: context.Caller, request: base.Enroll) -> base.Enrolled:
-    """Raises `UsageError`, `IdentityError` on an invalid signing request, `ConflictError` on a name that is taken."""
+    """Enrol a server. Raises `UsageError`, `IdentityError` if the signing request is invalid, or `ConflictError`
+    if the name is taken.
+    """
     name = names.ServerName(request.name)
     check_name(name)
     public, key_digest = requested(request.request_pem)
@@ -32,7 +34,7 @@ async def enroll(ctx: context.RequestContext, caller: context.Caller, request: b
         ctx.may_change()
         held = membership.by_name(ctx.state.content).get(name)
         if held is not None and held.key_digest != key_digest:
-            raise errors.ConflictError(f"there is a server {name} already", hint="choose another name")
+            raise errors.ConflictError(f"a server named {name} already exists", hint="choose another name")
         if held is None:
             new = admission(ctx, name, key_digest)
             await ctx.commit(admissions.change(ctx, (new,), caller, f"server {name} enrolled"))
@@ -40,25 +42,25 @@ async def enroll(ctx: context.RequestContext, caller: context.Caller, request: b
 
 
 def requested(pem: str) -> tuple[bytes, str]:
-    """The public key of a signing request, PEM, and its digest. Raises `UsageError`."""
+    """Return the public key of a certificate signing request as PEM, and the key's digest. Raises `UsageError`."""
     try:
         key = proven_key(x509.load_pem_x509_csr(pem.encode(errors="replace")))
     except (ValueError, TypeError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm) as wrong:
         raise errors.UsageError(
-            "the certificate request cannot be read", hint="it is PEM (PKCS #10)"
+            "the certificate signing request cannot be parsed", hint="send a PKCS #10 request in PEM format"
         ) from wrong
     return public_pem(key), join_lines.key_digest(join_lines.public_der(key))
 
 
 def proven_key(request: x509.CertificateSigningRequest) -> ec.EllipticCurvePublicKey:
-    """The public key of a signing request. Raises `UsageError` where it is not P-256 or the signature is wrong, and
-    the library's exceptions.
+    """Return the public key of a signing request. Raises `UsageError` if the key is not P-256 or the signature is
+    invalid, and passes on the library's exceptions.
     """
     key = request.public_key()
     if not request.is_signature_valid:
         raise errors.UsageError("the certificate request is not signed by its own key")
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
-        raise errors.UsageError("the key of the certificate request is not ECDSA P-256")
+        raise errors.UsageError("the key in the certificate request must be an ECDSA P-256 key")
     return key
 
 
@@ -69,16 +71,16 @@ def public_pem(key: ec.EllipticCurvePublicKey) -> bytes:
 
 
 def check_name(name: str) -> None:
-    """Raises `UsageError` where a document could not contain this server name."""
+    """Raise `UsageError` if the name is not a valid server name in a document."""
     if not _NAME.fullmatch(name):
         raise errors.UsageError(
-            f"this is no name for a server (got {name[:80]!r})", hint="letters, digits, - and _"
+            f"{name[:80]!r} is not a valid server name", hint="use only letters, digits, '-' and '_'"
         )
 
 
 def admission(ctx: context.RequestContext, name: names.ServerName, key_digest: str) -> objects.Admission:
-    """A new admission: placed where the active document names the server, else parked; without a name, the server
-    waits for one.
+    """Create a membership record. The server is assigned to a site if the active document lists it, and
+    unassigned (parked) otherwise. A server without a name waits for one.
     """
     past = ctx.state
     server_id = names.ServerId(ctx.deps.random.token(SERVER_ID_BYTES))
@@ -92,7 +94,9 @@ def admission(ctx: context.RequestContext, name: names.ServerName, key_digest: s
 
 
 async def park(ctx: context.RequestContext, server: names.ServerId) -> None:
-    """Park a server on which nothing runs any more, until a revision names it. No effect on any other server."""
+    """Mark a server as unassigned (parked) once nothing runs on it, until a revision lists it again. Other
+    servers are left unchanged.
+    """
     async with ctx.write_lock:
         request = ctx.master.convergence.asked.get(server)
         held = ctx.state.content.admissions.get(server)
@@ -103,9 +107,11 @@ async def park(ctx: context.RequestContext, server: names.ServerId) -> None:
 
 
 async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None:
-    """Take over the admission that a server shows where the store, restored from an older copy, has an older one or none.
+    """Adopt the membership record that a server presents if the store has an older one or none, which happens
+    after a restore from a backup.
 
-    The server never accepts a lower number, so it gets a higher one, with the place that the active document says.
+    A server never accepts a lower serial number, so the server gets a new record with a higher number and the
+    site that the active document specifies.
     """
     async with ctx.write_lock:
         past, server = ctx.state, shown.server_id

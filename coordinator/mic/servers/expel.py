@@ -1,8 +1,9 @@
-"""Removes servers for good: at their own request (`leave`), or by an administrator (`expel`).
+"""Removes servers permanently, at their own request (`leave`) or at an administrator's (`expel`).
 
-Either way the identity is revoked and its admission says `expelled`: every parent closes its link at once, its acks
-do not count, its certificate is refused, and its name is free for another machine. Law: only the server's own key or
-an authorised account can remove a server; the server that MIC runs on cannot be removed.
+In both cases the identity is revoked and the membership record is marked `expelled`. Every parent immediately
+closes the server's connection, its acks are ignored, its certificate is rejected, and its name becomes available
+for another machine. Only the server's own key or an authorised account can remove a server. The server that runs
+the coordinator cannot be removed.
 """
 
 import msgspec
@@ -20,7 +21,9 @@ REASON_CHARACTERS = 200
 
 
 async def expel(ctx: context.RequestContext, caller: context.Caller, request: servers.Expel) -> servers.Seat:
-    """By name or id; no effect on a removed server. Raises `NotFoundError`, `RefusedError` on MIC's own server."""
+    """Revoke a server, given by name or id. Revoking it again has no effect. Raises `NotFoundError`, or
+    `RefusedError` for the coordinator's own server.
+    """
     async with ctx.write_lock:
         ctx.may_change()
         held = _named(ctx, request.server)
@@ -33,32 +36,32 @@ async def expel(ctx: context.RequestContext, caller: context.Caller, request: se
 
 
 def _named(ctx: context.RequestContext, wanted: str) -> objects.Admission:
-    """The admission of a live server by name, or of any server by id."""
+    """Find a membership record: by name among the current servers, or by id among all servers."""
     live = membership.by_name(ctx.state.content).get(names.ServerName(wanted))
     if live is not None:
         return live
     held = ctx.state.content.admissions.get(names.ServerId(wanted))
     if held is None:
         raise errors.NotFoundError(
-            f"there is no server {wanted[:64]!r}", hint="`tiercast servers` names all, with their ids"
+            f"server {wanted[:64]!r} does not exist",
+            hint="`tiercast servers` lists all servers with their ids",
         )
     return held.content
 
 
 def _check_spared(ctx: context.RequestContext, held: objects.Admission) -> None:
-    """Raises `RefusedError` where MIC itself runs on that server."""
+    """Raise `RefusedError` if the coordinator runs on this server."""
     seats = {parent.server for parent in topology.coordinator_parents(ctx.state.expanded)}
     if held.server_id == ctx.deps.server_id or held.name in seats:
         raise errors.RefusedError(
-            f"MIC runs on {held.name}",
-            hint="apply a document that places mic on other servers first, then take this one out",
+            f"cannot remove {held.name}, because the coordinator runs on it",
+            hint="first apply a document that places the mic role on other servers",
         )
 
 
 async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> join_messages.Left:
-    """Remove a server at its own request; its link ends after the answer.
-
-    Raises `UnauthenticatedError` on a wrong signature, `RefusedError` on MIC's own server.
+    """Remove a server at its own request, and close its connection after the response. Raises
+    `UnauthenticatedError` if the signature is wrong, or `RefusedError` for the coordinator's own server.
     """
     request = join_messages.leave(body)
     async with ctx.write_lock:

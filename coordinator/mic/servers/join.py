@@ -1,8 +1,9 @@
-"""Join lines, machines that join by them, and servers without a name.
+"""Manages join tokens, the machines that join with them, and servers that have no name yet.
 
-Only MIC holds the authority: relays forward requests and answers. Law: a line is used by one key, which may repeat
-its request and gets the same identity; the admission and the use of the line are one transaction, committed before
-the answer. Without the secret of a line, a caller learns nothing about it.
+Only the coordinator holds the certificate authority; relays just forward requests and responses. A token can be
+used by one key, which may repeat its request and then receives the same identity. The membership record and the
+use of the token are committed in one transaction before the response. A caller without the token's secret learns
+nothing about the token.
 """
 
 import datetime as dt
@@ -32,12 +33,13 @@ ID_SHORT = 4  # length of an id prefix that is accepted where it is unique
 async def create(
     ctx: context.RequestContext, caller: context.Caller, request: servers.CreateLine
 ) -> servers.LineMade:
-    """Create a join line. Raises `UsageError`, `ConflictError` on a name that is taken, `NoSpaceError`."""
+    """Create a join token. Raises `UsageError`, `NoSpaceError`, or `ConflictError` if the name is taken."""
     if request.server:
         enroll.check_name(request.server)
     if not TTL_MIN_S <= request.ttl_s <= TTL_MAX_S:
         raise errors.UsageError(
-            f"a join line is good for a minute up to 30 days (got {request.ttl_s:.0f} s)", hint="--ttl 1h"
+            f"invalid lifetime for a join token: {request.ttl_s:.0f} s (must be between 1 minute and 30 days)",
+            hint="--ttl 1h",
         )
     name, wall = names.ServerName(request.server), ctx.clock.wall()
     async with ctx.write_lock:
@@ -46,7 +48,7 @@ async def create(
         gone = join_tokens.pruned(await join_tokens.scan(ctx.store), wall)
         line_id = ctx.deps.random.token(join_lines.ID_BYTES)
         made = join_tokens.Join(line_id, name, caller.name, wall, wall + request.ttl_s)
-        detail = f"join line {line_id} for {name or 'any server'}"
+        detail = f"created join token {line_id} for {name or 'any server'}"
         fresh = commands.absent(made.key)
         await ctx.commit(context.Change((*gone, join_tokens.put(made)), ctx.state, (fresh,), caller, detail))
     line = _line(ctx, line_id)
@@ -54,13 +56,13 @@ async def create(
 
 
 def _places(ctx: context.RequestContext) -> tuple[str, ...]:
-    """The addresses of MIC's instances."""
+    """Return the addresses of the coordinator's instances."""
     result = topology.coordinator_parents(ctx.state.expanded)
     return tuple(written(parent.address, parent.port) for parent in result)
 
 
 def written(address: str, port: int) -> str:
-    """`address:port`, as people write it."""
+    """Format an address and a port as `address:port`."""
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
@@ -72,11 +74,11 @@ def _line(ctx: context.RequestContext, line_id: str) -> join_lines.Line:
 
 
 def _check_free(ctx: context.RequestContext, name: names.ServerName) -> None:
-    """Raises `ConflictError` where a live server has this name."""
+    """Raise `ConflictError` if a current server has this name."""
     if name and name in membership.by_name(ctx.state.content):
         raise errors.ConflictError(
-            f"there is a server {name} already",
-            hint=f"choose another name, or take the old one out first: `tiercast server expel {name}`",
+            f"a server named {name} already exists",
+            hint=f"choose another name, or remove the existing server first with `tiercast server expel {name}`",
         )
 
 
@@ -99,21 +101,23 @@ def _view(ctx: context.RequestContext, join: join_tokens.Join, wall: float) -> s
 async def revoke(
     ctx: context.RequestContext, caller: context.Caller, request: servers.RevokeLine
 ) -> servers.LineView:
-    """Revoke a join line; no effect on a revoked one. Raises `NotFoundError`, `ConflictError` on a used one."""
+    """Revoke a join token. Revoking it again has no effect. Raises `NotFoundError`, or `ConflictError` if the
+    token was already used.
+    """
     async with ctx.write_lock:
         ctx.may_change()
         held = await join_tokens.read(ctx.store, request.id[: 2 * join_lines.ID_BYTES])
         if held is None or held.id != request.id:
             raise errors.NotFoundError(
-                f"there is no join line {request.id[:40]!r}", hint="tiercast token list --all"
+                f"join token {request.id[:40]!r} does not exist", hint="tiercast token list --all"
             )
         if held.key_digest:
             named = _view(ctx, held, 0.0).server
             raise errors.ConflictError(
-                f"this join line was used by {named} already", hint=f"tiercast server expel {named}"
+                f"this join token was already used by {named}", hint=f"tiercast server expel {named}"
             )
         revoked = msgspec.structs.replace(held, revoked=True)
-        detail = f"join line {held.id} revoked"
+        detail = f"revoked join token {held.id}"
         await ctx.commit(context.Change((join_tokens.put(revoked),), ctx.state, caller=caller, detail=detail))
     return _view(ctx, revoked, ctx.clock.wall())
 
@@ -122,10 +126,11 @@ async def revoke(
 
 
 async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> join_messages.Sealed:
-    """Issue certificate and admission for a machine with a join line.
+    """Issue a certificate and a membership record to a machine that presents a join token.
 
-    Raises `UnauthenticatedError` on a wrong proof, `ClockSkewError`, `NotAllowedError` where the line is unknown,
-    revoked, expired or used by another key, `ConflictError` on a name that was taken meanwhile.
+    Raises `UnauthenticatedError` if the proof is wrong, `ClockSkewError`, `ConflictError` if the name has been
+    taken since the token was created, or `NotAllowedError` if the token is unknown, revoked, expired or already
+    used by another key.
     """
     request = join_messages.request(body)
     public, public_der = _requested(request.csr)
@@ -134,8 +139,8 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
     proof = join_lines.request_proof(line, ctx.deps.cluster, public_der, request.wall)
     if line.id != request.line or not join_lines.same(proof, request.proof):
         raise errors.UnauthenticatedError(
-            "the secret of this join line does not fit",
-            hint="copy the whole line once more; or make a new one, if the CA was rotated since",
+            "the secret in this join token is wrong",
+            hint="copy the whole token again; if the CA has been rotated since the token was created, create a new one",
         )
     _check_clock(request.wall, ctx.clock.wall())
     async with ctx.write_lock:
@@ -147,20 +152,20 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
 
 
 def _requested(csr: bytes) -> tuple[bytes, bytes]:
-    """The public key (PEM, DER). Raises `UsageError`."""
+    """Return the requested public key as PEM and as DER. Raises `UsageError`."""
     try:
         key = enroll.proven_key(x509.load_der_x509_csr(csr))
     except (ValueError, TypeError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm) as wrong:
-        raise errors.UsageError("the certificate request cannot be read") from wrong
+        raise errors.UsageError("the certificate signing request cannot be parsed") from wrong
     return enroll.public_pem(key), join_lines.public_der(key)
 
 
 def _check_clock(theirs: float, ours: float) -> None:
-    """Raises `ClockSkewError`; a machine that sends 0 skips the check."""
+    """Raise `ClockSkewError` if the clocks differ too much. A machine that sends the time 0 skips the check."""
     if theirs and not abs(theirs - ours) <= SKEW_S:
         raise errors.ClockSkewError(
-            f"the clocks are too far apart (got {_moment(theirs)}, have {_moment(ours)})",
-            hint="set the new machine's clock and say the line again, or say --any-clock",
+            f"the clocks differ too much: the new machine shows {_moment(theirs)}, and the coordinator shows {_moment(ours)}",
+            hint="set the new machine's clock and run the command again, or use --any-clock",
         )
 
 
@@ -172,23 +177,23 @@ def _moment(wall_s: float) -> str:
 
 
 def _usable(held: join_tokens.Join | None, key_digest: str, wall: float) -> join_tokens.Join:
-    """Raises `NotAllowedError` with the state of the line."""
-    again = "make a new line with `tiercast token create`"
+    """Return the join token if this key may use it. Otherwise raise `NotAllowedError` with the reason."""
+    again = "create a new join token with `tiercast token create`"
     if held is None:
-        raise errors.NotAllowedError("this join line is unknown or was removed", hint=again)
+        raise errors.NotAllowedError("this join token is unknown or was deleted", hint=again)
     if held.key_digest == key_digest:
         return held
     match held.state(wall):
         case "used":
             raise errors.NotAllowedError(
-                f"this join line was used by another key {durations.written(max(0.0, wall - held.used))} ago (server {held.server_id})",
-                hint=f"{again}; if that was not you: `tiercast server expel {held.server_id}`",
+                f"this join token was used by another machine {durations.written(max(0.0, wall - held.used))} ago (server {held.server_id})",
+                hint=f"{again}; if you do not recognise that server, remove it with `tiercast server expel {held.server_id}`",
             )
         case "revoked":
-            raise errors.NotAllowedError("this join line was revoked", hint=again)
+            raise errors.NotAllowedError("this join token was revoked", hint=again)
         case "expired":
             raise errors.NotAllowedError(
-                f"this join line expired {durations.written(max(0.0, wall - held.expires))} ago", hint=again
+                f"this join token expired {durations.written(max(0.0, wall - held.expires))} ago", hint=again
             )
         case _:
             return held
@@ -197,13 +202,13 @@ def _usable(held: join_tokens.Join | None, key_digest: str, wall: float) -> join
 async def _admit(
     ctx: context.RequestContext, caller: context.Caller, held: join_tokens.Join, key_digest: str
 ) -> names.ServerId:
-    """Commit the first use of a line; `turn` is held. Raises `ConflictError`."""
+    """Commit the first use of a join token. The caller must hold the write lock. Raises `ConflictError`."""
     _check_free(ctx, held.server)
     new = enroll.admission(ctx, held.server, key_digest)
     used = msgspec.structs.replace(
         held, key_digest=key_digest, server_id=new.server_id, used=ctx.clock.wall()
     )
-    detail = f"server {new.name} joined by line {held.id} of {held.author}"
+    detail = f"server {new.name} joined with token {held.id}, created by {held.author}"
     change = admissions.change(ctx, (new,), caller, detail)
     both = (*change.operations, join_tokens.put(used))
     await ctx.commit(msgspec.structs.replace(change, operations=both))
@@ -215,8 +220,8 @@ def _grant(ctx: context.RequestContext, server_id: names.ServerId, public: bytes
     seat = content.admissions.get(server_id)
     if seat is None or seat.content.state is objects.AdmissionState.EXPELLED:
         raise errors.NotAllowedError(
-            f"the server {server_id} that joined by this line was expelled",
-            hint="make a new line with `tiercast token create`",
+            f"server {server_id}, which joined with this token, has been expelled",
+            hint="create a new join token with `tiercast token create`",
         )
     certificate = authority.issue(means.authority, server_id, public, ctx.clock.wall())
     grant = join_messages.Grant(
@@ -238,8 +243,8 @@ def _grant(ctx: context.RequestContext, server_id: names.ServerId, public: bytes
 async def accept(
     ctx: context.RequestContext, caller: context.Caller, request: servers.Accept
 ) -> servers.Seat:
-    """Name a server that joined without one. Raises `NotFoundError`, `UsageError`, `ConflictError` where it has a
-    name, or the name is taken.
+    """Assign a name to a server that joined without one. Raises `NotFoundError`, `UsageError`, or `ConflictError`
+    if the server has a name or the name is taken.
     """
     enroll.check_name(request.name)
     name = names.ServerName(request.name)
@@ -250,7 +255,7 @@ async def accept(
             return _seat(held)
         if not membership.is_unnamed(held.name):
             raise errors.ConflictError(
-                f"server {held.server_id} has a name already (got {name}, have {held.name})"
+                f"cannot name server {held.server_id} {name}, because it is already named {held.name}"
             )
         _check_free(ctx, name)
         place = topology.place(ctx.state.document, name)
@@ -267,16 +272,21 @@ async def accept(
 
 
 def _by_id(ctx: context.RequestContext, wanted: str) -> objects.Admission:
-    """A live server by id or unique prefix. Raises `NotFoundError`, `ConflictError` on an ambiguous prefix."""
+    """Find a current server by its id or a unique prefix of its id. Raises `NotFoundError`, or `ConflictError` if
+    the prefix is ambiguous.
+    """
     live = membership.by_name(ctx.state.content).values()
     fits = [admission for admission in live if admission.server_id == wanted]
     if not fits and len(wanted) >= ID_SHORT:
         fits = [admission for admission in live if admission.server_id.startswith(wanted)]
     if len(fits) > 1:
-        raise errors.ConflictError(f"several ids begin with {wanted[:64]}", hint="write more of it")
+        raise errors.ConflictError(
+            f"the id prefix {wanted[:64]} matches several servers", hint="use a longer prefix"
+        )
     if not fits:
         raise errors.NotFoundError(
-            f"no server has the id {wanted[:64]!r}", hint="`tiercast servers` names those that wait"
+            f"no server has the id {wanted[:64]!r}",
+            hint="`tiercast servers` lists the servers that are waiting for a name",
         )
     return fits[0]
 

@@ -1,8 +1,9 @@
-"""Renews the certificate of a server: for the same key, or for a new one whose request the old one signs.
+"""Renews a server's certificate, either for the same key or for a new key whose request is signed with the old
+one.
 
-Law: the id never changes; a certificate for another key is issued only after a newer admission with that key is
-committed; the former key stays valid until the server reports, signed with the new one, that it uses it. For the same
-key nothing is written, so certificates are renewed even while changes are impossible.
+The server's id never changes. A certificate for a new key is issued only after a membership record with that key
+has been committed, and the old key stays valid until the server proves that it uses the new one. A renewal for
+the same key writes nothing, so it works even while the store cannot commit.
 """
 
 import msgspec
@@ -18,7 +19,9 @@ from coordinator.trust import authority, certificate_renewal
 async def renew(
     ctx: context.RequestContext, caller: context.Caller, body: bytes
 ) -> certificate_renewal.Renewed:
-    """Raises `UnauthenticatedError` where no live server has signed the request, and what a commit raises."""
+    """Renew a certificate. Raises `UnauthenticatedError` unless a current server signed the request, or the
+    errors of a commit.
+    """
     wanted = certificate_renewal.read(ctx.deps.cluster, body)
     async with ctx.write_lock:
         held = _live(ctx, wanted)
@@ -46,21 +49,21 @@ def _live(ctx: context.RequestContext, wanted: certificate_renewal.Wanted) -> ob
 
 
 def _after(held: objects.Admission, wanted: certificate_renewal.Wanted) -> objects.Admission:
-    """The admission after this request is granted. Raises `UnauthenticatedError`."""
+    """Return the membership record as it will be once the request is granted. Raises `UnauthenticatedError`."""
     if not held.key_digest:  # the key is pinned from the first renewal on
         return msgspec.structs.replace(held, key_digest=wanted.digest)
     if wanted.digest == held.key_digest:
         done = wanted.uses and wanted.signer == held.key_digest
         return msgspec.structs.replace(held, former="") if done else held
     if wanted.signer != held.key_digest:
-        raise errors.UnauthenticatedError("a key that was replaced already vouches for no other")
+        raise errors.UnauthenticatedError("a key that has already been replaced cannot authorise another key")
     return msgspec.structs.replace(held, key_digest=wanted.digest, former=held.key_digest)
 
 
 def _change_text(held: objects.Admission, after: objects.Admission) -> str:
     if after.key_digest != held.key_digest and held.key_digest:
         return "another key"
-    return "its key is pinned" if not held.key_digest else "uses its new key"
+    return "recorded its key" if not held.key_digest else "switched to its new key"
 
 
 def _issued(ctx: context.RequestContext, wanted: certificate_renewal.Wanted) -> certificate_renewal.Renewed:

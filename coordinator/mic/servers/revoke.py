@@ -1,7 +1,7 @@
-"""Revokes the identity of a server, permanently. Every parent closes its links when the new `trust` arrives.
+"""Revokes a server's identity. A revocation can never be undone.
 
-One transaction issues a newer `trust` object that lists the server as revoked, and its admission as `expelled`. Law:
-a revocation is never undone.
+One transaction issues a new `trust` object that lists the server as revoked, and marks the server's membership
+record as `expelled`. Every parent closes the server's connections when the new `trust` object arrives.
 """
 
 import msgspec
@@ -19,7 +19,7 @@ from coordinator.trust import signing
 async def revoke(
     ctx: context.RequestContext, caller: context.Caller, server: names.ServerId, detail: str = ""
 ) -> None:
-    """Commit and publish; no effect on a revoked server. Raises what a commit raises."""
+    """Commit and publish the revocation. Revoking a server again has no effect. Raises the errors of a commit."""
     async with ctx.write_lock:
         ctx.may_change()
         if server not in ctx.state.content.trust.content.revoked:
@@ -47,7 +47,7 @@ def change(
 
 
 def trust(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.SignedTrust:
-    """`body` signed as the next `trust` object."""
+    """Sign `body` as the next `trust` object."""
     last = ctx.state.content.trust.content.serial
     generation = max(last.generation, ctx.state.version.generation, 1)
     seq = last.seq + 1 if last.generation == generation else 1
@@ -56,7 +56,7 @@ def trust(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.Signed
 
 
 def puts(signed: list[mirror.AnySigned]) -> tuple[commands.Operation, ...]:
-    """Writes of these objects, each under its key."""
+    """Return the operations that store each object under its key."""
     made: list[commands.Operation] = []
     for record in signed:
         match record:

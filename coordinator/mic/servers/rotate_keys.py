@@ -1,11 +1,10 @@
-"""Rotates the CA or the signing key: started by a person, adopted by every server; the old one is retired once no
-server needs it.
+"""Rotates the CA or the signing key, and retires the old one when no server needs it any more.
 
-The next authority is encrypted to the server of every member of MIC and stored in the transaction that announces it,
-so that every future MIC can decrypt it. Then everything that the old key signed is signed anew, and once every server
-has reported that it holds all of it (and a certificate of the new CA), the old ones are retired. Law: at every moment
-each member of MIC has the keys that the last `trust` announces; nothing is retired before every server that is not
-expelled has reported the new one.
+The transaction that announces the new authority also stores it, encrypted to the server of every coordinator
+instance, so that any future leader can decrypt it. Everything that the old key signed is then signed again. The
+old keys are retired only after every server that has not been revoked reports that it holds the new objects and a
+certificate from the new CA. At every moment, each coordinator instance has the keys that the latest `trust`
+object announces.
 """
 
 from collections.abc import Iterable, Mapping
@@ -37,7 +36,7 @@ class Waited(msgspec.Struct, frozen=True):
     server_id: names.ServerId
     parked: bool
     link: str
-    """The parent of its link; empty where it has none."""
+    """The parent that the server is connected to, or an empty string if it is offline."""
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -48,29 +47,29 @@ class Progress(msgspec.Struct, frozen=True):
     keys: int
     """Number of trusted signing keys."""
     waits_for: tuple[Waited, ...]
-    """Servers that have not adopted the newest keys, by name; at most `NAMED`."""
+    """The first `NAMED` servers, sorted by name, that have not adopted the newest keys."""
     waiting: int
     """The number of all such servers."""
     newest_ca: str = ""
-    """PEM; new certificates are issued by it."""
+    """The certificate (PEM) of the CA that issues new certificates."""
 
 
 Publics = Mapping[names.ServerId, bytes]
-"""Public key (PEM) of the server of every member of MIC; the authority is encrypted to them."""
+"""The public key (PEM) of each server that runs a coordinator instance. The authority is encrypted to these keys."""
 
 
 class _Shown(msgspec.Struct, frozen=True):
-    """The fields of a ServerShell's status that concern its key."""
+    """The fields of a server agent's status that describe its key."""
 
     public_key: str = ""
 
 
 async def publics(ctx: context.RequestContext, members: Iterable[names.ServerId], own_pem: bytes) -> Publics:
-    """The public keys of all members, requested over the tree and compared with their admissions; `own_pem` is this
-    server's.
+    """Request the public keys of all coordinator servers, and verify them against their membership records.
+    `own_pem` is this server's key.
 
-    Raises `UnreachableError` where one does not answer: it could not decrypt the new authority and would end as a
-    member.
+    Raises `UnreachableError` if a server does not respond, because that server could not decrypt the new
+    authority and would stop working as a coordinator.
     """
     result = {ctx.deps.server_id: own_pem}
     for server in members:
@@ -85,21 +84,23 @@ async def _public_key(ctx: context.RequestContext, server: names.ServerId) -> by
     code, data = await ctx.ask(server, "status")
     if code:
         raise errors.UnreachableError(
-            f"the keys cannot be sealed to {name}, which runs a member of MIC: {code}",
-            hint="bring it back, or take it out of the store's members first",
+            f"cannot encrypt the new keys for {name}, which runs a coordinator instance ({code})",
+            hint="bring the server back online, or remove it from the store's members first",
         )
     try:
         public = msgspec.json.decode(data, type=_Shown).public_key.encode()
         digest = certificates.key_digest(certificates.public_key(public))
     except (msgspec.DecodeError, UnicodeDecodeError, errors.IdentityError) as wrong:
-        raise errors.IdentityError(f"{name} does not show its key", hint="upgrade it first") from wrong
+        raise errors.IdentityError(
+            f"{name} does not report its public key", hint="upgrade Tiercast on that server first"
+        ) from wrong
     if seat is None or not seat.content.key_digest or not seat.content.names_key(digest):
-        raise errors.IdentityError(f"{name} shows another key than its admission names")
+        raise errors.IdentityError(f"{name} reports a key that differs from the key in its membership record")
     return public
 
 
 async def rotate_ca(ctx: context.RequestContext, publics: Publics, caller: context.Caller) -> None:
-    """Announce a new CA. Raises `RefusedError` where too many rotations are pending, and what a commit raises."""
+    """Announce a new CA. Raises `RefusedError` if too many rotations are unfinished, or the errors of a commit."""
     async with ctx.write_lock:
         ctx.may_change()
         body = ctx.state.content.trust.content
@@ -111,7 +112,7 @@ async def rotate_ca(ctx: context.RequestContext, publics: Publics, caller: conte
 
 
 async def rotate_keys(ctx: context.RequestContext, publics: Publics, caller: context.Caller) -> None:
-    """Announce a new signing key and sign everything anew. Raises as `rotate_ca`."""
+    """Announce a new signing key, and sign everything again. Raises the same errors as `rotate_ca`."""
     async with ctx.write_lock:
         ctx.may_change()
         body = ctx.state.content.trust.content
@@ -121,15 +122,15 @@ async def rotate_keys(ctx: context.RequestContext, publics: Publics, caller: con
         after = ctx.deps.authority.with_new_signer()
         endorsed = ctx.signer.endorse(after.signer().public)
         announced = msgspec.structs.replace(body, keys=(*body.keys, endorsed))
-        await _announce(ctx, announced, after, publics, caller, "another signing key")
+        await _announce(ctx, announced, after, publics, caller, "rotated the signing key")
     await sign_anew(ctx)
 
 
-_EXPEL = "wait until every server has taken the last ones, or expel those that are lost: `tiercast server rotation`"
+_EXPEL = "wait until all servers have adopted the previous rotation, or expel those that are lost; `tiercast server rotation` lists them"
 
 
 def _too_many(what: str, count: int) -> str:
-    return f"too many {what} are in use (got {count}, have room for {AT_A_TIME})"
+    return f"too many {what} are in use: {count} (limit {AT_A_TIME})"
 
 
 async def _announce(
@@ -158,7 +159,7 @@ async def _announce(
 
 
 async def sign_anew(ctx: context.RequestContext) -> None:
-    """Sign again whatever another key has signed; can be repeated. Raises what a commit raises."""
+    """Sign again everything that an older key signed. The call is idempotent. Raises the errors of a commit."""
     await _records(ctx)
     while True:
         async with ctx.write_lock:
@@ -178,7 +179,7 @@ async def sign_anew(ctx: context.RequestContext) -> None:
 
 
 def _target(ctx: context.RequestContext, held: objects.Target) -> list[mirror.AnySigned]:
-    """The target of the same revision under the next serial, with its record."""
+    """Return the current target with the next serial number, and its revision record."""
     record = ctx.state.content.record
     assert record is not None
     signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record.content), record.content)
@@ -187,7 +188,9 @@ def _target(ctx: context.RequestContext, held: objects.Target) -> list[mirror.An
 
 
 async def _records(ctx: context.RequestContext) -> None:
-    """Sign the records of the history too, or the next MIC could not read them once the old key is retired."""
+    """Sign the records of earlier revisions too, because the next leader could not verify them once the old key
+    is retired.
+    """
     async with ctx.write_lock:
         ctx.may_change()
         raws = [item.value for item in (await ctx.store.scan(state_keys.RECORDS)).items]
@@ -249,7 +252,7 @@ def _has_taken(ctx: context.RequestContext, seat: objects.Admission) -> bool:
 
 
 async def retire(ctx: context.RequestContext) -> bool:
-    """Retire the keys that no server needs; returns whether there were any. Raises what a commit raises."""
+    """Retire the keys that no server needs, and return whether there were any. Raises the errors of a commit."""
     body = ctx.state.content.trust.content
     newest = ctx.signer.key_id
     retired = tuple(key.id for key in body.keys if key.id != newest)

@@ -1,6 +1,6 @@
-"""Servers that no revision places: their names and links.
+"""Reports the servers that have joined but are not listed in any current revision.
 
-Law: a linked server is shown with its parent, MIC or an IC; a server without a link is shown without one.
+A connected server is shown with its parent, which is the coordinator or a site relay.
 """
 
 from coordinator import names
@@ -11,11 +11,13 @@ from coordinator.mic.state import membership
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages, objects
 
-DIRECTLY = "linked to MIC itself"
+DIRECTLY = "connected directly to the coordinator"
 
 
 def admissions(ctx: context.RequestContext) -> tuple[objects.Admission, ...]:
-    """By name; a server on which an older revision still runs is not included."""
+    """Return the membership records of the unassigned servers, sorted by name. A server that still runs an older
+    revision is not included.
+    """
     request = ctx.master.convergence.asked
     parked = [
         admission.content
@@ -34,7 +36,7 @@ def view(ctx: context.RequestContext, admission: objects.Admission) -> base.Serv
     """An unplaced server, as `status` and `describe` show it."""
     server = admission.server_id
     link = place(ctx, server)
-    why = "it waits for a name" if membership.is_unnamed(admission.name) else "no revision names it"
+    why = "waiting for a name" if membership.is_unnamed(admission.name) else "not listed in the document"
     parts = [_remark(ctx, server), why, link]
     return base.ServerView(
         server=admission.name,
@@ -50,7 +52,7 @@ def view(ctx: context.RequestContext, admission: objects.Admission) -> base.Serv
 
 
 def place(ctx: context.RequestContext, server: names.ServerId) -> str:
-    """The parent of its link, for people; empty where it has none."""
+    """Describe the server's connection for display, or return an empty string if the server is offline."""
     facts = ctx.master.convergence.facts.get(server)
     if facts is not None and facts.links:
         through = next(reversed(facts.links))
@@ -62,11 +64,13 @@ def place(ctx: context.RequestContext, server: names.ServerId) -> str:
     if child is None or child.hello.kind is not messages.ChildKind.IC:
         return DIRECTLY
     site = topology.site_of_ic(ctx.state.expanded, child.admit.server)
-    return f"linked through {child.hello.name} of {site}"
+    return f"connected through {child.hello.name} at {site}"
 
 
 def away_s(ctx: context.RequestContext, server: names.ServerId) -> float | None:
-    """Seconds without a link; None where this MIC has never seen one."""
+    """Return for how many seconds the server has been offline, or None if this coordinator has never seen it
+    connected.
+    """
     facts = ctx.master.convergence.facts.get(server)
     if facts is None or facts.links or facts.ack is None:
         return None
@@ -74,7 +78,7 @@ def away_s(ctx: context.RequestContext, server: names.ServerId) -> float | None:
 
 
 def ack(ctx: context.RequestContext, server: names.ServerId) -> messages.AckState | None:
-    """Its last ack: sent to MIC itself where it is linked there, else to its IC."""
+    """Return the server's last ack, whether it was sent to the coordinator directly or through a site relay."""
     facts = ctx.master.convergence.facts.get(server)
     own = None if facts is None else facts.ack
     if facts is not None and facts.links:

@@ -1,8 +1,8 @@
-"""Issues the HTTPS certificate of a web role, requested over its own link to MIC, with the CA that contexts pin.
+"""Issues the HTTPS certificate of a web role, signed by the CA that contexts pin.
 
-No person's token is needed: the link has authenticated the server, and authorization requires that the document
-places this ws role there. Law: the certificate is for the addresses that the active document gives that server,
-whatever the request contains.
+The request needs no user token: the connection has authenticated the server, and the document must place the `ws`
+role on that server. The certificate covers the addresses that the active document gives the server, regardless of
+what the request contains.
 """
 
 import msgspec
@@ -18,29 +18,29 @@ from coordinator.trust import authority
 
 CERTIFICATE = "ws.certificate"
 OVER = frozenset({messages.ChildKind.WS})
-"""Links on which the verb is accepted; the link identifies the caller."""
+"""The kinds of connection on which this operation is accepted. The connection identifies the caller."""
 
 
 class Wanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The request (PKCS #10, PEM); only its key is used."""
+    """A certificate signing request (PKCS #10, PEM). Only its public key is used."""
 
     request_pem: str
 
 
 class Issued(msgspec.Struct, frozen=True):
-    """PEM; the CA is the one that contexts pin."""
+    """The new certificate and the CA that contexts pin, both as PEM."""
 
     certificate_pem: str
     ca_pem: str
 
 
 def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes) -> Issued:
-    """Raises `NotAllowedError`, `UsageError`, `IdentityError`."""
+    """Issue the certificate. Raises `NotAllowedError`, `UsageError` or `IdentityError`."""
     if child is None or child.hello.kind not in OVER:
-        raise errors.NotAllowedError(f"{CERTIFICATE} is asked by a ws role alone")
+        raise errors.NotAllowedError("only a ws role may request an HTTPS certificate")
     placed = ctx.state.expanded.roles.get(names.RoleName(child.hello.name))
     if placed is None or placed.server != child.admit.server or placed.type != core_params.WS:
-        raise errors.NotAllowedError(f"the document places no such ws role on {child.admit.server}")
+        raise errors.NotAllowedError(f"the document does not place this ws role on {child.admit.server}")
     try:
         wanted = msgspec.json.decode(data, type=Wanted)
         key = enroll.proven_key(x509.load_pem_x509_csr(wanted.request_pem.encode(errors="replace")))
@@ -52,7 +52,7 @@ def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes
         exceptions.UnsupportedAlgorithm,
     ) as wrong:
         raise errors.UsageError(
-            "the certificate request cannot be read", hint="it is PEM (PKCS #10)"
+            "the certificate signing request cannot be parsed", hint="send a PKCS #10 request in PEM format"
         ) from wrong
     places = addresses(ctx.state.document, child.admit.server)
     host_names = (child.admit.server, "localhost")
@@ -62,7 +62,9 @@ def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes
 
 
 def addresses(document: model.Document, server: str) -> tuple[str, ...]:
-    """Every address of that server, former ones too, so that clients can use any at which it answers."""
+    """Return all addresses of the server, including former ones, so that clients can use any address at which it
+    responds.
+    """
     known = document.servers.get(names.ServerName(server))
     if known is None:
         return ()

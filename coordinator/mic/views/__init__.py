@@ -1,1 +1,1 @@
-"""Read-only answers: status, lists, events."""
+"""Builds the responses to read-only requests: status, lists and events."""

@@ -1,6 +1,7 @@
-"""The verbs `cfg.events` and `cfg.diff`: following events, and comparing documents.
+"""Handles `cfg.events`, which follows events, and `cfg.diff`, which compares documents.
 
-Law: however many callers follow, the state is observed at most once in `LOOK_S`, and not at all without callers.
+The system's state is inspected at most once every `LOOK_S` seconds, however many clients follow the events, and
+not at all if none do.
 """
 
 from collections.abc import Set as AbstractSet
@@ -21,7 +22,9 @@ LOOK_S = 0.25  # observing 10,000 servers takes a few ms
 
 
 async def _looked(ctx: context.RequestContext) -> event_log.Journal:
-    """The present journal; after a recent observation, once `LOOK_S` is over."""
+    """Return the up-to-date event journal. If the state was inspected recently, first wait until `LOOK_S` has
+    passed.
+    """
     book = ctx.book
     if book.journal is None:
         book.journal = event_log.Journal(0 if ctx.office is None else ctx.office.term)
@@ -37,8 +40,8 @@ async def _looked(ctx: context.RequestContext) -> event_log.Journal:
 def observe(
     ctx: context.RequestContext, unwell: AbstractSet[str] | None = None
 ) -> tuple[event_log.Look, dict[names.ServerId, str]]:
-    """The present picture, and why servers are not converged. With `unwell`, converged servers are left out unless
-    it has their names.
+    """Return the observed state, and the reason why each unconverged server has not converged. If `unwell` is
+    given, converged servers are omitted unless it lists them.
     """
     picture, past = ctx.master.convergence, ctx.state
     held, record = past.rollouts.get(past.rollout), past.records.get(past.version.revision)
@@ -75,7 +78,7 @@ def observe(
 async def events(
     ctx: context.RequestContext, caller: context.Caller, request: views.Events
 ) -> views.EventsView:
-    """Every event after a given one, as soon as there is one or after `wait_s`."""
+    """Return the events after a given event, waiting up to `wait_s` for the first one."""
     written = await _looked(ctx)
     result = written.after(request.after) if request.after else None
     if result is None:

@@ -1,4 +1,4 @@
-"""How the programs of a server ended the last times, asked of it; nothing where it does not know."""
+"""Asks a server for the recent exits of its programs. The result is empty if the server cannot report them."""
 
 from collections.abc import Mapping
 
@@ -13,7 +13,7 @@ from coordinator.propagation.parent import requests
 async def asked(
     ctx: context.RequestContext, server: names.ServerId, role: str = ""
 ) -> Mapping[str, programs.History]:
-    """By role: of one, or of all without their words."""
+    """Return the exit history by role: for one role, or for all roles without their program output."""
     code, answer = await ctx.ask(server, requests.EXITS, msgspec.json.encode({"role": role}))
     if code:
         return {}

@@ -1,8 +1,8 @@
-"""Commits the last known state of every server by site, and the progress of the rollout.
+"""Stores the last known state of every server, grouped by site, and the progress of the rollout.
 
-At most one commit a second for all sites together, fewer with thousands of servers, and one more when a rollout ends:
-MIC's writes grow with neither servers nor acks. The next MIC reads it as history; the state of a live link never comes
-from it.
+There is at most one commit per second for all sites together (fewer with thousands of servers), and one more when
+a rollout ends. The coordinator's write rate therefore does not grow with the number of servers or acks. The next
+leader uses the data only as history, never as the state of a connected server.
 """
 
 from collections.abc import Mapping, Sequence
@@ -26,12 +26,12 @@ _KEY_BYTES = 5  # of msgpack around the id of a server
 
 
 def rest_s(took_s: float) -> float:
-    """How long to wait before the next commit that no end of a rollout asks for, after one that took so long."""
+    """Return how long to wait before the next routine commit, given the duration of the last one."""
     return min(max(limits.SEEN_COMMIT_S, took_s * _REST), limits.SEEN_COMMIT_MAX_S)
 
 
 def remembered(ctx: context.RequestContext) -> dict[names.ServerId, convergence.Seen]:
-    """Everything committed, of all sites: for a server that moved, the newer entry."""
+    """Read the stored state of all servers. If a server has moved between sites, its newer entry is used."""
     result: dict[names.ServerId, convergence.Seen] = {}
     for site in ctx.state.seen.values():
         for server, seen in site.servers.items():
@@ -45,8 +45,8 @@ def _age(seen: convergence.Seen) -> tuple[names.Epoch, float, names.Version]:
 
 
 class Places:
-    """The known servers by key of their site. Computed once for admissions that stay the same, because looking each server
-    up costs as much as all else that `picture` does with it.
+    """The known servers, grouped by the key of their site. The grouping is cached while the membership records
+    are unchanged, because computing it costs as much as the rest of `picture`.
     """
 
     def __init__(self) -> None:
@@ -68,7 +68,7 @@ class Places:
 
 
 def picture(ctx: context.RequestContext, places: Places | None = None) -> dict[str, records.SiteSeen]:
-    """What is to be remembered now, by key of the site, of as many servers as there are."""
+    """Return the current state of all servers, by the key of their site."""
     wall, now = ctx.clock.wall(), ctx.clock.monotonic()
     # the next MIC may run an older program, until the store has risen to a level that it cannot open
     protocol = versions.OLDEST if ctx.store.level <= commands.RELEASED else messages.PROTOCOL
@@ -97,7 +97,9 @@ def picture(ctx: context.RequestContext, places: Places | None = None) -> dict[s
 
 
 def _fitting(whole: records.SiteSeen) -> tuple[records.SiteSeen, bytes]:
-    """As many servers of a site as one value of the store can hold, and that value; the others are counted."""
+    """Return as many servers of a site as fit into one store value, and the encoded value. The remaining servers
+    are only counted.
+    """
     encoded, rows = records.encode(whole), whole.servers
     if len(encoded) <= limits.STORE_VALUE_BYTES:
         return whole, encoded
@@ -124,7 +126,7 @@ def _kept(ack: messages.AckState | None, protocol: int) -> messages.AckState | N
 
 
 def _says_the_same(seen: records.SiteSeen, before: records.SiteSeen | None) -> bool:
-    """Whether they differ only in times, which are not worth a commit."""
+    """Return whether two states differ only in their timestamps, which does not justify a commit."""
     if before is None or seen.servers.keys() != before.servers.keys():
         return False
     held = before.servers
@@ -134,7 +136,7 @@ def _says_the_same(seen: records.SiteSeen, before: records.SiteSeen | None) -> b
 
 
 class Watcher:
-    """Decides when to commit."""
+    """Decides when the servers' state must be committed."""
 
     def __init__(self, ctx: context.RequestContext) -> None:
         self._ctx = ctx
@@ -150,7 +152,7 @@ class Watcher:
         return moved and not self._ctx.recovery
 
     async def commit(self) -> bool:
-        """Commit the changes; returns whether there were any. Raises what a commit raises."""
+        """Commit the changes, and return whether there were any. Raises the errors of a commit."""
         if not self.has_news:
             return False
         ctx = self._ctx
@@ -173,7 +175,9 @@ class Watcher:
         return change is not None
 
     def _happened(self, log: kept_events.Log, changed: str) -> tuple[records.Event, ...]:
-        """Nothing before servers had the time to come here from the MIC before this one."""
+        """Return the events to record. There are none until servers have had time to reconnect after a change of
+        leader.
+        """
         if not self._ctx.settled:
             return ()
         now, reasons = events.observe(self._ctx, log.unwell)
@@ -207,5 +211,7 @@ def _traced(event: records.Event, trace: str) -> records.Event:
 
 
 def _differs(held: records.Rollout, current: records.Rollout) -> bool:
-    """A rollout is written when its state changes, not with every server."""
+    """Return whether the rollout must be stored again, which is the case when its state changes, but not for each
+    server's progress.
+    """
     return (held.state, held.converged_ms) != (current.state, current.converged_ms)

@@ -1,9 +1,7 @@
-"""Pages of servers, worker nodes and roles, and the list of deviations, from the present state and the active
-document.
+"""Builds pages of servers, worker processes and roles, and the list of deviations from the active document.
 
-Law: a page is bounded whatever the request says, and following `next` shows each entry once. The state of a role
-comes from its server's last ack: unhealthy roles are listed there, and with them those that are not ready yet; the
-others are as ready as the server.
+The size of a page is limited regardless of the request, and following `next` returns each entry exactly once. A
+role's state comes from its server's last ack, which lists the roles that are unhealthy or not ready yet.
 """
 
 import bisect
@@ -38,7 +36,7 @@ class _Place(msgspec.Struct, frozen=True):
     server: names.ServerName
     facts: convergence.Facts | None
     speaks: bool = False
-    """Whether its last ack is about the active revision, over a present link."""
+    """Whether the server is connected and its last ack refers to the active revision."""
 
     @property
     def sync(self) -> convergence.Sync:
@@ -61,7 +59,9 @@ def _page(
 async def servers(
     ctx: context.RequestContext, caller: context.Caller, request: views.Servers
 ) -> views.ServersView:
-    """All asked servers, then the parked ones; for accounts of another domain those of their sites."""
+    """List the servers of the document, followed by the unassigned servers. Accounts of other domains see only
+    the servers of their sites.
+    """
     picture, seen = ctx.master.convergence, visibility.sites(ctx, caller.person)
     result: list[tuple[str, names.ServerId | base.ServerView]] = [
         (f"{item.site}/{item.name}", server)
@@ -226,7 +226,7 @@ def _paged(
 async def state(
     ctx: context.RequestContext, _caller: context.Caller, request: views.State
 ) -> views.StateView:
-    """Deviations only, by site and server; empty means healthy."""
+    """List the deviations from the document, by site and server. An empty list means that the system is healthy."""
     picture = ctx.master.convergence
     wrong = sorted(
         (f"{item.site}/{item.name}", server)

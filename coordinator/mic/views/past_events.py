@@ -1,4 +1,6 @@
-"""Events that are kept in the store: read once by each MIC in office, extended by `last_seen`, answered here."""
+"""Answers queries for the events that are kept in the store. Each leader reads the log once, and `last_seen`
+appends to it.
+"""
 
 from coordinator import names
 from coordinator.apitypes import views
@@ -11,7 +13,7 @@ PAGE = 1_000
 
 
 async def log(ctx: context.RequestContext) -> kept_events.Log:
-    """The log as it stands in the store."""
+    """Return the event log as it is stored."""
     if ctx.log is None:
         items = (await ctx.store.scan(keys.EVENTS)).items
         ctx.log = kept_events.Log(
@@ -49,7 +51,7 @@ async def past(
 async def _matching(
     ctx: context.RequestContext, request: views.PastEvents, event: records.Event
 ) -> records.Event | None:
-    """The event as it concerns what is asked for; None where it does not."""
+    """Return the part of the event that matches the request, or None if nothing matches."""
     if event.kind == "hold":
         return event if _concerns(ctx, request, event) else None
     if event.kind in {"server", "site"}:
@@ -65,7 +67,9 @@ async def _matching(
 
 
 def _concerns(ctx: context.RequestContext, request: views.PastEvents, event: records.Event) -> bool:
-    """Whether maintenance or a freeze is of the server and the site that are asked for, or of everything."""
+    """Return whether a maintenance or freeze event applies to the requested server and site, or to the whole
+    system.
+    """
     if request.site and event.site not in {"", request.site}:
         return False
     if not request.server or event.server:

@@ -1,6 +1,7 @@
-"""Index of the active document by site, server, node and role, in the order of the lists; computed once per revision.
+"""Indexes the active document by site, server, worker process and role, in the order in which lists show them.
 
-Computing the nodes of 10,000 servers takes a good part of a second.
+The index is computed once per revision, because deriving the worker processes of 10,000 servers takes most of a
+second.
 """
 
 import collections
@@ -14,13 +15,13 @@ from coordinator.mic.request import context
 
 
 class Laid(msgspec.Struct, frozen=True):
-    """One server."""
+    """A server with its worker processes and roles."""
 
     site: names.SiteName
     server: names.ServerName
     nodes: tuple[topology.Node, ...]
     roles: tuple[tuple[names.RoleName, names.RoleTypeName, names.NodeName], ...]
-    """By name; enabled roles only."""
+    """The server's enabled roles, sorted by name."""
     types: Mapping[names.RoleTypeName, int]
 
 

@@ -1,4 +1,4 @@
-"""Status and description, restricted to what accounts of other domains may see."""
+"""Restricts `status` and `describe` to the sites that accounts outside the master domain may see."""
 
 import msgspec
 
@@ -17,7 +17,7 @@ async def status(
     if seen is None:
         return await views_status.status(ctx, caller, request)
     if request.site and request.site not in seen:
-        raise errors.NotFoundError(f"there is no site {request.site[:64]}")
+        raise errors.NotFoundError(f"site {request.site[:64]} does not exist")
     whole = await views_status.status(ctx, caller, request, only=seen)
     return msgspec.structs.replace(
         whole,
@@ -38,5 +38,5 @@ async def describe(
     seen = visibility.sites(ctx, caller.person)
     name = names.ServerName(request.server)
     if seen is not None and topology.places(ctx.state.document).get(name) not in seen:
-        raise errors.NotFoundError(f"there is no server {name[:64]}")
+        raise errors.NotFoundError(f"server {name[:64]} does not exist")
     return await views_status.describe(ctx, caller, request)

@@ -71,7 +71,7 @@ def test_a_path_that_a_server_lacks_is_explained_to_people(path, code, told):
     [
         (
             "no such verb (got 'cfg.stages')",
-            "the coordinator (MIC) runs an older version, which cannot do this",
+            "the coordinator runs an older version that does not support this operation",
         ),
         ("the request cannot be used: Object contains unknown field `stages`", None),
     ],
@@ -79,4 +79,4 @@ def test_a_path_that_a_server_lacks_is_explained_to_people(path, code, told):
 def test_a_web_role_says_that_the_coordinator_is_older(detail, told):
     given = problems.answered("usage", msgspec.json.encode(base.Problem("usage", detail)))
     assert given.detail == (told or detail)
-    assert "upgrade the servers with mic" in given.hint
+    assert "upgrade the servers that run the mic role" in given.hint

@@ -52,7 +52,7 @@ def test_a_plan_is_not_applied_without_a_word(driven: terminal.Terminal) -> None
 @pytest.mark.parametrize(
     ("text", "exit_code", "told"),
     [
-        ('{"tiercast_plan":2}', 64, "written by a newer program"),
+        ('{"tiercast_plan":2}', 64, "written by a newer version"),
         ('{"tiercast_plan":', 64, "cannot be used"),
         ('{"tiercast_plan":"x"}', 64, "cannot be used"),
     ],
@@ -69,7 +69,7 @@ def test_a_plan_of_another_version_is_told_so(driven: terminal.Terminal) -> None
     plain = json.loads(pathlib.Path("change.plan").read_text())
     pathlib.Path("new.plan").write_text(json.dumps({**plain, "tiercast_plan": 2}, separators=(",", ":")))
     done = driven.run("apply", "new.plan", "--yes")
-    assert (done.exit, "written by a newer program" in done.talk) == (64, True)
+    assert (done.exit, "written by a newer version" in done.talk) == (64, True)
 
 
 def test_a_refused_plan_is_never_sent(driven: terminal.Terminal) -> None:

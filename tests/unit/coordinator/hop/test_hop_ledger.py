@@ -364,7 +364,7 @@ def test_what_was_accepted_never_falls() -> None:
 def test_a_head_of_another_version_is_not_forgotten() -> None:
     disk = CrashingDisk()
     disk.files["head"] = ledger._sealed(b"\x93\x01\x02\x03")
-    with pytest.raises(errors.NewerError, match="newer program"):
+    with pytest.raises(errors.NewerError, match="newer version"):
         ledger.Ledger(disk)
     assert "head" in disk.files
 

@@ -18,7 +18,7 @@ from coordinator.store.backends.raft.disk import files, journal, records, snapsh
 from coordinator.support import format_number
 from coordinator.trust import authority, passphrases
 
-SAID = "was written by a newer program: start that one; nothing was changed"
+SAID = "was written by a newer version of Tiercast"
 
 
 def later(*values: object) -> bytes:

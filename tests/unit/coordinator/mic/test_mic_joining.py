@@ -118,7 +118,7 @@ def test_another_key_is_told_who_used_the_line_and_changes_nothing() -> None:
         before = served.ctx.state.content
         code, problem = await thief.ask(served)
         assert code == "not_allowed"
-        assert "used by another key" in problem.detail
+        assert "used by another machine" in problem.detail
         assert grant.server_id in problem.detail
         assert f"server expel {grant.server_id}" in problem.hint
         assert served.ctx.state.content == before
@@ -147,7 +147,7 @@ def test_whoever_does_not_know_the_secret_learns_nothing(spoiled: str) -> None:
             wrong = msgspec.structs.replace(machine.line, secret="0" * 64)
             asks = Machine(wrong.text, machine.key)
         code, problem = await asks.ask(served, **spoilt[spoiled])
-        assert (code, problem.detail) == ("unauthenticated", "the secret of this join line does not fit")
+        assert (code, problem.detail) == ("unauthenticated", "the secret in this join token is wrong")
 
     anyio.run(main)
 
@@ -241,7 +241,7 @@ def test_an_expired_a_revoked_and_a_forgotten_line_each_say_so() -> None:
             commands.Txn((), (commands.delete(join_tokens.PREFIX + old.line.id.encode()),))
         )
         code, problem = await old.ask(served)
-        assert (code, problem.detail) == ("not_allowed", "this join line is unknown or was removed")
+        assert (code, problem.detail) == ("not_allowed", "this join token is unknown or was deleted")
 
     anyio.run(main)
 
@@ -255,7 +255,7 @@ def test_clocks_that_are_too_far_apart_are_both_named_and_the_line_stays_good() 
             code, problem = await machine.ask(served, wall=theirs)
             assert code == "clock_skew"
         code, problem = await machine.ask(served, wall=world.clock.wall() - 86400.0)
-        assert "got 2023-11-13 22:30:00Z, have 2023-11-14 22:30:00Z" in problem.detail
+        assert "2023-11-13 22:30:00Z, and the coordinator shows 2023-11-14 22:30:00Z" in problem.detail
         assert (await machine.ask(served, wall=world.clock.wall() + 299.0))[0] == ""
 
     anyio.run(main)
@@ -266,11 +266,11 @@ def test_a_name_is_taken_once_when_the_line_is_made_and_again_when_it_is_used() 
         world = mic_world.World()
         served, _ = await world.open()
         code, problem = await world.ask(served, Verb.LINE_CREATE, servers.CreateLine(server="c1"))
-        assert (code, problem["detail"]) == ("conflict", "there is a server c1 already")
+        assert (code, problem["detail"]) == ("conflict", "a server named c1 already exists")
         two = [Machine(await line_of(world, served, "n1")) for _ in range(2)]
         assert (await two[0].ask(served))[0] == ""
         code, problem = await two[1].ask(served)
-        assert (code, problem.detail) == ("conflict", "there is a server n1 already")
+        assert (code, problem.detail) == ("conflict", "a server named n1 already exists")
 
     anyio.run(main)
 
@@ -381,7 +381,7 @@ def test_an_expelled_server_is_out_and_its_name_is_free() -> None:
         assert (await world.ask(served, Verb.EXPEL, servers.Expel(server="n1")))[0] == "not_found"
         code, problem = await machine.ask(served)
         assert code == "not_allowed"
-        assert "was expelled" in problem.detail
+        assert "has been expelled" in problem.detail
         _, newer = await joined(world, served, "n1")
         assert newer.server_id != grant.server_id
 
@@ -394,7 +394,10 @@ def test_the_server_that_mic_runs_on_is_neither_expelled_nor_leaves() -> None:
         served, _ = await world.open()
         for named in ("c1", mic_world.FIRST):
             code, problem = await world.ask(served, Verb.EXPEL, servers.Expel(server=named))
-            assert (code, problem["detail"]) == ("refused", "MIC runs on c1")
+            assert (code, problem["detail"]) == (
+                "refused",
+                "cannot remove c1, because the coordinator runs on it",
+            )
 
     anyio.run(main)
 

@@ -131,7 +131,10 @@ async def test_a_condition_with_its_operand_in_the_wrong_field_is_refused() -> N
 async def test_a_lease_that_is_too_long_is_refused_with_the_bounds() -> None:
     async with served() as (world, at):
         code, answer = await world.ask(at, V.KV_GRANT, K.Grant(ttl_s=31 * 86400))
-        assert (code, answer["detail"]) == ("usage", "a lease lasts 2 s to 30 days (got 2678400 s)")
+        assert (code, answer["detail"]) == (
+            "usage",
+            "invalid lease TTL: 2678400 s (must be between 2 s and 30 days)",
+        )
 
 
 async def test_the_other_branch_is_taken_under_the_keys_as_they_are_when_it_is_done() -> None:

@@ -85,17 +85,23 @@ async def test_one_behind_an_ic_is_shown_with_its_link_can_be_asked_and_ends_no_
         site, at = Site(served, tree), served.ctx
         await site.begin(world)
         server = await world.enroll(served, "n9")
-        assert (seat(served, server).linked, seat(served, server).reason) == (False, "no revision names it")
+        assert (seat(served, server).linked, seat(served, server).reason) == (
+            False,
+            "not listed in the document",
+        )
         site.tell(messages.Row(server, True, None, "certificate expired"))
         shown = seat(served, server)
         assert shown.linked
-        assert shown.reason == "certificate expired; no revision names it; linked through icc1 of central"
+        assert (
+            shown.reason
+            == "certificate expired; not listed in the document; connected through icc1 at central"
+        )
         tree.answers["status"] = ("", b'{"accepted": "0.0"}')
         assert await at.ask(server, "status") == ("", b'{"accepted": "0.0"}')
         await rotate_keys.rotate_ca(at, PUBLICS, CALLER)
         tree.say(mic_world.FIRST, holding(served, mic_world.FIRST, 1))
         (waited,) = rotate_keys.progress(at).waits_for
-        assert waited == rotate_keys.Waited("n9", server, True, "linked through icc1 of central")
+        assert waited == rotate_keys.Waited("n9", server, True, "connected through icc1 at central")
         assert not await rotate_keys.retire(at)
         site.tell(messages.Row(server, True, holding(served, server, 1)))
         site.go()  # what it has said stays said
@@ -153,7 +159,7 @@ async def test_linked_to_mic_itself_it_says_so() -> None:
     async with world.running() as (served, tree):
         server = await world.enroll(served, "n9")
         tree.connect(server)
-        assert seat(served, server).reason == f"no revision names it; {unplaced.DIRECTLY}"
+        assert seat(served, server).reason == f"not listed in the document; {unplaced.DIRECTLY}"
 
 
 def test_an_ic_tells_of_a_parked_server_and_carries_its_request_for_a_certificate() -> None:
@@ -176,7 +182,10 @@ def test_an_ic_tells_of_a_parked_server_and_carries_its_request_for_a_certificat
     [
         (rotate_keys.Waited("n1", names.ServerId("i1"), False, ""), "tiercast server expel n1"),
         (rotate_keys.Waited("n2", names.ServerId("i2"), True, ""), "tiercast server expel i2"),
-        (rotate_keys.Waited("n3", names.ServerId("i3"), True, "linked through icc1 of central"), "by itself"),
+        (
+            rotate_keys.Waited("n3", names.ServerId("i3"), True, "connected through icc1 at central"),
+            "by itself",
+        ),
     ],
 )
 def test_a_rotation_that_waits_says_for_whom_and_what_to_do(

@@ -254,7 +254,7 @@ async def test_a_member_that_cannot_be_asked_stops_a_rotation_before_it_begins()
             "",
             msgspec.json.encode({"public_key": certificates.public_pem(OWN).decode()}),
         )
-        with pytest.raises(errors.IdentityError, match="another key"):
+        with pytest.raises(errors.IdentityError, match="key that differs"):
             await rotate_keys.publics(served.ctx, [server], PUBLICS[mic_world.FIRST])
         shown = certificates.public_pem(KEY)
         tree.answers["status"] = ("", msgspec.json.encode({"public_key": shown.decode()}))

@@ -88,7 +88,7 @@ async def test_a_role_to_which_something_is_attached_stays_where_it_is_until_tha
     assert "D7" in answer["detail"]
     assert "users@branch is attached to it" in answer["detail"]
     assert (await attach(world, served, "icn1"))[1]["detail"] == (
-        "users of branch is attached to icn1, was attached to web1"
+        "attached users of domain branch to icn1 (previously attached to web1)"
     )
     code, answer = await world.apply(served, away)
     assert "D7" not in answer.get("detail", "")
@@ -119,7 +119,7 @@ async def test_a_domain_with_people_in_it_stays_in_the_document() -> None:
     assert code == "refused"
     assert "D11" in answer["detail"]
     assert (
-        "the domain branch would go, with 2 people and 1 entity and keys below /kv/@branch/ in it"
+        "the domain branch would go, with 2 accounts and 1 entity and keys under /kv/@branch/ in it"
         in answer["detail"]
     )
     assert "tiercast domains export branch" in answer["hint"]
@@ -127,7 +127,7 @@ async def test_a_domain_with_people_in_it_stays_in_the_document() -> None:
         await world.ask(served, Verb.PERSON_REMOVE, apitypes_people.RemovePerson(name, BRANCH))
     await world.ask(served, Verb.DETACH, apitypes_people.Detach("users", BRANCH))
     code, answer = await world.apply(served, people_world.without_branch())
-    assert (code, "with keys below /kv/@branch/ in it" in answer["detail"]) == ("refused", True)
+    assert (code, "with keys under /kv/@branch/ in it" in answer["detail"]) == ("refused", True)
     await world.store.commit(commands.Txn((), (commands.delete_prefix(b"/kv/@branch/"),)))
     code, answer = await world.apply(served, people_world.without_branch())
     assert code == "", answer
@@ -195,7 +195,10 @@ async def test_who_is_there_already_and_different_is_named_and_nothing_is_import
     bea = await world.new_token(served, "bea", BRANCH)
     await world.ask(served, Verb.PERSON_REMOVE, apitypes_people.RemovePerson("ben", BRANCH))
     code, answer = await take(world, served, file)
-    assert (code, answer["detail"]) == ("conflict", "in branch already, and different: bea")
+    assert (code, answer["detail"]) == (
+        "conflict",
+        "these entries already exist in domain branch and differ from the file: bea",
+    )
     assert await accounts.find(served.ctx.store, BRANCH, "ben") is None
     code, rehearsed = await take(world, served, file, dry_run=True)
     assert (code, rehearsed["conflicts"], rehearsed["added"]) == ("", ["bea"], ["ben"])

@@ -31,7 +31,7 @@ async def test_the_next_mic_goes_on_counting(monkeypatch: pytest.MonkeyPatch) ->
         await mic_world.until(lambda: any(_counts(one, 5) for one in world.store.commits))
     async with world.running() as (at, _tree):
         code, problem = await world.login(at, "ada", source="192.0.2.66")
-        assert (code, "too many tries" in problem["detail"]) == ("busy", True)
+        assert (code, "too many login attempts" in problem["detail"]) == ("busy", True)
         assert (await world.login(at, "ada", source="198.51.100.7"))[0] == "", "nobody else waits"
         world.clock.now += 31.0
         assert (await world.login(at, "ada", source="192.0.2.66"))[0] == ""

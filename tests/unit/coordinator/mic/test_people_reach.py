@@ -54,7 +54,7 @@ async def test_lowering_and_revoking_are_for_those_who_could_give_it_back() -> N
     code, problem = await world.ask(served, V.PERSON_ROLE, lower, token=token)
     assert (code, problem["hint"]) == (
         "not_allowed",
-        "a token with the scope people:administrator, or without scopes",
+        "use a token with the scope people:administrator, or a token without scopes",
     )
     _, listed = await world.ask(served, V.TOKENS, apitypes_people.ListTokens(), token=token)
     ids = {one["name"]: one["id"] for one in listed["tokens"]}
@@ -106,5 +106,5 @@ async def test_a_scope_that_would_change_people_names_a_role() -> None:
     )
     assert (code, problem["hint"]) == (
         "usage",
-        "people:viewer, people:operator, people:administrator; or people:r to look",
+        "use people:viewer, people:operator, people:administrator; or use people:r for read-only access",
     )

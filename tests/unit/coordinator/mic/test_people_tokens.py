@@ -93,7 +93,7 @@ async def test_one_person_has_so_many_tokens_and_a_login_takes_the_place_of_the_
     for _ in range(3):
         await world.new_token(served, "ci")
     code, answer = await world.ask(served, Verb.TOKEN_CREATE, Create(name="ci"))
-    assert (code, "as many tokens" in answer["detail"]) == ("refused", True)
+    assert (code, "tokens per account" in answer["detail"]) == ("refused", True)
 
 
 async def test_a_token_is_revoked_by_its_id_and_only_where_one_keeps_the_people() -> None:

@@ -185,7 +185,7 @@ async def test_a_lesser_role_and_a_removal_are_in_force_at_once_for_every_token(
     await world.ask(served, Verb.PERSON_ROLE, apitypes_people.SetRole(name="oli", role="viewer"))
     assert (await world.who(served, token))["role"] == "viewer"
     code, answer = await world.ask(served, Verb.PERSON_REMOVE, apitypes_people.RemovePerson("oli"))
-    assert (code, answer["detail"]) == ("", "oli of acme was removed, and 1 token with them")
+    assert (code, answer["detail"]) == ("", "removed oli from domain acme and revoked 1 token")
     assert await world.who(served, token) == "unauthenticated"
     code, _ = await world.ask(served, Verb.PERSON_REMOVE, apitypes_people.RemovePerson("oli"))
     assert code == "not_found"
