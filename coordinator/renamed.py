@@ -331,6 +331,7 @@ MODULES = {
     "nodeagent.servershell.window": "nodeagent.servershell.view_socket",
     "nodeagent.supervision.keeper": "nodeagent.supervision.supervisor",
     "nodeagent.supervision.leftovers": "nodeagent.supervision.orphans",
+    "nodeagent.supervision.procfs": "coordinator.host.procfs",
 }
 _PEOPLE, _VIEWS, _PREPARE = (f"coordinator.apitypes.{name}:" for name in ("people", "views", "prepare"))
 NAMES = {
@@ -368,6 +369,9 @@ its present place. Such a module is one of its own, since the present one may us
 
 ATTRIBUTES: dict[str, str] = {
     "coordinator.hop.driver:Ground": "coordinator.hop.driver:DriverEnv",
+    "coordinator.cli.commands.keys.kv_programs:begun": "coordinator.cli.commands.keys.user_command:spawn",
+    "nodeagent.supervision.launcher:end_now": "coordinator.host.process_tree:end_now",
+    "nodeagent.supervision.launcher:send": "coordinator.host.process_tree:send",
 }
 """Classes and functions that were renamed or moved to another module: former `module:name` to current `module:name`."""
 

@@ -22,7 +22,7 @@ import msgspec
 
 from coordinator import effects, limits, names, role
 from coordinator.config import findings, initial_document, model, validation
-from coordinator.host import clock, role_types, settings
+from coordinator.host import clock, process_tree, role_types, settings
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, host, role_runner
 from nodeagent.supervision import launcher
@@ -81,7 +81,7 @@ class _Launcher(launcher.LinuxLauncher):
     def end(self) -> int:
         """Ends what still runs, and says how many that were."""
         left = [process for process in self.started if self.alive(process)]
-        launcher.end_now(left, PORT_S)
+        process_tree.end_now(left, PORT_S)
         return len(left)
 
 

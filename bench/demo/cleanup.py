@@ -11,7 +11,7 @@ import signal
 import time
 
 from bench.demo import observe
-from nodeagent.supervision import procfs
+from coordinator.host import procfs
 
 GONE_S = 60.0  # a process that waits for a busy disk dies after that
 LOOK_S = 0.01

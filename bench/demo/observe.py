@@ -17,8 +17,8 @@ import msgspec
 
 from bench.demo import addresses, documents
 from coordinator import errors
+from coordinator.host import procfs
 from coordinator.support import redaction
-from nodeagent.supervision import procfs
 
 TIMEOUT_S = 20.0  # for a program on a busy machine
 WATCH_EVERY_S = 0.1

@@ -5,8 +5,8 @@ import socket
 import struct
 
 from coordinator import role
+from coordinator.host import procfs
 from coordinator.support import redaction
-from nodeagent.supervision import procfs
 
 CODES = {errno.EADDRINUSE: "port_taken", errno.EADDRNOTAVAIL: "address_missing"}
 

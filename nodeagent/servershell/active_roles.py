@@ -12,11 +12,11 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import standby
-from coordinator.host import logs, settings
+from coordinator.host import logs, procfs, settings
 from coordinator.propagation.protocol import activity
 from coordinator.support import redaction
 from nodeagent.servershell import node
-from nodeagent.supervision import active_state, machine, procfs
+from nodeagent.supervision import active_state, machine
 from nodeagent.supervision.active_state import Mode
 
 _LOG = logs.Log("servershell.active")

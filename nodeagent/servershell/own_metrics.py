@@ -8,11 +8,11 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from coordinator import role
-from coordinator.host import settings
+from coordinator.host import procfs, settings
 from coordinator.propagation.protocol import messages
 from coordinator.support import measurements
 from nodeagent.servershell import status
-from nodeagent.supervision import exits, procfs
+from nodeagent.supervision import exits
 
 _PAGE_BYTES = resource.getpagesize()
 _CERTIFICATE = "server_certificate_end_timestamp_seconds"

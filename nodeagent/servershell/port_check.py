@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import msgspec
 
+from coordinator.host import procfs
 from coordinator.propagation.protocol import port_messages
 from nodeagent.servershell import prepare_check
-from nodeagent.supervision import procfs
 
 _LISTENS = "0A"  # the state of a listening socket in /proc/net/tcp
 

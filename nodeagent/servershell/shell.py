@@ -18,7 +18,7 @@ import msgspec
 
 from coordinator import effects, errors, limits, names, role
 from coordinator.hop import credentials, driver, enrollment, former_addresses, ledger, parent_requests
-from coordinator.host import disk, logs, role_types, settings
+from coordinator.host import disk, logs, procfs, role_types, settings
 from coordinator.propagation import mirror
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.parent import requests
@@ -45,7 +45,7 @@ from nodeagent.servershell import (
     timed,
     view_socket,
 )
-from nodeagent.supervision import machine, orphans, procfs, reaping, spec
+from nodeagent.supervision import machine, orphans, reaping, spec
 
 _LOG = logs.Log("servershell")
 PROCESS_FILE = "process.json"

@@ -17,7 +17,7 @@ import msgspec
 
 from coordinator import effects
 from coordinator.config import active_references, standby
-from nodeagent.supervision import procfs
+from coordinator.host import procfs
 
 FOLDER = "active"
 FOLLOWED = "active.json"

@@ -10,18 +10,16 @@ Programs must not continue after the end of their node: its launcher is `bound`,
 its starter ends (PR_SET_PDEATHSIG); `orphans` finds and ends deeper descendants.
 """
 
-import contextlib
 import os
-import select
 import signal as signals
 import subprocess
-from collections.abc import Iterable, Iterator
 
 import anyio
 
 from coordinator import effects
+from coordinator.host import process_tree, procfs
 from coordinator.support import syscalls
-from nodeagent.supervision import child_setup, output, procfs
+from nodeagent.supervision import child_setup, output
 
 SWEEPS = 5  # rounds of killing a group that may fork meanwhile
 REMEMBERED_EXITS = 256
@@ -65,7 +63,7 @@ class LinuxLauncher:
 
     def alive(self, process: effects.ProcessId) -> bool:
         """Whether this process still runs; a reused pid does not count."""
-        stat = _find(process)
+        stat = process_tree.find(process)
         return stat is not None and stat.running
 
     def kill(self, process: effects.ProcessId, signal: int, *, group: bool) -> None:
@@ -73,18 +71,18 @@ class LinuxLauncher:
         if process.boot_id != procfs.boot_id():
             return
         if not group:
-            send(process, signal)
+            process_tree.send(process, signal)
             return
         for _ in range(SWEEPS if signal == signals.SIGKILL else 1):
             members = session_of(process)
             for member in members:
-                send(member, signal)
+                process_tree.send(member, signal)
             if not members:
                 return
 
     async def wait(self, process: effects.ProcessId) -> effects.Exit:
         """Return once it has ended; its status is known only for our own children."""
-        with _descriptor(process) as descriptor:
+        with process_tree.pidfd(process) as descriptor:
             if descriptor is not None and process not in self._ended:
                 await anyio.wait_readable(descriptor)
                 self._reap(process, descriptor)
@@ -103,26 +101,6 @@ class LinuxLauncher:
             del self._ended[next(iter(self._ended))]
 
 
-def end_now(processes: Iterable[effects.ProcessId], within_s: float) -> None:
-    """Kill them and wait for their end, so that their ports and files are free. Blocks; a kill takes milliseconds,
-    and a process that the kernel cannot end (waiting for a dead disk) is left after `within_s`.
-    """
-    with contextlib.ExitStack() as stack:
-        dying = select.poll()
-        waiting = 0
-        for process in processes:
-            descriptor = stack.enter_context(_descriptor(process))
-            if descriptor is not None:
-                with contextlib.suppress(ProcessLookupError):
-                    syscalls.pidfd_send_signal(descriptor, signals.SIGKILL)
-                dying.register(descriptor, select.POLLIN)
-                waiting += 1
-        while waiting and (gone := dying.poll(within_s * 1000)):
-            for descriptor, _ in gone:
-                dying.unregister(descriptor)
-                waiting -= 1
-
-
 def session_of(process: effects.ProcessId) -> tuple[effects.ProcessId, ...]:
     """The processes in the session that `process` leads or led.
 
@@ -137,30 +115,3 @@ def session_of(process: effects.ProcessId) -> tuple[effects.ProcessId, ...]:
         for stat in procfs.processes()
         if stat.session == process.pid and stat.start_ticks >= process.start_ticks
     )
-
-
-def _find(process: effects.ProcessId) -> procfs.Stat | None:
-    stat = procfs.stat(process.pid) if process.boot_id == procfs.boot_id() else None
-    return stat if stat is not None and stat.start_ticks == process.start_ticks else None
-
-
-def send(process: effects.ProcessId, signal: int) -> None:
-    """Signal this process, if it still runs; a reused pid is not signalled."""
-    with _descriptor(process) as descriptor:
-        if descriptor is not None:
-            with contextlib.suppress(ProcessLookupError):
-                syscalls.pidfd_send_signal(descriptor, signal)
-
-
-@contextlib.contextmanager
-def _descriptor(process: effects.ProcessId) -> Iterator[int | None]:
-    """A pidfd of this process, or None if it has ended: once open, the descriptor never refers to another one."""
-    try:
-        descriptor = syscalls.pidfd_open(process.pid)
-    except ProcessLookupError:
-        yield None
-        return
-    try:
-        yield descriptor if _find(process) is not None else None
-    finally:
-        os.close(descriptor)

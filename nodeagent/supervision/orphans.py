@@ -14,7 +14,7 @@ its programs. Only processes with a trace of this directory are touched.
 import contextlib
 import os
 import pathlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 import anyio
 import anyio.lowlevel
@@ -22,7 +22,8 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import effects
-from nodeagent.supervision import control_group, launcher, procfs, reaping
+from coordinator.host import process_tree, procfs
+from nodeagent.supervision import control_group, launcher, reaping
 
 MARK = "TIERCAST_NODE_DIRECTORY"
 ROLE_MARK = "TIERCAST_ROLE"
@@ -78,7 +79,7 @@ def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proc
             continue
         present.append(stat)
         given = procfs.environment(stat.pid)
-        process = _named(stat)
+        process = process_tree.identify(stat)
         if marks.issubset(given):
             of_role = any(word.startswith(_OF_ROLE) for word in given)
             (result if of_role else starters).add(process)
@@ -87,28 +88,9 @@ def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proc
         elif stat.parent == os.getpid() and not any(word.startswith(_ANY_MARK) for word in given):
             unmarked.append(stat)
     result.update(_escaped(directory, role, unmarked))
-    result.update(_offspring(result, present))
+    result.update(process_tree.descendants([process.pid for process in result], present))
     rest = sorted(result - starters, key=lambda process: process.pid)
     return (*sorted(starters, key=lambda process: process.pid), *rest)
-
-
-def _named(stat: procfs.Stat) -> effects.ProcessId:
-    return effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id())
-
-
-def _offspring(known: Iterable[effects.ProcessId], present: list[procfs.Stat]) -> set[effects.ProcessId]:
-    """Their descendants, whatever has changed in session and environment."""
-    below: dict[int, list[procfs.Stat]] = {}
-    for stat in present:
-        below.setdefault(stat.parent, []).append(stat)
-    result: set[effects.ProcessId] = set()
-    parents = [process.pid for process in known]
-    while parents:
-        for stat in below.get(parents.pop(), []):
-            if _named(stat) not in result:
-                result.add(_named(stat))
-                parents.append(stat.pid)
-    return result
 
 
 def _escaped(
@@ -122,7 +104,7 @@ def _escaped(
     leaders = {process.pid for process in recorded(directory)}
     programs = {path.stem for path in (directory / RECORDS).glob("*.json")}
     if role is None or programs <= {role}:
-        yield from (_named(stat) for stat in unmarked if stat.session not in leaders)
+        yield from (process_tree.identify(stat) for stat in unmarked if stat.session not in leaders)
 
 
 async def ask(
@@ -144,7 +126,7 @@ async def ask(
         for process in present:
             if process not in known:
                 known.add(process)
-                launcher.send(process, signal)
+                process_tree.send(process, signal)
         left = until - anyio.current_time()
         if left <= 0:
             return
@@ -159,7 +141,7 @@ def end(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proce
         present = find(directory, role)
         if not present:
             break
-        launcher.end_now(present, GONE_WITHIN_S)
+        process_tree.end_now(present, GONE_WITHIN_S)
         ended.update(dict.fromkeys(present))
     for path in (directory / RECORDS).glob("*.json"):
         if role is None or path == _record_path(directory, role):

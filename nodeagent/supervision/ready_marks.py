@@ -11,7 +11,7 @@ from collections.abc import Iterable
 import msgspec
 
 from coordinator import effects
-from nodeagent.supervision import procfs
+from coordinator.host import procfs
 
 FOLDER = "ready"
 

@@ -7,7 +7,8 @@ from collections.abc import Callable
 import anyio
 
 from coordinator import effects
-from nodeagent.supervision import orphans, procfs
+from coordinator.host import procfs
+from nodeagent.supervision import orphans
 
 WAIT_S = 60.0
 

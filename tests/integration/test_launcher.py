@@ -15,8 +15,8 @@ import msgspec
 import pytest
 
 from coordinator import effects
-from coordinator.host import clock
-from nodeagent.supervision import launcher, machine, orphans, output, procfs, supervisor
+from coordinator.host import clock, procfs
+from nodeagent.supervision import launcher, machine, orphans, output, supervisor
 from tests.integration import processes
 
 pytestmark = pytest.mark.integration

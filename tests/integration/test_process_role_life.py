@@ -1,6 +1,5 @@
 """Programs of a node from their start to their end: hooks, probes, reloads that are seen, users, limits, and being done."""
 
-import ctypes
 import os
 import pathlib
 import pwd
@@ -12,9 +11,10 @@ import pytest
 
 from bench import ports
 from coordinator import names
+from coordinator.host import process_tree, procfs
 from nodeagent.roles import process
 from nodeagent.roles.programs import watching
-from nodeagent.supervision import control_group, exits, procfs, ready_marks, reaping
+from nodeagent.supervision import control_group, exits, ready_marks, reaping
 from tests.integration import nodes, processes
 from tests.integration.test_process_role import QUICK, SERVICE, asynchronous, plain, service
 
@@ -348,7 +348,7 @@ def subreaper(tmp_path: pathlib.Path) -> Iterator[None]:
     """As the process of a node is."""
     reaping.become_subreaper(tmp_path)
     yield
-    assert ctypes.CDLL(None).prctl(reaping.PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0) == 0
+    assert process_tree.adopt_orphans(enabled=False)
 
 
 @asynchronous

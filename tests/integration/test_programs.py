@@ -11,7 +11,7 @@ from typing import Any, Self
 import pytest
 
 from bench.demo import addresses, cluster, observe
-from nodeagent.supervision import procfs
+from coordinator.host import procfs
 from tests.integration import redis_writer, town
 from tests.support import loaded_commands
 

@@ -16,12 +16,12 @@ import pytest
 
 from coordinator import errors, limits, names
 from coordinator.config import model
-from coordinator.host import clock, disk, lock, settings, unix_socket
+from coordinator.host import clock, disk, lock, procfs, settings, unix_socket
 from coordinator.runtime.server_commands import bootstrap
 from coordinator.trust import authority
 from nodeagent.main import control_client, run_server
 from nodeagent.servershell import shell, view_socket
-from nodeagent.supervision import orphans, procfs
+from nodeagent.supervision import orphans
 from tests.support import conditions, files_in_use
 
 ADDRESS = "127.0.77.1"

@@ -12,6 +12,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import expansion, model, standby, topology
+from coordinator.host import procfs
 from coordinator.mic.programs import active_roles, followers
 from coordinator.mic.request import context
 from coordinator.propagation.protocol import activity as protocol
@@ -19,7 +20,7 @@ from coordinator.propagation.protocol import objects
 from nodeagent.basedrole import follower
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import activity
-from nodeagent.supervision import active_state, procfs
+from nodeagent.supervision import active_state
 from tests.support import builders
 
 STEP_S = 1.0

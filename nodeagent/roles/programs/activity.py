@@ -14,11 +14,11 @@ import anyio
 import msgspec
 
 from coordinator import role
-from coordinator.host import logs
+from coordinator.host import logs, procfs
 from coordinator.support import redaction
 from nodeagent.roles import durations, process_params
 from nodeagent.roles.programs import captured, program, watching
-from nodeagent.supervision import active_state, procfs
+from nodeagent.supervision import active_state
 from nodeagent.supervision.active_state import Grant, Mode
 
 LOOK_S = 0.2

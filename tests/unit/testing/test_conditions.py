@@ -5,7 +5,7 @@ import socket
 import subprocess
 import sys
 
-from nodeagent.supervision import procfs
+from coordinator.host import procfs
 from tests.support import conditions
 
 COUNTS = "import itertools, sys\nfor n in itertools.count(): print(n, flush=True)"

@@ -6,6 +6,7 @@ ended before the lease can have; the lock is released once the program has ended
 """
 
 import contextlib
+import signal
 import subprocess
 import threading
 from typing import Final
@@ -16,8 +17,9 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_programs, kv_requests
+from coordinator.cli.commands.keys import kv_programs, kv_requests, user_command
 from coordinator.cli.http import api_client
+from coordinator.support import wording
 
 LEAST_S: Final = 5.0  # a shorter lease would end while a coordinator takes over
 RENEWALS: Final = 3  # of a lease's time
@@ -86,8 +88,8 @@ class _Lease:
 class _Deadline:
     """Ends a program in time, whatever this command waits for: first by SIGTERM, then by SIGKILL."""
 
-    def __init__(self, process: "subprocess.Popen[bytes]") -> None:
-        self._process = process
+    def __init__(self, command: user_command.UserCommand) -> None:
+        self._command = command
         self._timers: tuple[threading.Timer, ...] = ()
         self.passed = False
 
@@ -95,7 +97,7 @@ class _Deadline:
         """It has ended in `left_s`, of which it has `grace_s` to end by itself; what was set before counts no more."""
         self.clear()
         asked = threading.Timer(max(0.0, left_s - grace_s), self._ask)
-        forced = threading.Timer(left_s, self._process.kill)
+        forced = threading.Timer(left_s, self._command.kill)
         self._timers = (asked, forced)
         for one in self._timers:
             one.daemon = True
@@ -103,7 +105,7 @@ class _Deadline:
 
     def _ask(self) -> None:
         self.passed = True
-        self._process.terminate()
+        self._command.send_signal(signal.SIGTERM)
 
     def clear(self) -> None:
         for one in self._timers:
@@ -153,7 +155,8 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
 
 def _wait(shown: session.Session, key: str, lease: _Lease, over: float | None) -> None:
     """Until it is the oldest. Raises `_LostError`, `TimedOutError`."""
-    told, queue = False, f"{key.rstrip('/')}/"
+    announced: str | None = None
+    queue = f"{key.rstrip('/')}/"
     while True:
         try:
             found = [
@@ -164,13 +167,15 @@ def _wait(shown: session.Session, key: str, lease: _Lease, over: float | None) -
             if not before:
                 lease.renew()
                 return
-            if not told:
-                shown.message(f"{key} is locked ({len(before)} before this one); waiting")
-                told = True
+            blocker = _ordinary_keys(key, before)
+            if announced != blocker:
+                shown.message(blocker or f"{key} is locked; waiting at position {len(before)} in the queue")
+                announced = blocker
             left_s = min(lease.ttl_s / RENEWALS, 25.0 if over is None else over - shown.clock.monotonic())
             if left_s <= 0:
                 raise errors.TimedOutError(
-                    f"{key} is still locked", hint="`tiercast kv lease list` tells who holds its lease"
+                    f"{key} is still locked",
+                    hint=blocker or "`tiercast kv lease list` shows who holds its lease",
                 )
             last = max(before, key=lambda one: one.create_revision)
             wanted = {
@@ -187,8 +192,19 @@ def _wait(shown: session.Session, key: str, lease: _Lease, over: float | None) -
             raise _LostError("its lease has ended")
 
 
+def _ordinary_keys(key: str, queued: list[apitypes_kv.Item]) -> str:
+    """Return an explanation if keys without a lease are in the queue, since those never expire."""
+    ordinary = [item.key for item in queued if not item.lease]
+    if not ordinary:
+        return ""
+    return (
+        f"the lock {key} is blocked by ordinary keys below its name: {wording.listing(ordinary)}; "
+        "choose a lock name that has no keys below it, or delete those keys"
+    )
+
+
 def _watched(
-    shown: session.Session, process: "subprocess.Popen[bytes]", lease: _Lease, deadline: _Deadline
+    shown: session.Session, command: user_command.UserCommand, lease: _Lease, deadline: _Deadline
 ) -> int:
     """Renew the lease until the program has ended. Raises what `renew` raises."""
     until = 0.0
@@ -198,23 +214,25 @@ def _watched(
             until = lease.until
             deadline.set(until - now, lease.ttl_s / RENEWALS)
         try:
-            return process.wait(max(lease.renewed + lease.ttl_s / RENEWALS - now, kv_requests.AGAIN_S))
+            return command.wait(max(lease.renewed + lease.ttl_s / RENEWALS - now, kv_requests.AGAIN_S))
         except subprocess.TimeoutExpired:
             if not deadline.passed:
                 lease.renew()
 
 
 def _run(shown: session.Session, key: str, words: tuple[str, ...], lease: _Lease) -> int:
-    told = {"TIERCAST_LOCK_KEY": lease.key, "TIERCAST_LOCK_REVISION": str(lease.revision)}
-    process = kv_programs.begun(words, {**shown.environment, **told})
-    deadline, lost = _Deadline(process), ""
-    with kv_programs.passing_signals(process, terminal=shown.terminal):
+    variables = {"TIERCAST_LOCK_KEY": lease.key, "TIERCAST_LOCK_REVISION": str(lease.revision)}
+    with (
+        user_command.started(words, {**shown.environment, **variables}) as command,
+        kv_programs.passing_signals(command, terminal=shown.terminal),
+    ):
+        deadline, lost = _Deadline(command), ""
         try:
-            code = _watched(shown, process, lease, deadline)
+            code = _watched(shown, command, lease, deadline)
         except errors.TiercastError as wrong:
             lost = wrong.message
             deadline.set(GRACE_S, GRACE_S)
-            code = process.wait()
+            code = command.wait()
         finally:
             deadline.clear()
     if lost or deadline.passed:

@@ -8,17 +8,15 @@ import contextlib
 import os
 import signal
 import subprocess
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from types import FrameType
 
 import click
 import msgspec
 
-from coordinator import errors
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import session
-from coordinator.cli.commands.keys import kv_requests
-from coordinator.support import redaction
+from coordinator.cli.commands.keys import kv_requests, user_command
 
 SIGNALLED = 128  # plus the signal's number: a shell's exit code of a program that a signal ended
 
@@ -56,30 +54,25 @@ def program() -> tuple[str, ...]:
     return found
 
 
-def begun(
-    words: Sequence[str], environment: Mapping[str, str], stdin: int | None = None
-) -> "subprocess.Popen[bytes]":
-    """Raises `UsageError` where there is no such program."""
-    try:
-        return subprocess.Popen(words, env=environment, stdin=stdin)  # noqa: S603 what the user asked for
-    except (OSError, ValueError) as wrong:
-        raise errors.UsageError(
-            f"{words[0]} cannot be run: {redaction.reason(wrong)}", hint="name a program and its arguments"
-        ) from wrong
-
-
 @contextlib.contextmanager
-def passing_signals(process: "subprocess.Popen[bytes]", *, terminal: bool) -> Iterator[list[int]]:
-    """Send the signals that this command gets to the program; yields them. Ctrl-C on a terminal reaches both anyway."""
-    passed: list[int] = []
+def passing_signals(command: user_command.UserCommand, *, terminal: bool) -> Iterator[list[int]]:
+    """Forward the signals that this process receives to the command, and yield the list of those signals.
 
-    def pass_on(number: int, _frame: FrameType | None) -> None:
-        passed.append(number)
-        if number != signal.SIGINT or not terminal:
-            process.send_signal(number)
+    SIGHUP goes only to the command's main process, which may treat it as a reload. Ctrl-C is not forwarded on a
+    terminal, because the terminal already sends it to the whole process group.
+    """
+    received: list[int] = []
 
-    with _handled(pass_on, signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
-        yield passed
+    def forward(number: int, _frame: FrameType | None) -> None:
+        received.append(number)
+        command.stopping = True
+        if number == signal.SIGHUP:
+            command.process.send_signal(number)
+        elif number != signal.SIGINT or not terminal:
+            command.send_signal(number)
+
+    with _handled(forward, signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
+        yield received
 
 
 @contextlib.contextmanager
@@ -119,7 +112,11 @@ def run_for(
         "TIERCAST_REVISION": str(event.item.mod_revision),
     }
     data = msgspec.json.encode(event) + b"\n" if structured else event.item.data
-    process = begun(words, {**shown.environment, **variables}, subprocess.PIPE)
-    with passing_signals(process, terminal=shown.terminal) as passed:
-        process.communicate(data)  # the program may leave it unread
-    return SIGNALLED + passed[0] if passed else exit_code(process.returncode)
+    with (
+        user_command.started(words, {**shown.environment, **variables}, subprocess.PIPE) as command,
+        passing_signals(command, terminal=shown.terminal) as received,
+    ):
+        command.process.communicate(data)  # the command may leave its input unread
+        if received:
+            command.wait()
+    return SIGNALLED + received[0] if received else exit_code(command.process.returncode)

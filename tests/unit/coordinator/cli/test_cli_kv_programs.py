@@ -2,13 +2,16 @@
 
 import base64
 import json
+import os
 import pathlib
+import signal
 import sys
 from typing import Any
 
 import pytest
 
 from coordinator.apitypes import base, kv
+from coordinator.host import procfs
 from tests.support import terminal
 
 Verb = base.Verb
@@ -83,7 +86,7 @@ def test_a_command_gets_the_keys_as_they_are_where_changes_are_not_kept(driven: 
 
 
 def test_a_command_runs_once_every_older_key_of_the_lock_is_gone(driven: terminal.Terminal) -> None:
-    older = Item(key="/kv/job/3", create_revision=40)
+    older = Item(key="/kv/job/3", create_revision=40, lease=3)
     younger = Item(key="/kv/job/9", create_revision=50)
     queue = [
         kv.Ranged(revision=50, items=(older, OWN, younger)),
@@ -95,18 +98,51 @@ def test_a_command_runs_once_every_older_key_of_the_lock_is_gone(driven: termina
     code = "import os; raise SystemExit(int(os.environ['TIERCAST_LOCK_REVISION']))"
     done = driven.run("kv", "lock", "job", *script(code))
     assert done.exit == 45
-    assert "1 before this one" in done.talk
+    assert "position 1" in done.talk
     watched = driven.system.request(Verb.KV_WATCH)
     assert (watched.key, watched.revision) == ("/kv/job/3", 51)
     assert driven.system.asked[-1][0] == Verb.KV_REVOKE
 
 
 def test_a_lock_that_is_not_had_in_time_is_given_up_with_its_lease(driven: terminal.Terminal) -> None:
-    older = Item(key="/kv/job/3", create_revision=40)
+    older = Item(key="/kv/job/3", create_revision=40, lease=3)
     driven.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(older, OWN))}
     done = driven.run("kv", "lock", "job", "--timeout", "0s", *script("raise SystemExit(3)"))
     assert (done.exit, "still locked" in done.talk) == (6, True)
     assert driven.system.asked[-1][0] == Verb.KV_REVOKE
+
+
+def test_an_ordinary_key_that_blocks_a_lock_is_named(driven: terminal.Terminal) -> None:
+    data = Item(key="/kv/job/host", create_revision=40)
+    driven.system.answers |= {Verb.KV_TXN: PUT, Verb.KV_GET: kv.Ranged(revision=50, items=(data, OWN))}
+    done = driven.run("kv", "lock", "job", "--timeout", "0s", "--", "true")
+    assert (done.exit, "/kv/job/host" in done.talk) == (6, True)
+
+
+@pytest.mark.parametrize(("command", "signalled"), [("lock", True), ("watch", True), ("lock", False)])
+def test_the_processes_that_a_command_started_are_stopped_with_it(driven, tmp_path, command, signalled):
+    """A daemon in its own session survives only if the command exits on its own."""
+    change = kv.Watched(revision=43, events=(kv.Event(type="put", item=OWN),))
+    driven.system.answers |= {
+        Verb.KV_TXN: PUT,
+        Verb.KV_GET: kv.Ranged(revision=50, items=(OWN,)),
+        Verb.KV_WATCH: change,
+    }
+    code = f"""if True:
+        import os, subprocess, time
+        pids = [subprocess.Popen(["sleep", "60"], start_new_session=own).pid for own in (False, True)]
+        open({str(tmp_path / "pids")!r}, "w").write(str(pids))
+        if {signalled}:
+            os.kill(os.getppid(), 15)
+            time.sleep(60)
+    """
+    assert driven.run("kv", command, "job", *script(code)).exit == (143 if signalled else 0)
+    job, daemon = json.loads((tmp_path / "pids").read_text())
+    running = (procfs.stat(job) is not None, procfs.stat(daemon) is not None)
+    if running[1]:
+        os.kill(daemon, signal.SIGKILL)
+        os.waitpid(daemon, 0)
+    assert running == (False, not signalled)
 
 
 def test_a_lock_whose_key_is_refused_leaves_no_lease(driven: terminal.Terminal) -> None:

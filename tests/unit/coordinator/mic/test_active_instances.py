@@ -7,13 +7,13 @@ import msgspec
 import pytest
 
 from coordinator import effects, errors, names
-from coordinator.host import settings
+from coordinator.host import procfs, settings
 from coordinator.propagation.protocol import activity as protocol
 from coordinator.propagation.protocol import orders
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import activity
 from nodeagent.servershell import active_roles
-from nodeagent.supervision import active_state, procfs
+from nodeagent.supervision import active_state
 from nodeagent.supervision.active_state import Grant, Mode, State
 
 REDIS, NODE, ID = names.RoleName("redis1"), names.NodeName("redis1@10.2.0.11"), names.ServerId("id")

@@ -11,9 +11,10 @@ import anyio
 import pytest
 
 from coordinator import role
+from coordinator.host import procfs
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import activity, captured
-from nodeagent.supervision import active_state, procfs
+from nodeagent.supervision import active_state
 from nodeagent.supervision.active_state import Grant, Mode
 
 pytestmark = pytest.mark.anyio

@@ -1,0 +1,126 @@
+"""Runs a user's command for `kv lock` and `kv watch`, and stops it together with every process that it started.
+
+The command stays in the caller's process group, so it can use the terminal. This process adopts the command's orphans
+while the command runs, so a descendant is still found after its parent has exited.
+"""
+
+import contextlib
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Iterator, Mapping, Sequence
+
+from coordinator import effects, errors, limits
+from coordinator.host import process_tree, procfs
+from coordinator.support import redaction
+
+POLL_S = 0.05
+_left_running: set[int] = set()
+"""Adopted processes that earlier commands left running. This process must reap them when they exit."""
+
+
+class UserCommand:
+    """A running command and its descendants."""
+
+    def __init__(self, process: "subprocess.Popen[bytes]", other_children: frozenset[int]) -> None:
+        self.process = process
+        self.stopping = False
+        """Whether the command was asked to stop. If so, `wait` also stops the daemons that the command started."""
+        self._other_children = other_children
+        self._terminated: set[effects.ProcessId] = set()
+        self._kill_at: float | None = None
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the command and all its descendants."""
+        self.stopping = True
+        self._send(self._members(), number)
+
+    def wait(self, timeout_s: float | None = None) -> int:
+        """Wait for the command to exit, stop the processes that it left behind, and return its exit status.
+
+        Those processes get SIGTERM, and SIGKILL after `limits.STOP_TIMEOUT_S`. If the command exited on its own, a
+        daemon that moved to its own session keeps running. Raises `subprocess.TimeoutExpired`; it can be called again.
+        """
+        deadline = None if timeout_s is None else time.monotonic() + timeout_s
+        self.reap()
+        status = self.process.wait(timeout_s)
+        if self._kill_at is None:
+            self._kill_at = time.monotonic() + limits.STOP_TIMEOUT_S
+        while members := self._members(daemons=self.stopping):
+            if time.monotonic() >= self._kill_at:
+                self._send(members, signal.SIGKILL)
+            else:
+                self._send(members - self._terminated, signal.SIGTERM)
+            if deadline is not None and time.monotonic() >= deadline:
+                raise subprocess.TimeoutExpired(self.process.args, timeout_s or 0.0)
+            time.sleep(POLL_S)
+        return status
+
+    def kill(self) -> None:
+        """Kill the command and all its descendants."""
+        self._kill_at = time.monotonic()
+        self.send_signal(signal.SIGKILL)
+
+    def reap(self) -> None:
+        """Reap the adopted processes that have exited."""
+        foreign = self._other_children - _left_running
+        for pid in process_tree.exited_children() - foreign - {self.process.pid}:
+            _left_running.discard(pid)
+            with contextlib.suppress(ChildProcessError):
+                os.waitpid(pid, os.WNOHANG)
+
+    def _send(self, members: set[effects.ProcessId], number: int) -> None:
+        if number == signal.SIGTERM:
+            self._terminated |= members
+        # Parents come first, so that a script does not start its next step when the current step exits.
+        for member in sorted(members, key=lambda member: (member.start_ticks, member.pid)):
+            with contextlib.suppress(
+                PermissionError
+            ):  # a process of another user, such as sudo, is only waited for
+                process_tree.send(member, number)
+
+    def _members(self, *, daemons: bool = True) -> set[effects.ProcessId]:
+        session = os.getsid(0)
+        processes = [
+            stat
+            for stat in procfs.processes()
+            if stat.pid not in self._other_children and (daemons or stat.session == session)
+        ]
+        return process_tree.descendants([os.getpid()], processes)
+
+
+@contextlib.contextmanager
+def started(
+    words: Sequence[str], environment: Mapping[str, str], stdin: int | None = None
+) -> Iterator[UserCommand]:
+    """Start a command. Raises `UsageError` if it cannot be started."""
+    other_children = _children()
+    process_tree.adopt_orphans()
+    try:
+        command = UserCommand(spawn(words, environment, stdin), other_children)
+        yield command
+        command.reap()
+        _left_running.update(_children() - other_children)
+    finally:
+        process_tree.adopt_orphans(enabled=False)
+
+
+def _children() -> frozenset[int]:
+    own = os.getpid()
+    return (
+        frozenset(stat.pid for stat in procfs.processes() if stat.parent == own)
+        | process_tree.exited_children()
+    )
+
+
+def spawn(
+    words: Sequence[str], environment: Mapping[str, str], stdin: int | None = None
+) -> "subprocess.Popen[bytes]":
+    try:
+        return subprocess.Popen(words, env=environment, stdin=stdin)  # noqa: S603 the user's own command
+    except (OSError, ValueError) as error:
+        raise errors.UsageError(
+            f"{words[0]} cannot be run: {redaction.reason(error)}",
+            hint="put an executable and its arguments after --",
+        ) from error
