@@ -5,9 +5,10 @@ import os
 import pathlib
 import shlex
 import shutil
+import signal
 import subprocess
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from coordinator import errors
 from coordinator.cli import session
@@ -29,10 +30,12 @@ class Texts:
         self.folder = pathlib.Path(tempfile.mkdtemp(prefix="tiercast-edit-"))
         """0700, as `mkdtemp` makes it."""
         self._paths = _paths(self.folder, files)
+        self._unread = False
 
     @property
     def changed(self) -> bool:
-        return self.files != self._fetched
+        """Whether the folder may contain text that the user has saved."""
+        return self._unread or self.files != self._fetched
 
     def edit(self, found: Sequence[faults.Finding]) -> None:
         """Open them all, with these findings in them. Raises `UsageError` where there is no editor or it fails."""
@@ -41,6 +44,7 @@ class Texts:
             path = self._paths[file.name]
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(text.encode())
+        self._unread = True
         try:
             self._open()
         except errors.UsageError:
@@ -51,6 +55,7 @@ class Texts:
 
     def _read_all(self) -> None:
         self.files = tuple(File(file.name, self._read(file.name)) for file in self.files)
+        self._unread = False
 
     def remove(self) -> None:
         """They are applied, or as they were."""
@@ -61,7 +66,8 @@ class Texts:
         try:
             words = shlex.split(named)
             called = [*words, *map(str, self._paths.values())]
-            ended = subprocess.run(called, check=False).returncode  # noqa: S603 the person's own editor
+            with _keys_left_to_the_editor():
+                ended = subprocess.run(called, check=False).returncode  # noqa: S603 the user's own editor
         except (OSError, ValueError) as wrong:
             raise errors.UsageError(
                 f"the editor {named!r} cannot be started: {redaction.reason(wrong)}",
@@ -78,6 +84,20 @@ class Texts:
                 f"cannot read {self._paths[name]}: {redaction.reason(wrong)}", hint="nothing was applied"
             ) from None
         return "".join(line for line in text.splitlines(keepends=True) if not line.startswith(REMARK))
+
+
+@contextlib.contextmanager
+def _keys_left_to_the_editor() -> Iterator[None]:
+    """Ignore the terminal's interrupt and quit keys, which editors such as Emacs and ed use as commands.
+
+    An empty handler is used because the editor would inherit `SIG_IGN`.
+    """
+    previous = {number: signal.signal(number, lambda *_: None) for number in (signal.SIGINT, signal.SIGQUIT)}
+    try:
+        yield
+    finally:
+        for number, handler in previous.items():
+            signal.signal(number, handler)
 
 
 def _paths(folder: pathlib.Path, files: Sequence[File]) -> Mapping[str, pathlib.Path]:

@@ -18,6 +18,9 @@ from coordinator.cli.output import document_text, findings, printing
 from coordinator.cli.text_editor import Texts
 from coordinator.config import model
 
+IMMEDIATE_EXIT_S = 3.0  # the launcher of a graphical editor returns within this time
+_MUST_WAIT = "if your editor opens its own window, make it wait until the file is closed: VISUAL='code --wait' tiercast edit"
+
 
 @click.command(
     epilog=options.examples("tiercast edit", "EDITOR='code --wait' tiercast edit -m 'more memory'")
@@ -72,11 +75,13 @@ def _edited(
     active, texts = fetched
     wrong: findings.InvalidError | None = None
     while True:
-        before = texts.files
+        before, opened = texts.files, shown.clock.monotonic()
         texts.edit(() if wrong is None else wrong.findings)
         if not texts.changed:
             texts.remove()
             shown.message("nothing was changed")
+            if shown.clock.monotonic() - opened < IMMEDIATE_EXIT_S:
+                shown.message(f"  hint: {_MUST_WAIT}")
             return exits.Exit.OK
         if wrong is not None and texts.files == before:
             raise wrong

@@ -2,6 +2,7 @@
 
 import pathlib
 import re
+import shutil
 import stat
 import sys
 
@@ -117,3 +118,17 @@ def test_without_an_editor_it_says_how_to_name_one(driven: terminal.Terminal) ->
     done = driven.run("edit", "--yes")
     assert done.exit == 64
     assert "EDITOR=nano tiercast edit" in done.talk
+
+
+def test_ctrl_c_in_the_editor_does_not_end_the_command(driven, tmp_path):
+    editor(driven, tmp_path, "os.kill(os.getppid(), 2); text = text.replace('web9', 'web1')")
+    assert driven.run("edit", "--yes").exit == 0
+    assert "web1" in driven.system.request(Verb.APPLY).source.files[0].text
+
+
+def test_a_saved_text_that_cannot_be_decoded_is_kept(driven, tmp_path):
+    editor(driven, tmp_path, "path.write_bytes(b'caf\\xe9: 1'); sys.exit()")
+    done = driven.run("edit", "--yes")
+    folder = pathlib.Path(re.search(r"stays in (\S+)", done.talk)[1])
+    assert (done.exit, (folder / "two-sites.yaml").read_bytes()) == (64, b"caf\xe9: 1")
+    shutil.rmtree(folder)
