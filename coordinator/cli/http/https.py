@@ -6,15 +6,16 @@ repeat it under the same key. Refused connections are retried for a moment (`ret
 """
 
 import http.client
+import os
 import socket
 import ssl
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import msgspec
 
 from coordinator import effects, errors, limits
-from coordinator.cli.http import api_client, retry
+from coordinator.cli.http import api_client, proxy, retry
 from coordinator.host import clock as clocks
 from coordinator.host import compatibility, contexts
 from coordinator.support import endpoints, redaction
@@ -22,6 +23,47 @@ from coordinator.support import endpoints, redaction
 CONNECT_S = 5.0
 ANSWER_BYTES = 2 * limits.DOCUMENT_BYTES  # a document as a JSON string
 LINE_BYTES = 4 * 1024 * 1024  # of an event stream: the state of the largest system in one event
+
+
+_failed_proxies: dict[tuple[str, str], str] = {}
+"""Why a proxy failed, by proxy and target, for targets that answered directly. Saves waiting for that proxy again."""
+
+
+class _Connection(http.client.HTTPSConnection):
+    """Connects through the proxy of the environment, and directly if there is no proxy or the proxy fails."""
+
+    def __init__(
+        self, server: tuple[str, int], timeout_s: float, tls: ssl.SSLContext, environment: Mapping[str, str]
+    ) -> None:
+        super().__init__(*server, timeout=timeout_s, context=tls)
+        self.proxy = proxy.choose(environment, self.host)
+        self._tls = tls
+        self._proxy_failure = ""
+
+    def connect(self) -> None:
+        if self.proxy is None:
+            super().connect()
+            return
+        target = f"{_shown(self.host)}:{self.port}"
+        self._proxy_failure = _failed_proxies.pop((self.proxy.url, target), "")
+        if not self._proxy_failure:
+            try:
+                with self.proxy.tunnel(target, self.timeout) as tunnel:
+                    self.sock = self._tls.wrap_socket(tunnel, server_hostname=self.host)
+            except (OSError, http.client.HTTPException) as error:
+                self._proxy_failure = _reason(error)
+            else:
+                return
+        super().connect()
+        _failed_proxies[self.proxy.url, target] = self._proxy_failure
+
+    def explain(self, error: Exception) -> str:
+        """Return why the connection failed, including the part that a proxy played."""
+        if self.proxy is None:
+            return _reason(error)
+        if not self._proxy_failure:
+            return f"{_reason(error)} (through {self.proxy.label})"
+        return f"{self.proxy.label} failed: {self._proxy_failure}; a direct connection also failed: {_reason(error)}"
 
 
 class HttpsClient:
@@ -32,8 +74,10 @@ class HttpsClient:
         context: contexts.Context,
         clock: effects.Clock = clocks.SystemClock(),  # noqa: B008 it holds nothing
         sleep: Callable[[float], None] = time.sleep,
+        environment: Mapping[str, str] = os.environ,
     ) -> None:
         self._clock, self._sleep = clock, sleep
+        self._environment = environment
         self._servers = [address(server) for server in context.servers]
         self._token = _sendable(context.token)
         self._tls = _pinned(context.ca)
@@ -75,7 +119,7 @@ class HttpsClient:
                 while line := response.readline(LINE_BYTES):
                     yield line.rstrip(b"\n")
             except (OSError, http.client.HTTPException) as wrong:
-                raise errors.UnreachableError(f"{_place(connection)}: {_reason(wrong)}") from wrong
+                raise errors.UnreachableError(f"{_place(connection)}: {connection.explain(wrong)}") from wrong
             return
         raise silence.error()
 
@@ -83,14 +127,14 @@ class HttpsClient:
         for_s = min(limits.CONNECT_PATIENCE_S, ask.timeout_s) if ask.patient else 0.0
         return _Silence(retry.Patience(self._clock, self._sleep, for_s))
 
-    def _connections(self, ask: api_client.Ask, silence: "_Silence") -> Iterator[http.client.HTTPSConnection]:
+    def _connections(self, ask: api_client.Ask, silence: "_Silence") -> Iterator[_Connection]:
         """A connection to each server in turn; the reasons for failed ones are added to `silence`."""
         servers, reached = self._servers, False
         while servers:
             shut = []
             for host, port in servers:
                 timeout_s = min(CONNECT_S, ask.timeout_s)
-                connection = http.client.HTTPSConnection(host, port, timeout=timeout_s, context=self._tls)
+                connection = _Connection((host, port), timeout_s, self._tls, self._environment)
                 try:
                     _connect(connection)
                 except (OSError, http.client.HTTPException) as wrong:
@@ -104,9 +148,7 @@ class HttpsClient:
                     connection.close()
             servers = shut if not reached and shut and silence.patience.again() else []
 
-    def _request(
-        self, connection: http.client.HTTPSConnection, ask: api_client.Ask
-    ) -> http.client.HTTPResponse:
+    def _request(self, connection: _Connection, ask: api_client.Ask) -> http.client.HTTPResponse:
         connection.sock.settimeout(ask.timeout_s)
         headers = {"Accept": api_client.JSON, "User-Agent": "tiercast", "Connection": "close", **ask.headers}
         if self._token:
@@ -114,7 +156,7 @@ class HttpsClient:
         connection.request(ask.method, ask.path, body=ask.body or None, headers=headers)
         return connection.getresponse()
 
-    def _answer(self, connection: http.client.HTTPSConnection, ask: api_client.Ask) -> api_client.Answer:
+    def _answer(self, connection: _Connection, ask: api_client.Ask) -> api_client.Answer:
         response = self._request(connection, ask)
         body = response.read(ANSWER_BYTES + 1)
         if len(body) > ANSWER_BYTES:
@@ -153,7 +195,7 @@ _ELSEWHERE = frozenset({"no_coordinator", "unreachable"})
 """The server did nothing because it has no link to a coordinator; another server may have one."""
 
 
-def _place(connection: http.client.HTTPSConnection) -> str:
+def _place(connection: _Connection) -> str:
     return f"https://{_shown(connection.host)}:{connection.port}"
 
 
@@ -163,31 +205,35 @@ class _Silence:
     def __init__(self, waiting: retry.Patience) -> None:
         self.patience = waiting
         self._reasons: dict[str, str] = {}
-        self._unknown_host = False
+        self._unknown_host = self._proxied = False
 
-    def because(self, connection: http.client.HTTPSConnection, wrong: Exception) -> None:
+    def because(self, connection: _Connection, wrong: Exception) -> None:
         """Record a reason; the last one of each server counts."""
-        self._reasons[_place(connection)] = _reason(wrong)
+        self._reasons[_place(connection)] = connection.explain(wrong)
+        self._proxied |= connection.proxy is not None
         self._unknown_host |= isinstance(wrong, socket.gaierror)
 
     def error(self) -> errors.UnreachableError:
         text = "; ".join(f"{place}: {reason}" for place, reason in self._reasons.items())
-        return errors.UnreachableError(
-            f"no answer from {text}{self.patience.duration()}",
-            hint="write an address, such as https://10.1.0.11:8443; `tiercast context list` shows those of this system"
-            if self._unknown_host
-            else "is the server running, and still there? A start takes some seconds; `tiercast context servers URL...` "
-            "sets other addresses",
-        )
+        if self._proxied:
+            hint = "check the proxy and the server; to connect without the proxy, add the server's address to NO_PROXY"
+        elif self._unknown_host:
+            hint = "write an address such as https://10.1.0.11:8443; `tiercast context list` shows the known addresses"
+        else:
+            hint = (
+                "check that the server is running; a start takes a few seconds. "
+                "If its address has changed, run `tiercast context servers URL...`"
+            )
+        return errors.UnreachableError(f"no answer from {text}{self.patience.duration()}", hint=hint)
 
 
-def _connect(connection: http.client.HTTPSConnection) -> None:
+def _connect(connection: _Connection) -> None:
     try:
         connection.connect()
     except ssl.SSLCertVerificationError as wrong:
         where = f"https://{_shown(connection.host)}:{connection.port}"
         raise errors.IdentityError(
-            f"{where} is not the system of this context: {wrong.verify_message}", hint=_hint(wrong)
+            f"{where} is not the system of this context: {connection.explain(wrong)}", hint=_hint(wrong)
         ) from wrong
 
 
@@ -231,11 +277,11 @@ def shows(servers: Sequence[str], ca: str) -> str:
     """
     tls, silent = _pinned(ca), []
     for host, port in map(address, servers):
-        connection = http.client.HTTPSConnection(host, port, timeout=CONNECT_S, context=tls)
+        connection = _Connection((host, port), CONNECT_S, tls, os.environ)
         try:
             _connect(connection)
         except (OSError, http.client.HTTPException) as wrong:
-            silent.append(f"{_place(connection)}: {_reason(wrong)}")
+            silent.append(f"{_place(connection)}: {connection.explain(wrong)}")
         else:
             return _place(connection)
         finally:
@@ -261,6 +307,8 @@ def _shown(host: str) -> str:
 
 
 def _reason(wrong: Exception) -> str:
+    if isinstance(wrong, ssl.SSLCertVerificationError):
+        return wrong.verify_message
     if isinstance(wrong, TimeoutError):
         return "no answer in time"
     if isinstance(wrong, http.client.HTTPException) and not isinstance(wrong, OSError):
