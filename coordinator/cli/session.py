@@ -3,6 +3,7 @@
 Law: stdout is for data, stderr for messages; control characters in text from outside are never written to a terminal.
 """
 
+import contextlib
 import os
 import pathlib
 import re
@@ -73,12 +74,18 @@ class Session:
 
     @property
     def colour(self) -> bool:
-        """False where NO_COLOR is set, whatever its value."""
+        """Whether stdout is a terminal that may use colour. A NO_COLOR that is not empty turns colour off."""
         return self._takes_colour(self._out)
 
     def _takes_colour(self, stream: TextIO) -> bool:
-        wanted = "NO_COLOR" not in self.environment and self.environment.get("TERM") != "dumb"
+        wanted = not self.environment.get("NO_COLOR") and self.environment.get("TERM") != "dumb"
         return wanted and stream.isatty()
+
+    def streaming(self) -> contextlib.AbstractContextManager[None]:
+        """Return a context in which the process exits as soon as the reader of stdout closes the pipe."""
+        from coordinator.host import closed_pipe  # noqa: PLC0415 only streaming commands need it
+
+        return closed_pipe.exit_when_closed(self._out)
 
     def say(self, text: str, *, paint: Paint | None = None) -> None:
         """Print data."""

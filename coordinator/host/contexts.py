@@ -27,7 +27,7 @@ WAIT_S = 10.0
 """Timeout for another command that is writing the file, which takes milliseconds."""
 _LOOK_S = 0.01
 _NO_LOCKS = frozenset({errno.ENOLCK, errno.ENOTSUP, errno.ENOSYS})
-_IN_HOME = ".config/tiercast/contexts.yaml"
+_FILE = "tiercast/contexts.yaml"
 
 
 class Context(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -53,16 +53,23 @@ class Contexts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def path(environment: Mapping[str, str]) -> pathlib.Path:
-    """Path of the file: `TIERCAST_CONTEXT_FILE`, or below the home directory. Raises `UsageError` where neither is
-    set.
+    """Return the path of the contexts file. Raises `UsageError` if the environment names no place for it.
+
+    `TIERCAST_CONTEXT_FILE` comes first. Otherwise the file is in `XDG_CONFIG_HOME`, unless that variable is not an
+    absolute path or a file already exists in `~/.config`.
     """
     if named := settings.variable(environment, VARIABLE):
         return pathlib.Path(named)
-    if not environment.get("HOME"):
+    in_home = pathlib.Path(environment["HOME"], ".config", _FILE) if environment.get("HOME") else None
+    config_home = pathlib.Path(environment.get("XDG_CONFIG_HOME", ""))
+    if config_home.is_absolute() and not (in_home and os.path.lexists(in_home)):
+        return config_home / _FILE
+    if in_home is None:
         raise errors.UsageError(
-            "there is no home directory to keep contexts in", hint=f"set {VARIABLE} to a path"
+            "there is no home directory in which to store contexts",
+            hint=f"set {VARIABLE} to the path of a file",
         )
-    return pathlib.Path(environment["HOME"]) / _IN_HOME
+    return in_home
 
 
 def parsed(data: bytes) -> object:

@@ -62,7 +62,8 @@ def audit(  # noqa: PLR0913 one parameter per option
     if output is not None:
         return _export(shown, client, wanted, output)
     if follow:
-        return _follow(shown, client, wanted, form, limit)
+        with shown.streaming():
+            return _follow(shown, client, wanted, form, limit)
     result = _newest(client, wanted, limit)
     if form in {"json", "yaml"}:
         shown.say(printing.structured(form, msgspec.json.encode(result)) or "")

@@ -56,7 +56,8 @@ def events(  # noqa: PLR0913 one parameter per option
     shown.server = shown.server or shown.named
     report = _Told(shown, form, after)
     try:
-        report.follow(shown.client())
+        with shown.streaming():
+            report.follow(shown.client())
     except KeyboardInterrupt:
         shown.message(f"to go on: tiercast events -f --after {report.last}" if report.last else "interrupted")
         return exits.Exit.INTERRUPTED

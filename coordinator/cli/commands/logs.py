@@ -80,6 +80,7 @@ def logs(  # noqa: PLR0913 one parameter of each option
         one.catch_up(asked)
     if not follow:
         return exits.Exit.OK
+    click.get_current_context().with_resource(shown.streaming())
     try:
         while True:
             for one in followed:

@@ -49,7 +49,8 @@ def status(
     details = form in {"wide", "tree"} or bool(site) or not_converged
     query = {"site": site, "not_converged": str(not_converged).lower(), "details": str(details).lower()}
     if watch:
-        return _watch(shown, client, query, (form, details))
+        with shown.streaming():
+            return _watch(shown, client, query, (form, details))
     answer = client.call(api_client.Ask(path=f"{api_client.CFG}/status?{urllib.parse.urlencode(query)}"))
     view = answer.as_(base.StatusView)
     _print_status(shown, answer, view, (form, details))
@@ -73,7 +74,8 @@ def of_rollout(
     form, watch, exit_code = wanted
     level, timeout_s = (rollout_wait.Level.ALL, FOR_EVER_S) if watch else (rollout_wait.Level.NONE, 0.0)
     if watch:
-        waited = rollout_wait.Waiter(shown, client, rollout).wait(level, timeout_s)
+        with shown.streaming():
+            waited = rollout_wait.Waiter(shown, client, rollout).wait(level, timeout_s)
         view, body, code = waited.view, waited.body, waited.exit
     else:
         answer = client.call(

@@ -33,6 +33,9 @@ async def read(
         code, data = await ctx.ask(place.server_id, requests.LOG, msgspec.json.encode(wanted))
     finally:
         ctx.following -= wait_s > 0
+    if code == requests.NO_LOG and asked.follow and (asked.after or _runs_there(ctx, place)):
+        # The log was deleted or renamed, or the program has not started yet. Its next output creates the log.
+        return programs.LogView(place.role, place.server, (), asked.after, more=False, lost=False)
     if code:
         _refuse(ctx, place, code)
     try:
@@ -40,6 +43,13 @@ async def read(
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
         raise errors.ProtocolError(f"the answer of {place.server} cannot be read") from wrong
     return programs.LogView(place.role, place.server, page.lines, page.next, page.more, page.lost)
+
+
+def _runs_there(ctx: context.RequestContext, place: places.Place) -> bool:
+    return any(
+        role.name == place.role and role.enabled
+        for role in ctx.state.expanded.by_server.get(place.server, ())
+    )
 
 
 def _check_rank(ctx: context.RequestContext, caller: context.Caller, place: places.Place) -> None:

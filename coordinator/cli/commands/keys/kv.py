@@ -242,6 +242,8 @@ def watch(key: str, rev: int, form: str, *, prefix: bool) -> int:
     if not key and not prefix:
         raise errors.UsageError("name a key", hint="or all of them: tiercast kv watch --prefix")
     program = kv_programs.program()
+    if not program:
+        click.get_current_context().with_resource(shown.streaming())
     try:
         for report in kv_requests.changes(shown, key, rev, prefix=prefix):
             events = report.events

@@ -2,6 +2,8 @@
 
 import pathlib
 import stat
+import subprocess
+import sys
 
 import pytest
 
@@ -109,7 +111,29 @@ def test_colour_needs_a_terminal_and_nobody_who_objects(driven: terminal.Termina
     assert "\x1b[" not in driven.run("status").out
     assert "\x1b[31mfailed\x1b[0m" in driven.run("status", colour=True).out
     driven.environment["NO_COLOR"] = ""
+    assert "\x1b[" in driven.run("status", colour=True).out
+    driven.environment["NO_COLOR"] = "0"
     assert "\x1b[" not in driven.run("status", colour=True).out
+
+
+def test_xdg_config_home_is_used_unless_the_old_file_exists(tmp_path: pathlib.Path) -> None:
+    old, new = (tmp_path / folder / "tiercast/contexts.yaml" for folder in (".config", "xdg"))
+    environment = {"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path / "xdg")}
+    assert contexts.path(environment) == contexts.path({"XDG_CONFIG_HOME": str(tmp_path / "xdg")}) == new
+    assert contexts.path(environment | {"XDG_CONFIG_HOME": "relative"}) == old
+    contexts.write_context(old, "demo", "https://c1", b"PEM", "")
+    assert contexts.path(environment) == old
+
+
+def test_a_streaming_command_exits_when_its_reader_closes_the_pipe() -> None:
+    code = (
+        "import sys, time; from coordinator.host import closed_pipe\n"
+        "with closed_pipe.exit_when_closed(sys.stdout): print('one', flush=True); time.sleep(60)"
+    )
+    with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) as process:
+        assert process.stdout.readline() == b"one\n"
+        process.stdout.close()
+        assert process.wait(30) == 141
 
 
 def test_what_comes_from_elsewhere_cannot_take_over_a_terminal(driven: terminal.Terminal) -> None:

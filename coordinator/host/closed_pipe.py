@@ -1,0 +1,42 @@
+"""Ends a streaming command as soon as the reader of its output has gone, as `tail -f | head -1` does.
+
+Without this, a command only notices the closed pipe at its next write, which may never come.
+"""
+
+import contextlib
+import os
+import select
+import stat
+import threading
+from collections.abc import Iterator
+from typing import TextIO
+
+EXIT_CODE = 141  # what a shell reports for a process that SIGPIPE ended
+
+
+@contextlib.contextmanager
+def exit_when_closed(stream: TextIO) -> Iterator[None]:
+    """Exit the process if the reader of `stream` closes it. No cleanup runs, so the block must only read and print."""
+    try:
+        descriptor = stream.fileno()
+        mode = os.fstat(descriptor).st_mode
+    except (OSError, ValueError):
+        descriptor = mode = 0
+    if not (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)):
+        yield
+        return
+    finished, finish = os.pipe()
+    threading.Thread(target=_watch, args=(descriptor, finished), daemon=True).start()
+    try:
+        yield
+    finally:
+        os.close(finish)
+
+
+def _watch(descriptor: int, finished: int) -> None:
+    poll = select.poll()
+    for watched in (descriptor, finished):
+        poll.register(watched, 0)  # errors and hang-ups are always reported
+    if finished not in dict(poll.poll()):
+        os._exit(EXIT_CODE)
+    os.close(finished)
