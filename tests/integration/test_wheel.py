@@ -85,6 +85,12 @@ def test_the_wheel_holds_every_example_and_prints_it(installed: pathlib.Path) ->
         assert ran(installed, "tiercast", "example", name) == path.read_text(encoding="utf-8")
 
 
+def test_the_wheel_holds_no_benchmark_results(installed: pathlib.Path) -> None:
+    package = pathlib.Path(ran(installed, "python", "-c", "import bench; print(bench.__path__[0])").strip())
+    assert (package / "demo").is_dir()
+    assert not (package / "results").exists()
+
+
 def test_the_demo_of_the_wheel_has_its_document_there(installed: pathlib.Path) -> None:
     told = ran(installed, "python", "-c", "from bench.demo import place; print(place.document())")
     found = pathlib.Path(told.strip())
