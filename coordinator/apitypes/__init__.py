@@ -1,1 +1,1 @@
-"""Types of the requests to MIC and of their answers, shared by the API, the command line and MIC."""
+"""Defines the API's requests and responses, which the HTTP server, the command line and the coordinator share."""

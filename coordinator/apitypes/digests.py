@@ -1,8 +1,7 @@
-"""Digests of values that are the same in every version of the program.
+"""Computes digests that stay the same across Tiercast versions.
 
-Digests of requests and of exported domains are stored and compared by later versions, which know more fields and
-decode an older value with their defaults. Pure. Law: a field added later is included only where it differs from its
-default, so a digest is the same before and after an upgrade.
+The digests of requests and of exported domains are stored, and later compared by newer versions that know more
+fields. A field that was added later is therefore included only if it differs from its default.
 """
 
 import functools
@@ -30,8 +29,8 @@ FIRST_FIELDS: Mapping[type[msgspec.Struct], int] = {
     commands.Delete: 2,
     commands.Range: 3,
 }
-"""The number of fields that are always included, by type; none for types that are not listed. Never changed: new
-fields come last.
+"""For each type, the number of leading fields that are always included; zero for types that are not listed. These
+numbers must never change, and new fields must be added at the end.
 """
 
 

@@ -1,7 +1,8 @@
-"""Requests for the users' own keys: range, transactions, watch, leases.
+"""Defines the requests for users' keys: range, transaction, watch and lease.
 
-A key that starts with `/` is absolute; any other is below `/kv/`. Keys and values are text; with `encoding: "base64"`
-those of a request are base64, and an item of an answer that is not UTF-8 has the same field.
+A key that starts with `/` is absolute, and any other key is relative to `/kv/`. Keys and values are text. With
+`encoding: "base64"`, the keys and values of a request are base64. An item in a response has the same field if it
+is not valid UTF-8.
 """
 
 import base64
@@ -19,15 +20,17 @@ class _Asked(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
 
 class Range(_Asked, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One key, or with `prefix` every key that starts with it; an empty key with `prefix` is all of `/kv/`."""
+    """Reads one key or, with `prefix`, all keys that start with it. An empty prefix selects everything under
+    `/kv/`.
+    """
 
     key: str = ""
     prefix: bool = False
     after: str = ""
-    """Only keys greater than this one: the last of the previous page."""
+    """Return only keys greater than this one, which is the last key of the previous page."""
     limit: int = 0
     revision: int = 0
-    """As of this revision of the store; 0: the present one."""
+    """Read at this store revision, or at the current one if 0."""
     keys_only: bool = False
 
 
@@ -49,7 +52,7 @@ class Item(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def name(self) -> str:
-        """The key for people; bytes that are not UTF-8 are escaped."""
+        """Return the key for display, with bytes that are not UTF-8 escaped."""
         return (
             base64.b64decode(self.key).decode("utf-8", "backslashreplace")
             if self.encoding == "base64"
@@ -58,7 +61,7 @@ class Item(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Ranged(msgspec.Struct, frozen=True, kw_only=True):
-    """Keys in order as of `revision`; `more`: repeat the request with `after` and this revision."""
+    """The keys at `revision`, in order. If `more` is set, repeat the request with `after` and the same revision."""
 
     revision: int
     items: tuple[Item, ...]
@@ -67,7 +70,7 @@ class Ranged(msgspec.Struct, frozen=True, kw_only=True):
 
 class _Change(_Asked, frozen=True, forbid_unknown_fields=True, kw_only=True):
     request: str = ""
-    """Idempotency id: a request repeated within ten minutes is carried out once; empty: every repetition counts."""
+    """An idempotency id. A request that is repeated with the same id within ten minutes is executed only once."""
 
 
 class Put(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -103,7 +106,9 @@ class Operation(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
 
 
 class Txn(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """If every condition holds, `success` is carried out, else `failure`; all of it at one revision, or nothing."""
+    """A transaction. If all conditions hold, `success` is executed, and otherwise `failure`. All operations take
+    effect atomically at one revision.
+    """
 
     compare: tuple[Compare, ...] = ()
     success: tuple[Operation, ...] = ()
@@ -111,7 +116,7 @@ class Txn(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 class Response(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of one operation, in their order."""
+    """The result of one operation of a transaction."""
 
     op: Annotated[str, decoding.words("put", "delete", "get")]
     deleted: int = 0
@@ -120,7 +125,9 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Done(msgspec.Struct, frozen=True, kw_only=True):
-    """`repeated`: the same request had been carried out before; the outcome is included, the responses are not kept."""
+    """The result of a write. If `repeated` is set, the request had already been executed; the original outcome is
+    reported, but not the individual responses.
+    """
 
     revision: int
     succeeded: bool = True
@@ -129,7 +136,9 @@ class Done(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Watch(_Asked, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Changes at or after `revision` (0: those from now on), as soon as there is one, or after `wait_s`."""
+    """Requests the changes from `revision` on, or from now on if it is 0. The response is sent as soon as there
+    is a change, or after `wait_s` seconds.
+    """
 
     key: str = ""
     prefix: bool = False
@@ -138,16 +147,15 @@ class Watch(_Asked, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True):
-    """A change; for a deletion the item has the key and the revision."""
+    """A change to one key. For a deletion, the item contains only the key and the revision."""
 
     type: Annotated[str, decoding.words("put", "delete")]
     item: Item
 
 
 class Watched(msgspec.Struct, frozen=True, kw_only=True):
-    """Complete up to `revision`: continue with `revision + 1`.
-
-    `reset`: the single changes are compacted; read the keys again, as of `revision` or later.
+    """All changes up to `revision`; continue with `revision + 1`. If `reset` is set, the changes have been
+    compacted, and the client must read the keys again at `revision` or later.
     """
 
     revision: int
@@ -164,7 +172,9 @@ class LeaseAsked(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
 
 class Lease(msgspec.Struct, frozen=True, kw_only=True):
-    """`left_s` counts from the last renewal that this MIC saw; the lease never ends earlier."""
+    """A lease. `left_s` is counted from the last renewal that the current leader saw, and the lease never expires
+    earlier.
+    """
 
     lease: int
     ttl_s: float
@@ -173,7 +183,7 @@ class Lease(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Ended(msgspec.Struct, frozen=True, kw_only=True):
-    """The lease has ended, and its keys are deleted."""
+    """Confirms that the lease was revoked and its keys were deleted."""
 
     lease: int
 
@@ -183,11 +193,11 @@ class Leases(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Nothing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An empty answer."""
+    """An empty response."""
 
 
 class Usage(msgspec.Struct, frozen=True, kw_only=True):
-    """The quota use of all keys below `/kv/`."""
+    """How much of the quota the keys under `/kv/` use."""
 
     revision: int
     keys: int

@@ -1,6 +1,6 @@
-"""Requests about accounts, tokens, domains and the audit, with their answers.
+"""Defines the requests and responses for accounts, tokens, domains and the audit log.
 
-A struct with a secret does not show it in its `repr`. Times are seconds since 1970.
+A struct that contains a secret omits it from its `repr`. Times are Unix times in seconds.
 """
 
 import msgspec
@@ -8,15 +8,17 @@ import msgspec
 from coordinator import limits, names
 
 ROSTER = "dc.roster"
-"""Sent by a domain centre over its own link, without a token; the answer is a `Roster`."""
+"""The operation with which a domain centre requests the `Roster`. It is sent over the role's own connection and
+needs no token.
+"""
 
 
 class Login(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Needs no token."""
+    """A login with name and password. This request needs no token."""
 
     name: str
     domain: str = ""
-    """Empty: the master domain."""
+    """The account's domain. Defaults to the master domain."""
     password: str
     ttl_s: float = limits.LOGIN_TTL_S
 
@@ -36,7 +38,7 @@ class Claim(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class Issued(msgspec.Struct, frozen=True, kw_only=True):
-    """A new token; its text is shown only in this answer."""
+    """A new token. This response is the only time that the token is shown."""
 
     token: str
     id: str
@@ -46,7 +48,7 @@ class Issued(msgspec.Struct, frozen=True, kw_only=True):
     expires: float
     scopes: tuple[str, ...] = ()
     certificate_pem: str | msgspec.UnsetType = msgspec.UNSET
-    """Where one was asked for; it ends with the token."""
+    """The certificate, if one was requested. It expires together with the token."""
     ca_pem: str | msgspec.UnsetType = msgspec.UNSET
 
     def __repr__(self) -> str:
@@ -58,7 +60,7 @@ class Logout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Done(msgspec.Struct, frozen=True):
-    """The completed change as a sentence; `unchanged`: there was nothing to change."""
+    """A sentence that describes the completed change. `unchanged` is set if there was nothing to change."""
 
     detail: str
     unchanged: bool = False
@@ -66,7 +68,7 @@ class Done(msgspec.Struct, frozen=True):
 
 class ListPeople(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     domain: str = ""
-    """Empty: every domain that the caller may see."""
+    """Defaults to all domains that the caller may see."""
 
 
 class PersonView(msgspec.Struct, frozen=True):
@@ -88,10 +90,10 @@ class PeopleView(msgspec.Struct, frozen=True):
 class AddPerson(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     name: str
     domain: str = ""
-    """Empty: the caller's own domain."""
+    """Defaults to the caller's own domain."""
     role: str = "viewer"
     password: str = ""
-    """Empty: the account has tokens only."""
+    """If empty, the account can only use tokens."""
     note: str = ""
 
     def __repr__(self) -> str:
@@ -111,10 +113,12 @@ class SetRole(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
 
 class SetPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One's own with the present password, or another account's as an administrator."""
+    """Sets a password. Users give their current password to change their own; administrators can set any
+    account's.
+    """
 
     name: str = ""
-    """Empty: the caller's own account."""
+    """Defaults to the caller's own account."""
     domain: str = ""
     password: str
     present: str = ""
@@ -125,28 +129,28 @@ class SetPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
 class CreateToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     name: str = ""
-    """Empty: the caller's own account."""
+    """Defaults to the caller's own account."""
     domain: str = ""
     ttl_s: float = limits.TOKEN_TTL_S
     role: str = ""
-    """The maximum role; empty: the account's own."""
+    """The highest role that the token may have. Defaults to the account's role."""
     scopes: tuple[str, ...] = ()
     note: str = ""
     request_pem: str = ""
-    """PKCS #10: a certificate is wanted, too, for this key."""
+    """A certificate signing request (PKCS #10), if the token should also have a client certificate."""
 
 
 class RenewToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """By the token itself."""
+    """Renews the token that sends the request."""
 
     request_pem: str
-    """PKCS #10; of it the key is used and nothing else."""
+    """A certificate signing request (PKCS #10). Only its public key is used."""
     certificate_pem: str
-    """The one that the token has: without one a token is not renewed."""
+    """The token's current certificate. A token without a certificate cannot be renewed."""
 
 
 class Renewed(msgspec.Struct, frozen=True):
-    """As long again as the token was to live at first."""
+    """A renewed token, which is valid again for its original lifetime."""
 
     id: str
     expires: float
@@ -179,15 +183,17 @@ class TokensView(msgspec.Struct, frozen=True):
 
 class RevokeToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     token: str
-    """Its public id."""
+    """The token's public id."""
 
 
 class ListDomains(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Every domain that the caller may see."""
+    """Lists the domains that the caller may see."""
 
 
 class EntityView(msgspec.Struct, frozen=True):
-    """Data of a domain that is stored in a role; `server` runs that role, or is empty where it does not run."""
+    """Data of a domain that a role stores. `server` is the server that runs the role, or empty if the role does
+    not run.
+    """
 
     name: str
     role: str
@@ -202,12 +208,12 @@ class DomainView(msgspec.Struct, frozen=True):
     fqdn: str
     master: bool
     sites: tuple[str, ...]
-    """The sites that serve it."""
+    """The sites that serve the domain."""
     people: int
     administrators: int
     entities: tuple[EntityView, ...]
     configured: bool = True
-    """False: the active document has no such domain any more, and its accounts cannot log in."""
+    """False if the domain was removed from the document. Its accounts can then no longer log in."""
 
 
 class DomainsView(msgspec.Struct, frozen=True):
@@ -215,7 +221,7 @@ class DomainsView(msgspec.Struct, frozen=True):
 
 
 class Roster(msgspec.Struct, frozen=True):
-    """The domains and their accounts, as a domain centre keeps them; nothing in it grants access."""
+    """The domains and their accounts, as a domain centre stores them. Nothing in the list grants access."""
 
     at: float
     version: names.Version
@@ -274,14 +280,16 @@ class Carried(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 class ImportDomain(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     file: Carried
     domain: str = ""
-    """Empty: the domain that the file names."""
+    """Defaults to the domain that the file specifies."""
     replace: bool = False
     """Replace accounts that exist and differ; otherwise they are conflicts."""
     dry_run: bool = False
 
 
 class Imported(msgspec.Struct, frozen=True):
-    """`conflicts` lists accounts that exist and differ: nothing is imported then, unless `replace` is set."""
+    """The result of an import. `conflicts` lists existing accounts that differ from the file; if there are any,
+    nothing is imported unless `replace` is set.
+    """
 
     domain: str
     added: tuple[str, ...]
@@ -292,11 +300,13 @@ class Imported(msgspec.Struct, frozen=True):
 
 
 class ListAudit(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Newest first and below `before`, or oldest first and above `after`; the other fields are filters."""
+    """Lists audit entries, either newest first below `before` or oldest first above `after`. The other fields are
+    filters.
+    """
 
     oldest_first: bool = False
     before: int = 0
-    """0: start with the newest."""
+    """If 0, start with the newest entry."""
     after: int = -1
     limit: int = 100
     since: float = 0.0
@@ -305,11 +315,11 @@ class ListAudit(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     outcome: str = ""
     """`ok`, `refused` (everything else), or a code."""
     wait_s: float = 0.0
-    """Oldest first only: wait so long for a new entry."""
+    """How long to wait for a new entry. Applies only when listing oldest first."""
 
 
 class AuditView(msgspec.Struct, frozen=True):
-    """One entry of the audit."""
+    """One entry of the audit log."""
 
     number: int
     at: float
@@ -320,7 +330,7 @@ class AuditView(msgspec.Struct, frozen=True):
     detail: str
     request: str
     digest: str
-    """sha256 of the request; empty where the request contained a secret."""
+    """The SHA-256 digest of the request, or empty if the request contained a secret."""
     version: names.Version
     """The version that was active at that moment."""
 
@@ -330,8 +340,8 @@ class AuditPage(msgspec.Struct, frozen=True):
     first: int
     """Number of the oldest entry that is kept."""
     last: int
-    """Number of the newest entry; below `first`: there is none."""
+    """The number of the newest entry. It is less than `first` if the log is empty."""
     next: int
-    """Continue here, with `before` or `after` as in the request."""
+    """The value of `before` or `after` for the next request."""
     more: bool
-    """Whether there are more entries at present."""
+    """Whether more entries are available now."""

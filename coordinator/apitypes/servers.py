@@ -1,42 +1,47 @@
-"""Requests about servers that join and leave: by people (join lines, accept, expel) and by the machines themselves.
+"""Defines the requests with which administrators manage join tokens, and accept or expel servers.
 
-A machine has no token; its request contains its own proof (`coordinator.propagation.protocol.join_messages`).
+A joining machine has no API token. Its own request carries a proof instead; see
+`coordinator.propagation.protocol.join_messages`.
 """
 
 import msgspec
 
 
 class CreateLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A join line; without a name, the server that uses it is parked until `servers.accept`."""
+    """Creates a join token. If the token has no server name, the server that uses it stays unassigned until
+    `servers.accept` names it.
+    """
 
     server: str = ""
     ttl_s: float = 3600.0
 
 
 class LineMade(msgspec.Struct, frozen=True):
-    """`line` contains the secret and is shown only in this answer; `at` are the addresses to join at, `address:port`."""
+    """A new join token. `line` contains the secret and is returned only once. `at` lists the addresses to join
+    at, as `address:port`.
+    """
 
     id: str
     line: str
     server: str
     expires: float
-    """Seconds since 1970, by MIC's clock."""
+    """When the token expires, as Unix time on the coordinator's clock."""
     at: tuple[str, ...]
 
 
 class ListLines(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     every: bool = False
-    """Include used, revoked and expired lines."""
+    """Whether to include used, revoked and expired tokens."""
 
 
 class LineView(msgspec.Struct, frozen=True):
-    """A join line without its secret."""
+    """A join token without its secret."""
 
     id: str
     state: str
-    """`open used expired revoked`."""
+    """One of `open`, `used`, `expired` and `revoked`."""
     server: str
-    """The name to which it is bound, or that of the server that used it; empty if there is none yet."""
+    """The server name that the token is bound to or that it was used for, or empty if there is none yet."""
     server_id: str
     author: str
     made: float
@@ -44,7 +49,7 @@ class LineView(msgspec.Struct, frozen=True):
 
 
 class Lines(msgspec.Struct, frozen=True):
-    """Newest first."""
+    """A list of join tokens, newest first."""
 
     lines: tuple[LineView, ...]
 
@@ -57,7 +62,7 @@ class Accept(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Name a server that joined without a name."""
 
     server: str
-    """Its id, or a unique beginning of it."""
+    """The server's id, or a unique prefix of it."""
     name: str
 
 
@@ -69,7 +74,7 @@ class Naming(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class Expel(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     server: str
-    """Name, or id."""
+    """The server's name or id."""
     reason: str = ""
 
 
@@ -77,7 +82,7 @@ class Expelling(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The reason for expelling a server."""
 
     reason: str = ""
-    """For the audit."""
+    """The reason, which is recorded in the audit log."""
 
 
 class Seat(msgspec.Struct, frozen=True):
@@ -86,5 +91,5 @@ class Seat(msgspec.Struct, frozen=True):
     server_id: str
     server: str
     state: str
-    """`placed parked expelled`."""
+    """One of `placed`, `parked` and `expelled`."""
     site: str = ""

@@ -1,4 +1,4 @@
-"""Sessions of the pages that a web server serves, as values."""
+"""Defines the requests and responses for the web UI's sessions."""
 
 import msgspec
 
@@ -6,7 +6,7 @@ from coordinator.apitypes import base
 
 
 class Login(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """By name and password, or by the code of a link."""
+    """A login with a name and password, or with the code of a login link."""
 
     name: str = ""
     domain: str = ""
@@ -18,7 +18,7 @@ class Login(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class Link(msgspec.Struct, frozen=True):
-    """What `#login=CODE` behind the address of the pages lets in, once."""
+    """A one-time login code. Append `#login=CODE` to the address of the web UI to use it."""
 
     code: str
     seconds: float
@@ -28,7 +28,7 @@ class Link(msgspec.Struct, frozen=True):
 
 
 class Session(msgspec.Struct, frozen=True):
-    """Who is logged in, and the word that changes carry."""
+    """The account that is logged in, and the anti-forgery token that changes must include."""
 
     who: base.Who
     forgery_token: str

@@ -1,8 +1,8 @@
 """Encodes requests as JSON without the fields that have their default value.
 
-Readers of requests refuse unknown fields, and so do older programs. A program that knows one more field can thus
-still send requests to an older one, as long as the field is not used. Law: `decode(encode(request))` is the request,
-for every program with the same defaults: a default never changes.
+The coordinator rejects unknown fields. Omitting defaults lets a newer client send requests to an older
+coordinator, as long as the client does not use a new field. This only works because the default of a field never
+changes.
 """
 
 from typing import Any

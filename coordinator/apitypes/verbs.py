@@ -1,10 +1,10 @@
-"""The verbs of MIC, by name."""
+"""Lists the names of the coordinator's API operations."""
 
 import enum
 
 
 class Verb(enum.StrEnum):
-    """Every verb of MIC; the row of each in `routes` has its permission."""
+    """An API operation. Its row in `routes` specifies the required permission."""
 
     UPLOAD = "cfg.upload"
     VALIDATE = "cfg.validate"

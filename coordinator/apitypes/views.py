@@ -1,7 +1,6 @@
-"""Requests for lists: servers, nodes and roles by page, deviations, differences, events.
+"""Defines the requests that list servers, worker processes, roles, deviations, differences and events.
 
-Same rules as `coordinator.apitypes.base`. Every list is a page: `next` is the cursor of the next request, empty after
-the last page.
+Every list is returned in pages. `next` is the cursor for the following request, and is empty on the last page.
 """
 
 from collections.abc import Mapping
@@ -24,7 +23,7 @@ class DraftsView(msgspec.Struct, frozen=True):
 
 
 class Servers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """By site and name, the parked ones last."""
+    """Lists the servers by site and name. Unassigned servers come last."""
 
     site: str = ""
     not_converged: bool = False
@@ -39,7 +38,7 @@ class ServersView(msgspec.Struct, frozen=True):
 
 
 class Nodes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Worker nodes of the active document, by site, server and name."""
+    """Lists the worker processes of the active document by site, server and name."""
 
     site: str = ""
     server: str = ""
@@ -48,7 +47,7 @@ class Nodes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class NodeRow(msgspec.Struct, frozen=True):
-    """One worker node; `state` is the worst of its roles."""
+    """One worker process. `state` is the worst state among its roles."""
 
     node: str
     server: str
@@ -58,7 +57,7 @@ class NodeRow(msgspec.Struct, frozen=True):
 
 
 class NodesView(msgspec.Struct, frozen=True):
-    """`counts` cover everything that matches the request, not only this page."""
+    """A page of worker processes. `counts` covers everything that matches the request, not only this page."""
 
     version: names.Version
     total: int
@@ -68,7 +67,7 @@ class NodesView(msgspec.Struct, frozen=True):
 
 
 class Roles(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Enabled roles, by site, server and name."""
+    """Lists the enabled roles by site, server and name."""
 
     site: str = ""
     server: str = ""
@@ -78,7 +77,7 @@ class Roles(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class RoleRow(msgspec.Struct, frozen=True):
-    """`state` is `ready`, the problem that the role reports, or the state of its server."""
+    """One role. `state` is `ready`, the problem that the role reports, or the state of its server."""
 
     role: str
     type: str
@@ -90,7 +89,7 @@ class RoleRow(msgspec.Struct, frozen=True):
 
 
 class RolesView(msgspec.Struct, frozen=True):
-    """`counts` by type and state cover everything that matches the request, not only this page."""
+    """A page of roles. `counts` by type and state covers everything that matches the request, not only this page."""
 
     version: names.Version
     total: int
@@ -107,7 +106,9 @@ class State(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class Deviation(msgspec.Struct, frozen=True):
-    """`role` is empty where the whole server is affected; `since_s` seconds ago."""
+    """A deviation from the desired state that began `since_s` seconds ago. `role` is empty if the whole server is
+    affected.
+    """
 
     site: str
     server: str
@@ -118,7 +119,9 @@ class Deviation(msgspec.Struct, frozen=True):
 
 
 class StateView(msgspec.Struct, frozen=True):
-    """No deviation: healthy. `total` counts servers; an unhealthy server also lists its unhealthy roles."""
+    """The deviations from the desired state; none means healthy. `total` counts servers. An unhealthy server is
+    followed by its unhealthy roles.
+    """
 
     version: names.Version
     coordinator: str
@@ -136,7 +139,9 @@ class Diff(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
 
 class Differs(msgspec.Struct, frozen=True):
-    """`text` is the difference for people; `difference` the same as data."""
+    """The difference between two documents: `text` is formatted for reading, and `difference` has the same
+    content as data.
+    """
 
     old: str
     new: str
@@ -146,11 +151,11 @@ class Differs(msgspec.Struct, frozen=True):
     text: str
     difference: msgspec.Raw
     left_out: int = 0
-    """Lines and items that `text` counts and does not show; `full` asks for them."""
+    """The number of lines and items that `text` omits. Set `full` in the request to get them."""
 
 
 class Events(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The events after the one with that id; empty: from now on."""
+    """Requests the events after the given event id, or from now on if the id is empty."""
 
     after: str = ""
     wait_s: float = 0.0
@@ -161,10 +166,11 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
 
     id: str
     kind: str
-    """`revision`, `rollout`, `server`, or `site` where so many servers changed at once that they are counted.
+    """The kind of event: `revision`, `rollout`, `server`, or `site` if so many servers changed at once that they
+    are only counted.
 
-    Of events that are kept also `stages`: a rollout in stages began, stopped, paused, went on or was aborted, or a revision
-    was confirmed; and `hold`: maintenance or a freeze began, or ended before its time.
+    Stored events can also be `stages` (a staged rollout started, stopped, paused, resumed or was aborted, or a
+    revision was confirmed) or `hold` (a maintenance period or a freeze started or was ended early).
     """
     wall: float
     """Seconds since 1970."""
@@ -182,13 +188,15 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     author: str = ""
     message: str = ""
     changed: str = ""
-    """What a revision changed, in a line; of events that are kept alone."""
+    """A one-line summary of what a revision changed. Only stored events have it."""
     trace: str = ""
-    """Id of the trace in which a revision was applied; likewise."""
+    """The id of the trace in which a revision was applied. Only stored events have it."""
 
 
 class EventsView(msgspec.Struct, frozen=True):
-    """`state` is set at the start, and after a `reset`: the requested events are not kept any more."""
+    """A batch of events. `state` is included at the start, and after a `reset`, which means that the requested
+    events are no longer available.
+    """
 
     last: str
     reset: bool
@@ -197,25 +205,25 @@ class EventsView(msgspec.Struct, frozen=True):
 
 
 class PastEvents(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Events that are kept: the newest of those that match."""
+    """Requests the newest stored events that match the filters."""
 
     since: float = 0.0
     """Seconds since 1970."""
     site: str = ""
     server: str = ""
     before: int = 0
-    """Only events with smaller numbers; 0: all."""
+    """Return only events with a smaller number. 0 means no limit."""
     limit: int = 200
 
 
 class PastEventsView(msgspec.Struct, frozen=True):
-    """Oldest first; `id` of each is its number."""
+    """A page of stored events, oldest first. The `id` of each event is its number."""
 
     events: tuple[Event, ...]
     next: int
-    """Ask again with `before` this for older ones; 0: that was all."""
+    """The value of `before` that returns older events, or 0 if there are none."""
     first: float
-    """Wall second of the oldest event that is kept; 0: none is."""
+    """The Unix time of the oldest stored event, or 0 if there is none."""
 
 
 class Metrics(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -225,6 +233,6 @@ class Metrics(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
 
 class MetricsView(msgspec.Struct, frozen=True):
-    """What `/metrics` shows as text."""
+    """The metrics that `/metrics` serves as text."""
 
     families: tuple[measurements.Family, ...]
