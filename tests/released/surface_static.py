@@ -69,7 +69,9 @@ def member(found: Any) -> dict[str, Any]:
 
 
 def named(found: Any) -> str:
-    """A type as text, without addresses in memory."""
+    """A type or value as text, without addresses in memory, and with the members of a set in order."""
+    if isinstance(found, set | frozenset):
+        return f"set of {sorted(map(str, found))}"
     return (
         re.sub(r"0x[0-9a-f]+", "", str(found))
         .replace("typing.", "")
