@@ -19,7 +19,11 @@ HEAD = ("case", "figure", "was", "is", "ratio", "verdict")
 @click.argument("saved_file", metavar="SAVED", type=click.File("rb"))
 @click.argument("new", type=click.File("rb"), default="-")
 @click.option(
-    "--margin", type=click.FloatRange(0.0, 10.0), default=0.3, show_default=True, help="That is no worse yet."
+    "--margin",
+    type=click.FloatRange(0.0, 10.0),
+    default=0.3,
+    show_default=True,
+    help="Tolerate a regression up to this margin.",
 )
 def compare(saved_file: BinaryIO, new: BinaryIO, margin: float) -> int:
     """Compare NEW (or stdin) with a SAVED result: exit status 1 where a figure is worse by more than the margin.
@@ -29,15 +33,15 @@ def compare(saved_file: BinaryIO, new: BinaryIO, margin: float) -> int:
     before = saved.opened(saved_file, "the saved one", "the saved one")
     after = saved.opened(new, "the new one", "the new one")
     for words in (*before.partial, *after.partial):
-        sys.stderr.write(f"{words}; what it has is compared\n")
+        sys.stderr.write(f"{words}; comparing the figures that it contains\n")
     if _place(before) != _place(after):
-        sys.stderr.write(f"of different machines: {_place(before)}; {_place(after)}\n")
+        sys.stderr.write(f"the results are from different machines: {_place(before)}; {_place(after)}\n")
     was, now = _by_key(before), _by_key(after)
     shared = [key for key in was if key in now]
     if not shared:
         raise errors.UsageError(
-            f"nothing in common (got {len(now)} figures, have {len(was)})",
-            hint="run it with the same options as the saved one",
+            f"the files have no figures in common ({len(now)} new, {len(was)} saved)",
+            hint="run the benchmark with the same options as for the saved result",
         )
     judged = [_judged(was[key], now[key], margin) for key in shared]
     print("\n".join(printing.table(HEAD, judged)))

@@ -33,7 +33,13 @@ class _Progress(output.Show):
 
 
 @click.command()
-@click.option("--revisions", type=click.IntRange(1, 200), default=20, show_default=True, help="Of each kind.")
+@click.option(
+    "--revisions",
+    type=click.IntRange(1, 200),
+    default=20,
+    show_default=True,
+    help="The number of revisions to measure, with and without faults.",
+)
 @click.option("--faults/--no-faults", default=True, show_default=True)
 @printing.output("table", "json")
 def convergence(form: str, revisions: int, faults: bool) -> int:
@@ -105,5 +111,5 @@ def _converged_ms(text: str) -> float:
     data: dict[str, Any] = json.loads(text)
     after = data.get("rollout", {}).get("converged_after_ms")
     if after is None:
-        raise observe.UnseenError(f"status does not say when it converged (got {text[:200]!r})")
+        raise observe.UnseenError(f"status did not report a convergence time: {text[:200]!r}")
     return float(after)

@@ -61,19 +61,29 @@ _SITES = click.IntRange(1, limits.SITES)
     show_default=True,
 )
 @click.option(
-    "--at-servers", type=_SERVERS, default=1000, show_default=True, help="While something else grows."
+    "--at-servers",
+    type=_SERVERS,
+    default=1000,
+    show_default=True,
+    help="The fixed value while another dimension grows.",
 )
 @click.option("--at-sites", type=_SITES, default=10, show_default=True, help="Likewise.")
 @click.option("--at-size", type=command.Size(), default="1KiB", show_default=True, help="Likewise.")
 @click.option(
-    "--revisions", type=click.IntRange(1, 90), default=5, show_default=True, help="Of each point and change."
+    "--revisions",
+    type=click.IntRange(1, 90),
+    default=5,
+    show_default=True,
+    help="The number of revisions for each point and kind of change.",
 )
 @click.option("--mode", type=click.Choice(roster.MODES), default=roster.PROPAGATION, show_default=True)
-@click.option("--tls", is_flag=True, help="Over mutual TLS, as in production.")
+@click.option("--tls", is_flag=True, help="Use mutual TLS, as in production.")
 @click.option("--dir", "directory", type=click.Path(path_type=pathlib.Path, exists=True, file_okay=False), default=None,
-              help="Where stores and ledgers stand meanwhile (default: the temporary directory).")  # fmt: skip
-@click.option("--html", "page", type=report.MADE, help="Write a page with plots that needs nothing else.")
-@click.option("--png", "picture", type=report.MADE, help="Write a picture (needs tiercast[bench]).")
+              help="The directory for temporary stores and caches (default: the system's temporary directory).")  # fmt: skip
+@click.option("--html", "page", type=report.MADE, help="Write a self-contained HTML page with plots.")
+@click.option(
+    "--png", "picture", type=report.MADE, help="Write the plots as a PNG file (needs tiercast[bench])."
+)
 @click.option(
     "-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True
 )
@@ -103,7 +113,9 @@ def growth(  # noqa: PLR0913 one for each option
         | {msgspec.structs.replace(base, sites=item) for item in sites}
     )
     if not points:
-        raise errors.UsageError("nothing is to grow", hint="give --servers, --sites or --document-sizes")
+        raise errors.UsageError(
+            "no dimension to vary was selected", hint="pass --servers, --sites or --document-sizes"
+        )
     wishes = [_wish(item, both=item in small, asked=asked) for item in points]
     report.check((page, picture))
     for wish in wishes:

@@ -31,7 +31,7 @@ _SEEN = 'trap \'cp "$0/word" "$1/seen"\' HUP; cp "$0/word" "$1/seen"; while :; d
 
 @click.command()
 @click.option("--roles", "count", type=click.IntRange(1, 1000), default=100, show_default=True)
-@click.option("--one-node", is_flag=True, help="All programs in one worker node.")
+@click.option("--one-node", is_flag=True, help="Run all programs in one worker process.")
 @printing.output("table", "json")
 def roles(form: str, count: int, *, one_node: bool) -> int:
     """Measure memory and CPU of a server with idle programs, and the time from `apply` to the program that runs a new
@@ -62,7 +62,7 @@ def _run(world: cluster.World, *words: str) -> None:
     """Raises `UnseenError`."""
     ran = world.run(*words)
     if ran.code:
-        raise observe.UnseenError(f"`tiercast {words[0]}` fails: {ran.talk or ran.out}")
+        raise observe.UnseenError(f"`tiercast {words[0]}` failed: {ran.talk or ran.out}")
 
 
 def _begin(world: cluster.World) -> None:
@@ -81,7 +81,7 @@ def _begin(world: cluster.World) -> None:
     until = time.monotonic() + ANSWERS_S
     while world.run("status").code:
         if time.monotonic() > until:
-            raise observe.UnseenError("the server does not answer")
+            raise observe.UnseenError("the server does not respond")
 
 
 def _apply(world: cluster.World, count: int, word: str, *, one_node: bool, variable: str = "") -> None:
@@ -122,7 +122,7 @@ def _change(world: cluster.World, count: int, word: str, *, hot: bool, one_node:
     until = time.monotonic() + ANSWERS_S
     while seen.read_text(encoding="utf-8") != word:
         if time.monotonic() > until:
-            raise observe.UnseenError(f"the program does not run {word}")
+            raise observe.UnseenError(f"the program did not receive the parameter {word}")
         time.sleep(0.001)
     shown = json.loads(world.run("history", "-o", "json").out)
     newest = max(item["issued"] for item in shown["revisions"])

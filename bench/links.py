@@ -27,10 +27,12 @@ BACK_S = 60.0
 _SERVERS = click.option(
     "--servers", type=click.IntRange(1, limits.SERVERS), default=1000, show_default=True, help="Agents."
 )
-_TLS = click.option("--tls/--plain", default=True, show_default=True, help="Hops over mutual TLS, or bare.")
+_TLS = click.option(
+    "--tls/--plain", default=True, show_default=True, help="Use mutual TLS or plain TCP between the tiers."
+)
 _DIR = click.option(
     "--dir", "directory", type=click.Path(path_type=pathlib.Path, exists=True, file_okay=False),
-    help="Where stores and ledgers stand meanwhile (default: the temporary directory).",
+    help="The directory for temporary stores and caches (default: the system's temporary directory).",
 )  # fmt: skip
 BOTH = "both"
 
@@ -52,8 +54,8 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True):
         """Raises `UsageError`."""
         if self.servers < self.sites:
             raise errors.UsageError(
-                f"a site without a server is no site (got {self.servers} servers, {self.sites} sites)",
-                hint="take fewer sites, or more servers",
+                f"every site needs a server, but there are {self.servers} servers for {self.sites} sites",
+                hint="use fewer sites or more servers",
             )
         processes = os.cpu_count() or 1
         checks.check(
@@ -88,7 +90,7 @@ def idle(
 @_TLS
 @click.option(
     "--loop", "wanted", type=click.Choice((*program.LOOPS, BOTH)), default=program.best_loop(), show_default=True,
-    help="Of every process; asyncio: as without tiercast[speed].",
+    help="The event loop of all processes. asyncio is what runs without tiercast[speed].",
 )  # fmt: skip
 @_DIR
 @printing.output("table", "json")
@@ -232,10 +234,10 @@ async def _returned(
     while await made.linked() < order.agents:
         if time.monotonic() - began > BACK_S:
             raise programs.FailedError(
-                f"not all agents were linked again within {BACK_S:.0f} s (got {await made.linked()}, have {order.agents})"
+                f"only {await made.linked()} of {order.agents} agents reconnected within {BACK_S:.0f} s"
             )
         await asyncio.sleep(LOOK_S)
     ups = await made.returned()
     if len(ups) < order.agents:
-        raise programs.FailedError(f"returns were lost (got {len(ups)}, have {order.agents})")
+        raise programs.FailedError(f"only {len(ups)} of {order.agents} reconnections were recorded")
     return Return(began, listening, alone, ups, started.weight().cpu_s, await started.ask({"lag": True}))

@@ -1,6 +1,5 @@
-"""Formats saved results as one page of Markdown, to keep beside the files of results.
-
-Law: every figure and every comparison comes from the files.
+"""Formats saved results as one Markdown page. Every figure and comparison on the page is computed from the result
+files.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

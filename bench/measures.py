@@ -1,8 +1,7 @@
-"""The common format for figures of all benchmarks: one JSON object a line, each complete by itself; and which figures
-are comparable.
+"""Defines the common format of all benchmark figures: one self-contained JSON object per line.
 
-Law: two figures are compared only if benchmark, case and name agree: a mode, a transport or a size is part of the
-case.
+Two figures are comparable only if their benchmark, case and name match. The mode, transport and size are part of
+the case.
 """
 
 import statistics

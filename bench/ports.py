@@ -1,7 +1,7 @@
-"""Finds free ports that no other program takes before the caller listens on them.
+"""Finds free ports that no other program will take before the caller listens on them.
 
-Law: never a port that the kernel assigns by itself (from 16000 on at the least), never the same one twice, and two
-processes start at different ones.
+The ports lie below the kernel's ephemeral range, no port is returned twice, and different processes start at
+different ports.
 """
 
 import itertools

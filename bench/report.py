@@ -25,8 +25,8 @@ MADE = click.Path(path_type=pathlib.Path, dir_okay=False)
 
 @click.command()
 @click.argument("files", type=FILE, nargs=-1, required=True)
-@click.option("--html", "page", type=MADE, help="Write a page that needs nothing else.")
-@click.option("--png", "picture", type=MADE, help="Write a picture (needs tiercast[bench]).")
+@click.option("--html", "page", type=MADE, help="Write a self-contained HTML page.")
+@click.option("--png", "picture", type=MADE, help="Write the plots as a PNG file (needs tiercast[bench]).")
 @click.option("--markdown", "text", type=MADE, help="Write the tables as Markdown.")
 def report(
     files: Sequence[pathlib.Path],
@@ -39,7 +39,7 @@ def report(
     check((text, None))
     data = saved.read(files)
     if not data.revisions and not data.figures and not data.missing:
-        raise errors.UsageError("no figures in it", hint="make a file of them with -o json")
+        raise errors.UsageError("the file contains no figures", hint="save a benchmark's output with -o json")
     show(data)
     save(data, (page, picture))
     if text is not None:
@@ -118,7 +118,7 @@ def check(wanted: tuple[pathlib.Path | None, pathlib.Path | None]) -> None:
     for path in wanted:
         if path is not None and not os.access(path if path.exists() else path.parent, os.W_OK):
             raise errors.UsageError(
-                f"{path} cannot be written", hint="name a file in a directory that is there"
+                f"{path} cannot be written", hint="choose a file in an existing directory"
             )
 
 

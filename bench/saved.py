@@ -1,7 +1,4 @@
-"""Reads files of saved results from all benchmarks: revisions, figures, missing systems, the machine.
-
-Law: an incomplete run is marked wherever it is shown.
-"""
+"""Reads the saved results of any benchmark. An incomplete run is marked as such wherever it is shown."""
 
 import pathlib
 from collections.abc import Iterable, Sequence
@@ -50,7 +47,8 @@ def opened(file: BinaryIO, name: str, shown: str) -> Saved:
         return of(decoding.document(file.read()).split("\n"), name)
     except (msgspec.DecodeError, errors.UsageError) as wrong:
         raise errors.UsageError(
-            f"not a file of results ({shown}: {redaction.reason(wrong)})", hint="make one with -o json"
+            f"{shown} is not a benchmark result file: {redaction.reason(wrong)}",
+            hint="save a benchmark's output with -o json",
         ) from wrong
 
 

@@ -1,7 +1,8 @@
-"""Prints the results of a benchmark: JSON lines as they arrive, or tables at the end; progress goes to stderr.
+"""Prints a benchmark's results, either as JSON lines while it runs or as tables at the end. Progress goes to
+standard error.
 
-Law: if a run ends early, its results so far are shown and marked as partial, and everything that was started has
-ended when this returns.
+If a run ends early, its results so far are printed and marked as partial, and all processes that it started are
+stopped.
 """
 
 import asyncio
@@ -72,7 +73,7 @@ class Showing:
         message("")
         if why:
             self._line(partial)
-            sys.stderr.write(f"{partial.words}; everything that was started is gone\n")
+            sys.stderr.write(f"{partial.words}; all benchmark processes were stopped\n")
         whole = saved.Saved(
             revisions=self._results,
             missing=self._missing,
@@ -101,7 +102,7 @@ def run(shown: Showing, items: AsyncGenerator[Item, None]) -> int:
         return asyncio.run(_followed(shown, items))
     except KeyboardInterrupt:  # a second Ctrl-C during the clean-up: the programs end with this process
         if not shown.ended:
-            message("interrupted again; what was found is not shown\n")
+            message("interrupted again; the partial results are not shown\n")
         return INTERRUPTED
 
 

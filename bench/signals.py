@@ -1,6 +1,7 @@
-"""Turns termination signals into `KeyboardInterrupt`, so that a benchmark can end its programs and remove its files.
+"""Turns termination signals into `KeyboardInterrupt`, so that a benchmark can stop its processes and remove its
+files.
 
-Law: a signal that this process ignores at its start (`nohup`) stays ignored.
+A signal that was ignored at start-up, as under `nohup`, stays ignored.
 """
 
 import contextlib

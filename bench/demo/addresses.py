@@ -1,4 +1,4 @@
-"""The addresses of the demo's six servers, each on a loopback address of its own, as in `examples/two-sites.yaml`."""
+"""Lists the loopback addresses of the demo's six servers, which match `examples/two-sites.yaml`."""
 
 import pathlib
 

@@ -1,7 +1,7 @@
-"""Finds and ends all processes that belong to a directory.
+"""Finds and kills all processes that belong to a directory.
 
-A process belongs to it if its environment, its command line or its working directory names the directory: children
-inherit these, even if they outlive their parents.
+A process belongs to the directory if its environment, command line or working directory mentions it. Child
+processes inherit these, even if they outlive their parents.
 """
 
 import contextlib
@@ -33,7 +33,7 @@ def sweep(directory: pathlib.Path) -> int:
     while left := {*belonging(directory), *filter(_runs, ended)}:
         if time.monotonic() > until:
             pids = " ".join(str(process.pid) for process in left)
-            raise observe.UnseenError(f"processes of {directory} cannot be killed: {pids}")
+            raise observe.UnseenError(f"could not kill the processes of {directory}: {pids}")
         for process in left - ended:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(process.pid, signal.SIGKILL)

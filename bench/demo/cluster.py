@@ -1,7 +1,7 @@
-"""Runs servers as processes: ServerShells below one temporary directory, and the real command line to control them.
+"""Runs server agents as processes under one temporary directory, and controls them with the real command line.
 
-Law: every process that is started here, and its children, name the temporary directory in environment, command line
-or working directory; `end` kills all of them and then removes the directory.
+Every process that is started here, and each of its children, mentions the temporary directory in its environment,
+command line or working directory. `end` uses that to kill all of them before it removes the directory.
 """
 
 import contextlib
@@ -113,7 +113,7 @@ class World:
             out, talk = running.communicate(timeout=COMMAND_S)
         except subprocess.TimeoutExpired:
             raise observe.UnseenError(
-                f"`tiercast {' '.join(words)}` has not ended after {COMMAND_S:g} s"
+                f"`tiercast {' '.join(words)}` did not finish within {COMMAND_S:g} s"
             ) from None
         self._waiting.remove(running)
         return Ran(words, running.returncode, out, talk, time.monotonic() - begun)
@@ -168,7 +168,7 @@ class World:
         try:
             return [running.wait(COMMAND_S) for running in beside]
         except subprocess.TimeoutExpired:
-            raise observe.UnseenError("a program beside the servers does not end") from None
+            raise observe.UnseenError("an auxiliary process did not exit") from None
 
     def cut_power(self, names: list[str]) -> int:
         """Kill all processes of these servers at once, ServerShells first so that none restarts anything."""
@@ -189,7 +189,7 @@ class World:
             try:
                 statuses[name] = shell.wait(COMMAND_S)
             except subprocess.TimeoutExpired:
-                raise observe.UnseenError(f"the ServerShell of {name} does not end") from None
+                raise observe.UnseenError(f"the server agent of {name} did not exit") from None
         self.shells.clear()
         return statuses
 
@@ -247,6 +247,7 @@ def command() -> str:
     result = shutil.which("tiercast", path=str(pathlib.Path(sys.executable).parent))
     if result is None:
         raise errors.UsageError(
-            f"there is no tiercast beside {sys.executable}", hint="install the package into this Python"
+            f"the tiercast command was not found next to {sys.executable}",
+            hint="install Tiercast into this Python environment",
         )
     return result

@@ -1,5 +1,5 @@
-"""`tiercast demo`: two sites of three servers on this machine: applies changes, disconnects a site, and lets it catch
-up; then removes everything.
+"""Defines `tiercast demo`, which runs two sites of three servers on this machine, applies changes, disconnects a
+site, lets it catch up, and removes everything.
 """
 
 import contextlib
@@ -26,7 +26,7 @@ INTERRUPTED = 130
     type=click.Choice(["raft", "etcd", "etcd3"]),
     default="raft",
     show_default=True,
-    help="Engine of MIC's store: the built-in one, or a private etcd with one or three members.",
+    help="The storage backend of the coordinator: the built-in store, or a private etcd with one or three members.",
 )
 def demo(keep: bool, store: str) -> int:
     """Run two sites of three servers on this machine: apply, change, disconnect one site, and let it catch up.
@@ -43,7 +43,7 @@ def demo(keep: bool, store: str) -> int:
         with _terminable(), cluster.World() as world:
             closing = _closing_line(world, shown, kind, keep=keep)
     except KeyboardInterrupt:
-        shown.say("interrupted: everything that ran is ended, the temporary directory is gone")
+        shown.say("interrupted: all processes were stopped and the temporary directory was removed")
         return INTERRUPTED
     if not closing:
         return FAILED
@@ -57,7 +57,7 @@ def _closing_line(world: "cluster.World", shown: "output.Show", kind: "engine.Ki
     from coordinator.support import redaction  # noqa: PLC0415
 
     shown.say(
-        f"two sites of three servers on this machine, below {world.root}; the store's engine is {engine.title(kind)}"
+        f"starting two sites of three servers on this machine, in {world.root} (store: {engine.title(kind)})"
     )
     try:
         demo = story.Story(world, shown, kind)
@@ -70,7 +70,7 @@ def _closing_line(world: "cluster.World", shown: "output.Show", kind: "engine.Ki
         if keep and (
             gone := _stopped(world)
         ):  # the user has stopped servers to see the effect, which is allowed
-            shown.say(f"ended by hand: {', '.join(gone)}; the rest ends now")
+            shown.say(f"{', '.join(gone)} stopped; stopping the remaining servers")
         else:
             steps.stop(demo)
     except (observe.UnseenError, OSError) as wrong:
@@ -82,7 +82,7 @@ def _closing_line(world: "cluster.World", shown: "output.Show", kind: "engine.Ki
 
 def _keep(world: "cluster.World", shown: "output.Show") -> None:
     """Keep the servers running until Ctrl-C."""
-    shown.say("it stays until Ctrl-C; in another terminal:")
+    shown.say("the demo keeps running until you press Ctrl-C; try these commands in another terminal:")
     shown.say(f"  export TIERCAST_CONTEXT_FILE={world.context_file}")
     shown.say("  tiercast status")
     shown.say("  tiercast describe n2")

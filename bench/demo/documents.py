@@ -1,7 +1,7 @@
-"""The revisions of the document that the demo applies, and the expected output of every program under each.
+"""Defines the revisions that the demo applies, and the output that each program must give under each revision.
 
-The first is `examples/two-sites.yaml`; each further one changes a few lines of its text. The expected outputs are
-written by hand; no code under test derives them.
+The first revision is `examples/two-sites.yaml`, and each later one changes a few lines of it. The expected
+outputs are literal values, so that no code under test derives them.
 """
 
 import difflib
@@ -130,8 +130,8 @@ def edited(text: str, edits: Sequence[Edit]) -> str:
         result = text.count(edit.old)
         if result != 1:
             raise errors.UsageError(
-                f"the demo cannot edit the example: {edit.old.strip()!r} stands there {result} times",
-                hint="install the package anew",
+                f"the demo cannot edit the example: {edit.old.strip()!r} occurs {result} times",
+                hint="reinstall Tiercast",
             )
         text = text.replace(edit.old, edit.new)
     return text

@@ -1,7 +1,7 @@
-"""The engine of the demo's store: the built-in one, or a private etcd of one or three members that ends with the
-demo.
+"""Selects the demo's storage backend: the built-in store, or a private etcd with one or three members.
 
-Law: an existing etcd is never used; the demo's has its own addresses and directory.
+The demo never uses an existing etcd. Its own etcd has separate addresses and its own directory, and stops with
+the demo.
 """
 
 import enum
@@ -43,7 +43,7 @@ def check(kind: Kind) -> None:
     """Raises `NotFoundError` where there is no etcd to start."""
     if _MEMBERS[kind] and shutil.which("etcd") is None:
         raise errors.NotFoundError(
-            "there is no etcd on this machine", hint="on Debian: apt-get install etcd-server"
+            "etcd is not installed on this machine", hint="on Debian: apt-get install etcd-server"
         )
 
 
@@ -62,7 +62,7 @@ def start(world: demo_cluster.World, kind: Kind) -> None:
         return
     cluster = ",".join(f"{name}=http://{host}:{PEER_PORT}" for name, host in members)
     result = shutil.which("etcd")
-    assert result is not None, "checked before anything was started"
+    assert result is not None, "nothing has been started"
     for name, host in members:
         client, peer = f"http://{host}:{CLIENT_PORT}", f"http://{host}:{PEER_PORT}"
         world.launch(

@@ -1,4 +1,4 @@
-"""The example files, in a wheel and in a checkout, and `tiercast example`, which prints them."""
+"""Locates the example files in a wheel or a checkout, and defines `tiercast example`, which prints them."""
 
 import pathlib
 
@@ -47,7 +47,7 @@ def example(name: str | None) -> None:
     file = files.get(name.removesuffix(".yaml").removesuffix(".json"))
     if file is None:
         raise errors.UsageError(
-            f"no such example (got {name[:80]!r}, have {', '.join(files)})",
+            f"unknown example {name[:80]!r}; the examples are {', '.join(files)}",
             hint=findings.near(name[:80], list(files), "tiercast example"),
         )
     click.echo(file.read_text(encoding="utf-8"), nl=False)

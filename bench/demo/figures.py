@@ -1,4 +1,4 @@
-"""Measures the memory of the processes, the convergence time, and the start of the command."""
+"""Measures the memory of the demo's processes, the convergence time and the start-up time of the command line."""
 
 import re
 
@@ -16,12 +16,12 @@ def show(position: story.Story) -> None:
     greeter = documents.CORRECTED.programs["greetc2"]
     server = addresses.PLACES[greeter.server]
     processes = {
-        f"ServerShell of {server.name}": (server.address, limits.PORT_SHELL),
-        f"worker node of {server.name} with one greeter": observe.endpoint(greeter),
-        "node with MIC": addresses.MIC,
-        "node with WS, DC and IC": addresses.WS,
+        f"server agent of {server.name}": (server.address, limits.PORT_SHELL),
+        f"worker process of {server.name} with one greeter": observe.endpoint(greeter),
+        "worker process with the coordinator": addresses.MIC,
+        "worker process with the ws, dc and ic roles": addresses.WS,
     }
-    with position.show.step("what it costs"):
+    with position.show.step("measure memory use and speed"):
         held = observe.holders(processes.values())
         for name, endpoint in processes.items():
             resident = observe.resident_kib(held[endpoint].pid) / 1024
@@ -29,8 +29,8 @@ def show(position: story.Story) -> None:
         starts = sorted(position.run("version").took_s for _ in range(STARTS))
         took = sorted(_converged_ms(position))
         position.show.seen(
-            f"apply to convergence, store in {engine.title(position.engine)}: {took[len(took) // 2]} ms "
-            f"(median of {CHANGES} hot changes; {took[0]} to {took[-1]} ms)"
+            f"time from apply to convergence with the {engine.title(position.engine)} store: {took[len(took) // 2]} ms "
+            f"(median of {CHANGES} in-place changes; {took[0]} to {took[-1]} ms)"
         )
         position.show.seen(
             f"`tiercast version`: {starts[len(starts) // 2] * 1000:.0f} ms (median of {STARTS})"
@@ -48,7 +48,9 @@ def _converged_ms(position: story.Story) -> list[int]:
         closing = story.converged(position.world.run(*position.apply_words(edition, "all")))
         took = _CONVERGED.search(closing)
         if took is None:
-            raise observe.UnseenError(f"the closing line was to say how long it took (got {closing!r})")
+            raise observe.UnseenError(
+                f"expected a duration in the last line of apply, but it was {closing!r}"
+            )
         result.append(int(took[1]))
         greeting = new
     return result

@@ -1,7 +1,7 @@
-"""Observes running programs: their output on their own ports, and the process that holds a port.
+"""Observes running programs from outside: what they serve on their ports, and which process holds a port.
 
-Law: nothing here uses Tiercast; a program is asked by its own protocol, the kernel by /proc. Each check is made once,
-without retries, so that a wrong `ready` is noticed.
+Nothing here uses Tiercast. Programs are queried with their own protocols, and the kernel through /proc. Each
+check runs once, without retries, so that a premature `ready` is detected.
 """
 
 import contextlib
@@ -151,9 +151,9 @@ def seen(programs: documents.Programs, revision: int) -> Mapping[str, Process]:
         try:
             text = answer(program)
         except OSError as wrong:
-            raise UnseenError(f"{where} does not answer: {redaction.reason(wrong)}") from wrong
+            raise UnseenError(f"{where} does not respond: {redaction.reason(wrong)}") from wrong
         if text != expected:
-            raise UnseenError(f"{where} answers something else (got {text!r}, have {expected!r})")
+            raise UnseenError(f"{where} responded with {text!r} instead of {expected!r}")
     held = holders(endpoint(program) for program in programs.values())
     return {role: held[endpoint(program)] for role, program in programs.items()}
 

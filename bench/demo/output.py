@@ -45,6 +45,6 @@ class Show:
             except OSError:
                 continue
             if lines:
-                self.say(f"--- the end of {file}")
+                self.say(f"--- last lines of {file}")
                 for line in lines[-TAIL_LINES:]:
                     self.say(f"    {line[:LINE_CHARACTERS]}")

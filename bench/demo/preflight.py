@@ -1,4 +1,4 @@
-"""Checks before the start that the demo can run here, and reports all obstacles at once."""
+"""Checks that the demo can run on this machine, and reports all obstacles together."""
 
 import pathlib
 import socket
@@ -57,6 +57,8 @@ def _owner(process: observe.Process | None) -> str:
 
 def _hint(held: dict[observe.Endpoint, observe.Process]) -> str:
     if not held:
-        return "see who holds them with `ss -lntp`"
+        return "find the processes that use these ports with `ss -lntp`"
     pids = " ".join(str(pid) for pid in sorted({process.pid for process in held.values()}))
-    return f"is another demo running? if one was killed, its processes are left: kill -9 {pids}"
+    return (
+        f"check whether another demo is running; if one was killed, remove its processes with: kill -9 {pids}"
+    )

@@ -17,9 +17,9 @@ def fate(
     if (old.server, old.port) == (new.server, new.port):
         return _stayed(role, before, now, changed=old != new)
     if now == before:
-        raise UnseenError(f"{role} was to restart (still pid {before.pid})")
+        raise UnseenError(f"{role} should have restarted, but still has pid {before.pid}")
     if observe.answers(observe.endpoint(old)):
-        raise UnseenError(f"{role} still answers where it was ({old.server}:{old.port})")
+        raise UnseenError(f"{role} still responds at its old address ({old.server}:{old.port})")
     if old.server != new.server:
         return f"{role} moved from {old.server} to {new.server}, pid {before.pid} -> {now.pid}"
     return f"{role} restarted for port {old.port} -> {new.port}, pid {before.pid} -> {now.pid}"
@@ -27,5 +27,7 @@ def fate(
 
 def _stayed(role: str, before: observe.Process, now: observe.Process, *, changed: bool) -> str:
     if now != before:
-        raise UnseenError(f"{role} was not to restart (got pid {now.pid}, had {before.pid})")
-    return f"{role} changed hot, still pid {now.pid}" if changed else ""
+        raise UnseenError(
+            f"{role} should not have restarted, but its pid changed from {before.pid} to {now.pid}"
+        )
+    return f"{role} was reloaded in place and still has pid {now.pid}" if changed else ""

@@ -18,7 +18,7 @@ def begin(position: story.Story) -> None:
     first = addresses.FIRST
     lines = engine.words(position.engine)
     with position.show.step(
-        f"one server, {first.name}: `server init{''.join(f' {item}' for item in lines)}`, `server run`"
+        f"create the first server, {first.name}: `server init{''.join(f' {item}' for item in lines)}`, `server run`"
     ):
         engine.start(position.world, position.engine)
         position.until(lambda: engine.leads(position.engine), "etcd has a leader")
@@ -29,20 +29,24 @@ def begin(position: story.Story) -> None:
         position.until(lambda: _status(position), "the API answers")
         position.hold(addresses.MIC)
         position.show.seen(
-            f"revision {documents.BASIC} is the basic document of init: mic, dc and ws on {first.name}",
-            f"MIC is pid {position.fixed[addresses.MIC].pid}, WS is pid {observe.holder(addresses.WS).pid}",
+            f"revision {documents.BASIC} is the initial document, with the roles mic, dc and ws on {first.name}",
+            f"the coordinator has pid {position.fixed[addresses.MIC].pid}, the web role has pid {observe.holder(addresses.WS).pid}",
         )
 
 
 def join(position: story.Story) -> None:
     """Join the other servers, each by its own join line; MIC parks them."""
-    with position.show.step(f"five more, {' '.join(OTHERS)}: `token create`, `server join`, `server run`"):
+    with position.show.step(
+        f"join five more servers, {' '.join(OTHERS)}: `token create`, `server join`, `server run`"
+    ):
         asking = [(name, _joining(position, name)) for name in OTHERS]
         for name, (running, words, begun) in asking:
             story.good(position.world.ended(running, words, begun))
             position.world.start(name)
         position.until(lambda: _parked(position) == OTHERS, "all five are parked")
-        position.show.seen("no revision names them: all five wait at MIC, parked")
+        position.show.seen(
+            "all five are connected and unassigned (parked), because the document does not list them yet"
+        )
 
 
 def _joining(position: story.Story, name: str) -> "tuple[subprocess.Popen[str], tuple[str, ...], float]":
@@ -77,23 +81,23 @@ def example(position: story.Story) -> None:
         position.held()
         pids = [process.pid for process in web.seen if isinstance(process, observe.Process)]
         if len(pids) != 2:
-            raise UnseenError(f"WS was to restart once (got pids {pids})")
+            raise UnseenError(f"the web role should have restarted once, but had the pids {pids}")
         # A client that was delayed while WS was unavailable reports nothing about it.
-        client = "reconnected and went on waiting" if "retrying" in ran.talk else "waited and noticed nothing"
+        client = "reconnected and kept waiting" if "retrying" in ran.talk else "was not affected"
         position.hold(
             addresses.WS, *((server.address, limits.PORT_SHELL) for server in addresses.PLACES.values())
         )
         position.show.seen(
             closing,
-            f"MIC did not restart, still pid {position.fixed[addresses.MIC].pid}",
-            f"WS restarted once, pid {pids[0]} -> {pids[1]}; the client {client}",
+            f"the coordinator did not restart and still has pid {position.fixed[addresses.MIC].pid}",
+            f"the web role restarted once, pid {pids[0]} -> {pids[1]}; the client {client}",
             *_changed_lines(edition),
         )
 
 
 def _changed_lines(edition: documents.Edition) -> list[str]:
     return [
-        f"{role} on {program.server}, port {program.port}, says {program.answer(role, edition.revision)!r}"
+        f"{role} on {program.server}, port {program.port}, serves {program.answer(role, edition.revision)!r}"
         for role, program in edition.programs.items()
     ]
 
@@ -102,7 +106,7 @@ def change(position: story.Story) -> None:
     """Hot change, restart, move and start in one revision, and no other effect."""
     edition = documents.CHANGE
     with position.show.step(
-        f"revision {edition.revision}: some roles change hot, one restarts, one moves, one is new"
+        f"apply revision {edition.revision}: some roles reload in place, one restarts, one moves, and one is new"
     ):
         position.show.seen(*position.edit(edition))
         plan = position.run("plan", str(position.file(edition))).out.strip().splitlines()
@@ -117,34 +121,40 @@ def change(position: story.Story) -> None:
         position.held()
         kept = lines.count("")
         position.show.seen(
-            closing, *filter(None, lines), f"{kept} roles, MIC, WS and every ServerShell kept their pids"
+            closing,
+            *filter(None, lines),
+            f"{kept} roles, the coordinator, the web role and all server agents kept their pids",
         )
 
 
 def cut(position: story.Story) -> None:
     """Kill all processes of one site."""
-    with position.show.step("north loses its power: every process of its servers is killed"):
+    with position.show.step("simulate a power cut at the site north: kill every process of its servers"):
         killed = position.world.cut_power(NORTH)
         for role, program in position.programs.items():
             if story.is_north(program) and observe.answers(observe.endpoint(program)):
-                raise UnseenError(f"{role} still answers")
+                raise UnseenError(f"{role} still responds")
         for server in addresses.of_site(story.NORTH):
             del position.fixed[server.address, limits.PORT_SHELL]
-        position.show.seen(f"{killed} processes killed; nothing of north answers")
+        position.show.seen(f"killed {killed} processes; nothing at north responds")
 
 
 def without_north(position: story.Story) -> None:
     """Apply a revision without that site."""
     edition = documents.WITHOUT_NORTH
-    with position.show.step(f"revision {edition.revision} while north is away: `apply --wait reachable`"):
+    with position.show.step(
+        f"apply revision {edition.revision} while north is offline: `apply --wait reachable`"
+    ):
         position.show.seen(*position.edit(edition))
         ran = position.run(*position.apply_words(edition, "reachable"))
         if not ran.last.startswith("reached: ") or not all(name in ran.last for name in NORTH):
-            raise UnseenError(f"`reached` was to name {', '.join(NORTH)} as absent (got {ran.last!r})")
+            raise UnseenError(
+                f"apply should have reported {', '.join(NORTH)} as offline, but printed {ran.last!r}"
+            )
         before = position.see(edition, central=True)
         position.kept({role: before[role] for role in position.processes})
         position.held()
-        position.show.seen(ran.last, "every program of central runs it, none restarted")
+        position.show.seen(ran.last, "every program at central runs the new revision, and none restarted")
 
 
 def come_back(position: story.Story) -> None:
@@ -152,13 +162,15 @@ def come_back(position: story.Story) -> None:
     edition = documents.CORRECTED
     missed = documents.WITHOUT_NORTH.revision
     with position.show.step(
-        f"revision {edition.revision}; then the power of north comes back, two revisions behind"
+        f"apply revision {edition.revision}, then power north back on, two revisions behind"
     ):
         position.show.seen(*position.edit(edition))
         begun, words = time.monotonic(), position.apply_words(edition, "all")
         waiting = position.world.begin(*words)
-        position.until(lambda: _central_runs(edition), "central runs it")
-        position.show.seen("every program of central runs it; `apply --wait all` waits for north")
+        position.until(lambda: _central_runs(edition), "central runs the new revision")
+        position.show.seen(
+            "every program at central runs the new revision; `apply --wait all` is waiting for north"
+        )
         back = time.monotonic()
         address, port = observe.endpoint(edition.programs["greetn1"])
         with observe.Watch(lambda: observe.line(address, port)) as watched:
@@ -168,14 +180,14 @@ def come_back(position: story.Story) -> None:
         took_s = time.monotonic() - back
         text = ", then ".join(repr(line) for line in watched.seen)
         if any(f"revision {missed}" in str(line) for line in watched.seen):
-            raise UnseenError(f"north was to catch up in one step (greetn1 said {text})")
+            raise UnseenError(f"north should have caught up in one step, but greetn1 served {text}")
         before = position.see(edition)
         position.kept({role: process for role, process in before.items() if role in position.processes})
         position.held()
         position.show.seen(
-            f"all of north runs revision {edition.revision} {took_s:.1f} s after its power came back",
-            f"greetn1 said {text}; nothing ever ran revision {missed} there",
-            "nothing of central restarted",
+            f"all of north runs revision {edition.revision}, {took_s:.1f} s after power was restored",
+            f"greetn1 served {text}; north skipped revision {missed}",
+            "nothing at central restarted",
         )
 
 
@@ -190,7 +202,9 @@ def _central_runs(edition: documents.Edition) -> bool:
 
 def stop(position: story.Story) -> None:
     """Stop all servers in order."""
-    with position.show.step("`server stop` on all six: nodes end first, then their ServerShells"):
+    with position.show.step(
+        "run `server stop` on all six servers: the worker processes stop first, then the server agents"
+    ):
         request = [
             ("server", "stop", "--dir", str(position.world.directory(name))) for name in addresses.PLACES
         ]
@@ -201,8 +215,10 @@ def stop(position: story.Story) -> None:
         position.world.end_beside()
         left = cleanup.belonging(position.world.root)
         if left or any(statuses.values()):
-            raise UnseenError(f"all was to end in order (got exit statuses {statuses}, left {left})")
-        position.show.seen("every ServerShell has ended with status 0, no process is left")
+            raise UnseenError(
+                f"the servers did not stop cleanly (exit codes {statuses}, remaining processes {left})"
+            )
+        position.show.seen("every server agent exited with code 0, and no process is left")
 
 
 STEPS = (begin, join, example, change, cut, without_north, come_back)

@@ -1,7 +1,7 @@
-"""The state of one demo run: the present document, the observed processes, and the checks that all steps share.
+"""Holds the state of one demo run, and the checks that all steps share.
 
-Changes are observed at the running programs (`observe`), never through `status`; the command line is asked only for
-what it alone knows: parked and absent servers, and the convergence of a rollout.
+Changes are verified at the running programs (`observe`), never through `status`. The command line is used only
+for what nothing else knows: unassigned and offline servers, and whether a rollout has converged.
 """
 
 import pathlib
@@ -68,7 +68,9 @@ class Story:
         for role, process in before.items():
             now = self.processes[role]
             if now != process:
-                raise UnseenError(f"{role} was not to restart (got pid {now.pid}, had {process.pid})")
+                raise UnseenError(
+                    f"{role} should not have restarted, but its pid changed from {process.pid} to {now.pid}"
+                )
 
     def hold(self, *endpoints: observe.Endpoint) -> None:
         """Record the processes that hold these ports; they must not change from here on."""
@@ -81,7 +83,9 @@ class Story:
             now = observe.holder(endpoint)
             if now != process:
                 where = f"{endpoint[0]}:{endpoint[1]}"
-                raise UnseenError(f"{where} was not to restart (got pid {now.pid}, had {process.pid})")
+                raise UnseenError(
+                    f"{where} should not have restarted, but its pid changed from {process.pid} to {now.pid}"
+                )
 
     # --- the command line -----------------------------------------------------------------------------------------
 
@@ -94,9 +98,9 @@ class Story:
         until = time.monotonic() + READY_S
         while not condition():
             if fallen := self.world.fallen():
-                raise UnseenError(f"the ServerShell of {', '.join(fallen)} has ended by itself")
+                raise UnseenError(f"the server agent of {', '.join(fallen)} exited unexpectedly")
             if time.monotonic() > until:
-                raise UnseenError(f"{what}: not within {READY_S:g} s")
+                raise UnseenError(f"timed out after {READY_S:g} s while waiting until {what}")
             time.sleep(LOOK_S)
 
 
@@ -104,14 +108,14 @@ def good(ran: cluster.Ran) -> cluster.Ran:
     """Raises `UnseenError` where the command failed."""
     if ran.code:
         text = f"{ran.out}\n{ran.talk}".strip()
-        raise UnseenError(f"`tiercast {' '.join(ran.words)}` exits with {ran.code}: {text}")
+        raise UnseenError(f"`tiercast {' '.join(ran.words)}` failed with exit code {ran.code}: {text}")
     return ran
 
 
 def converged(ran: cluster.Ran) -> str:
     """The closing line of an apply that converged on all servers. Raises `UnseenError`."""
     if not good(ran).last.startswith("converged: "):
-        raise UnseenError(f"`converged` was to be its last line (got {ran.last!r})")
+        raise UnseenError(f"expected `converged` in the last line, but it was {ran.last!r}")
     return ran.last
 
 

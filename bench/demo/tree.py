@@ -1,6 +1,7 @@
-"""Prints the tree of subscriptions with revision and time at every level, from the logs of the processes.
+"""Prints the tree of servers with the time at which each tier received a revision, taken from the processes'
+logs.
 
-Times count from the moment at which MIC issued the revision; all processes use the same clock.
+Times are relative to the moment at which the coordinator issued the revision. All processes use the same clock.
 """
 
 import datetime as dt
@@ -25,7 +26,7 @@ class Moment(msgspec.Struct, frozen=True):
 def show(position: story.Story, revision: int) -> None:
     """Print the tree. Raises `UnseenError` where a level never reported the revision."""
     issued = _issued(position, revision)
-    with position.show.step(f"the tree: revision {revision}, and when each tier had it"):
+    with position.show.step(f"show when each tier received revision {revision}"):
         position.show.seen(f"MIC {addresses.FIRST.name:<34} r{revision} issued   {_clock(issued)}")
         for site in dict.fromkeys(server.site for server in addresses.PLACES.values()):
             position.show.seen(*_site(position.world, site, revision, issued))
@@ -51,7 +52,7 @@ def _ic(world: cluster.World, servers: tuple[addresses.Place, ...], revision: in
     logs = [log for server in servers for log in (world.directory(server.name) / "logs").glob("*ic*@*.log")]
     lines = [moment for moment in _moments(logs, revision) if moment.event in ("mirrored", "node acks")]
     if not lines:
-        raise observe.UnseenError(f"no IC wrote that it has revision {revision}")
+        raise observe.UnseenError(f"no site relay logged revision {revision}")
     return min(moment.wall_s for moment in lines)
 
 

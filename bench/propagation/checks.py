@@ -41,8 +41,8 @@ def _descriptors(needed: int) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY and hard < needed:
         raise errors.UsageError(
-            f"too few descriptors (got {hard}, need {needed} in one process)",
-            hint=f"`ulimit -n {needed}` as root, or take fewer --servers",
+            f"the open-file limit is too low: {hard} (one process needs {needed})",
+            hint=f"run `ulimit -n {needed}` as root, or reduce --servers",
         )
     if soft != resource.RLIM_INFINITY and soft < hard:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
@@ -53,8 +53,8 @@ def _ports(needed: int) -> None:
     free = last - first + 1 - len(_held(first, last))
     if free < needed:
         raise errors.UsageError(
-            f"too few free ports for so many connections (got {free} of {first}..{last}, need {needed})",
-            hint="widen net.ipv4.ip_local_port_range, end what holds them, or take fewer --servers",
+            f"too few free ports: {free} in the range {first}..{last} (the connections need {needed})",
+            hint="widen net.ipv4.ip_local_port_range, stop the processes that use the ports, or reduce --servers",
         )
 
 
@@ -88,6 +88,6 @@ def _memory(needed_bytes: int) -> None:
     free_bytes = min(int(lines["MemAvailable"].split()[0]) * 1024, _left_bytes(CGROUP))
     if free_bytes < needed_bytes:
         raise errors.UsageError(
-            f"too little memory (got {int(free_bytes) >> 20} MiB, need about {needed_bytes >> 20} MiB)",
-            hint="take fewer --servers or a smaller --document-size",
+            f"not enough memory: {int(free_bytes) >> 20} MiB available (about {needed_bytes >> 20} MiB needed)",
+            hint="reduce --servers or --document-size",
         )

@@ -30,11 +30,11 @@ class Size(click.ParamType[int]):
         match = _SIZE.fullmatch(str(value).strip())
         unit = None if match is None else _UNITS.get(match[2].upper())
         if match is None or unit is None:
-            self.fail(f"not a size (got {value!r}, have forms like 1024, 64KiB, 1MiB)", param, ctx)
+            self.fail(f"invalid size {value!r}; use a form such as 1024, 64KiB or 1MiB", param, ctx)
         result = int(match[1]) * unit
         if not workload.SIZE_BYTES_MIN <= result <= limits.DOCUMENT_BYTES:
             self.fail(
-                f"out of bounds (got {result}, have {workload.SIZE_BYTES_MIN}..{limits.DOCUMENT_BYTES})",
+                f"the size {result} is out of range ({workload.SIZE_BYTES_MIN} to {limits.DOCUMENT_BYTES} bytes)",
                 param,
                 ctx,
             )
@@ -53,14 +53,14 @@ class Size(click.ParamType[int]):
     type=click.IntRange(1, 90),
     default=20,
     show_default=True,
-    help="Of each system and change.",
+    help="The number of revisions for each system and kind of change.",
 )
 @click.option(
     "--rounds",
     type=click.IntRange(1, 20),
     default=run.ROUNDS,
     show_default=True,
-    help="In which every system stands up anew, in an order that turns.",
+    help="The number of rounds. Each round restarts every system, in a rotating order.",
 )
 @click.option(
     "--mode",
@@ -70,20 +70,25 @@ class Size(click.ParamType[int]):
     help="lean: minimal agents; full: agents verify signatures and write ledgers.",
 )
 @click.option(
-    "--peers", default="none", show_default=True, help=f"none, all, or of {', '.join(systems.PEERS)}."
+    "--peers",
+    default="none",
+    show_default=True,
+    help=f"The systems to compare with: none, all, or some of {', '.join(systems.PEERS)}.",
 )
-@click.option("--tls", is_flag=True, help="Our own hops over mutual TLS; peers stay plain.")
-@click.option("--also-tls", is_flag=True, help="Our own hops plain and over mutual TLS, in each round.")
+@click.option("--tls", is_flag=True, help="Run Tiercast with mutual TLS. The other systems use plain TCP.")
+@click.option("--also-tls", is_flag=True, help="Run Tiercast both with and without mutual TLS in each round.")
 @click.option(
     "--processes",
     type=click.IntRange(1, 64),
     default=None,
-    help="That agents are packed into (default: cores).",
+    help="The number of processes that host the agents (default: one per core).",
 )
 @click.option("--dir", "directory", type=click.Path(path_type=pathlib.Path, exists=True, file_okay=False), default=None,
-              help="Where stores and ledgers stand meanwhile (default: the temporary directory).")  # fmt: skip
-@click.option("--html", "page", type=report.MADE, help="Write a page with plots that needs nothing else.")
-@click.option("--png", "picture", type=report.MADE, help="Write a picture (needs tiercast[bench]).")
+              help="The directory for temporary stores and caches (default: the system's temporary directory).")  # fmt: skip
+@click.option("--html", "page", type=report.MADE, help="Write a self-contained HTML page with plots.")
+@click.option(
+    "--png", "picture", type=report.MADE, help="Write the plots as a PNG file (needs tiercast[bench])."
+)
 @printing.output("table", "json")
 def propagation(
     form: str,
@@ -118,8 +123,8 @@ def propagation(
     chosen = run.systems_of(peers, systems.PEERS)
     if wish.mode == roster.FULL and len(chosen) > 1:
         raise errors.UsageError(
-            "peers do not verify and keep as agents of mode full do",
-            hint="leave --peers out, or take --mode lean",
+            "--mode full cannot be compared with other systems, because their clients do not verify and store revisions",
+            hint="omit --peers, or use --mode lean",
         )
     report.check((page, picture))
     check(wish, chosen)
@@ -132,8 +137,8 @@ def check_sites(servers: int, sites: int) -> None:
     """Raises `UsageError`."""
     if servers < sites:
         raise errors.UsageError(
-            f"a site without a server is no site (got {servers} servers, {sites} sites)",
-            hint="take fewer sites, or more servers",
+            f"every site needs a server, but there are {servers} servers for {sites} sites",
+            hint="use fewer sites or more servers",
         )
 
 

@@ -1,6 +1,5 @@
-"""Measures the delay of an event loop: how long a small task waits while the loop is busy.
-
-Law: it wakes a hundred times a second and does nothing else, and runs only on request.
+"""Measures how long a small task has to wait while an event loop is busy. The task wakes 100 times per second and
+runs only on request.
 """
 
 import asyncio

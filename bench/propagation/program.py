@@ -1,8 +1,8 @@
-"""Main loop of the benchmark's programs: reads one JSON object a line from stdin, answers each with one, and ends
-with its stdin.
+"""The main loop of the benchmark's child processes, which read JSON lines from standard input and respond to each
+in order.
 
-The parent can thus end it without its pid, and a killed benchmark leaves no process behind. Law: every question is
-answered once, in order; an exception ends the program and is its last output.
+A child exits when its standard input closes, so a killed benchmark leaves no process behind. An exception ends
+the child and is its last output.
 """
 
 import asyncio
@@ -78,7 +78,7 @@ def check_loops(wanted: Iterable[str]) -> None:
     """Raises `UsageError` where uvloop is requested and missing."""
     if "uvloop" in wanted and importlib.util.find_spec("uvloop") is None:
         raise errors.UsageError(
-            "uvloop is not installed", hint="install tiercast[speed], or take --loop asyncio"
+            "uvloop is not installed", hint="install tiercast[speed], or use --loop asyncio"
         )
 
 

@@ -1,6 +1,7 @@
-"""Starts and controls the programs of a benchmark: questions, CPU and memory, end.
+"""Starts the benchmark's child processes, sends them requests, measures their CPU and memory, and stops them.
 
-Law: no program outlives this process: each ends with its stdin, and the kernel ends those that do not read theirs.
+No child outlives this process: each exits when its standard input closes, and the kernel kills those that do not
+read it.
 """
 
 import asyncio

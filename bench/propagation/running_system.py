@@ -1,7 +1,7 @@
-"""A running system: its processes by role, and the measurement of one revision on it. The same for every system.
+"""Holds the processes of one system under test, and measures one revision on it in the same way for every system.
 
-Law: a revision counts only if the publisher has every ack and every client the bytes with the right digest; otherwise
-the run ends with an error and without a figure.
+A revision counts only if the publisher has received every ack and every client has received the bytes with the
+right digest. Otherwise the run fails without a figure.
 """
 
 import asyncio
@@ -138,7 +138,7 @@ class Stand:
         received = sum(report["received"] for report in reports)
         if answer["acks"] != agents or received != agents:
             raise programs.FailedError(
-                f"a revision did not reach all agents (got {answer['acks']} acks and {received} bodies, have {agents})"
+                f"a revision did not reach all {agents} agents: {answer['acks']} sent an ack, and {received} received the document"
             )
         last = max(report["last"] for report in reports)
         moved = self._flows(flows, await self._traffic())

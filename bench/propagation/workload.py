@@ -154,9 +154,7 @@ def _filled_up(document: model.Document, filling: str, size_bytes: int) -> bytes
     missing = size_bytes - len(_with_filling(document, ""))
     if missing < 0:
         least = size_bytes - missing
-        raise programs.FailedError(
-            f"a document cannot be as small as that (got {size_bytes}, need {least} bytes)"
-        )
+        raise programs.FailedError(f"the document size {size_bytes} is too small (minimum {least} bytes)")
     return _with_filling(document, filling[:missing])
 
 

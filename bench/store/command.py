@@ -26,7 +26,7 @@ QUESTIONS = ("puts", "failover", "pause", "memory")
 @click.option(
     "--directory",
     type=click.Path(path_type=pathlib.Path, file_okay=False),
-    help="On the disk to measure; not on tmpfs.",
+    help="A directory on the disk to measure. It must not be on tmpfs.",
 )
 @click.option(
     "--question",
@@ -35,12 +35,22 @@ QUESTIONS = ("puts", "failover", "pause", "memory")
     multiple=True,
     default=("puts",),
     show_default=True,
-    help="puts a second; recovery from killed leaders; pause by a snapshot of 50 MB; memory with 50 MB.",
+    help="What to measure: puts per second, recovery after the leader is killed, the pause caused by a 50 MB snapshot, or memory with 50 MB stored.",
 )
 @click.option(
-    "--seconds", type=click.FloatRange(0.1, 60), default=2.0, show_default=True, help="Of each measurement."
+    "--seconds",
+    type=click.FloatRange(0.1, 60),
+    default=2.0,
+    show_default=True,
+    help="The duration of each measurement.",
 )
-@click.option("--rounds", type=click.IntRange(1, 20), default=5, show_default=True, help="The median counts.")
+@click.option(
+    "--rounds",
+    type=click.IntRange(1, 20),
+    default=5,
+    show_default=True,
+    help="The number of runs; the median is reported.",
+)
 @click.option("--members", type=click.Choice(("1", "3", "both")), default="both", show_default=True)
 @click.option("--kills", type=click.IntRange(1, 1000), default=50, show_default=True, help="Of leaders.")
 @click.option("-o", "--output", type=click.Choice(("table", "json")), default="table", show_default=True)

@@ -92,7 +92,7 @@ class Ours:
     async def close(self) -> None:
         await self._store.close()
         for process in self._processes:
-            assert process.returncode is None, "a member ended by itself; nothing measured with it counts"
+            assert process.returncode is None, "a member exited unexpectedly, so the measurement is invalid"
             process.kill()
             await process.wait()
 

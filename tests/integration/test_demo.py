@@ -104,4 +104,4 @@ def test_a_step_that_fails_shows_the_logs_and_leaves_nothing(temporary: pathlib.
         out, _ = running.communicate(timeout=ENDS_S)
     assert running.returncode == 1, out
     assert "failed: " in out
-    assert "--- the end of " in out
+    assert "--- last lines of " in out

@@ -15,7 +15,9 @@ OURS, THEIRS = "#0b6e4f", "#7d8ca3"
 def check() -> None:
     """Raises `UsageError` where matplotlib is missing."""
     if importlib.util.find_spec("matplotlib") is None:
-        raise errors.UsageError("no PNG without matplotlib", hint="install tiercast[bench], or take --html")
+        raise errors.UsageError(
+            "writing a PNG file requires matplotlib", hint="install tiercast[bench], or use --html"
+        )
 
 
 def save(rows: Sequence[results.Row], path: pathlib.Path, partial: Sequence[str] = ()) -> None:

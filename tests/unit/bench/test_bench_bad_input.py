@@ -41,7 +41,7 @@ def saved(path: pathlib.Path, text: str) -> pathlib.Path:
 def test_too_few_descriptors_are_said_with_the_command_that_helps(monkeypatch: pytest.MonkeyPatch) -> None:
     limited(monkeypatch, 300)
     with pytest.raises(
-        errors.UsageError, match=r"too few descriptors \(got 300, need 356 in one process\)"
+        errors.UsageError, match=r"open-file limit is too low: 300 \(one process needs 356\)"
     ) as told:
         checks.check(NEED)
     assert told.value.hint.startswith("`ulimit -n 356`")
@@ -64,7 +64,7 @@ def test_a_peer_without_tiers_needs_a_descriptor_for_every_agent(monkeypatch: py
         "--document-size",
         "1KiB",
     )
-    assert "got 900, need 1256" in refused(*wide, "--peers", "etcd").message
+    assert "900 (one process needs 1256)" in refused(*wide, "--peers", "etcd").message
 
 
 def test_too_little_memory_is_said_also_where_only_a_container_has_too_little(
@@ -76,7 +76,9 @@ def test_too_little_memory_is_said_also_where_only_a_container_has_too_little(
     monkeypatch.setattr(checks, "CGROUP", tmp_path)
     saved(tmp_path / "memory.max", "104857600\n")
     saved(tmp_path / "memory.current", "52428800\n")
-    with pytest.raises(errors.UsageError, match=r"too little memory \(got 50 MiB, need about 222 MiB\)"):
+    with pytest.raises(
+        errors.UsageError, match=r"not enough memory: 50 MiB available \(about 222 MiB needed\)"
+    ):
         checks.check(NEED)
     saved(tmp_path / "memory.max", "max\n")
     checks.check(NEED)
@@ -91,7 +93,7 @@ def test_ports_that_others_hold_are_not_free(tmp_path: pathlib.Path, monkeypatch
     monkeypatch.setattr(checks, "PORT_RANGE", saved(tmp_path / "range", "40000 40109\n"))
     monkeypatch.setattr(checks, "SOCKETS", (saved(tmp_path / "tcp", "head\n" + rows), tmp_path / "none"))
     with pytest.raises(
-        errors.UsageError, match=r"too few free ports .*\(got 80 of 40000\.\.40109, need 100\)"
+        errors.UsageError, match=r"too few free ports: 80 in the range 40000\.\.40109 .* need 100\)"
     ):
         checks.check(NEED)
 
@@ -109,7 +111,7 @@ def test_a_page_that_cannot_be_written_is_said_before_the_run(tmp_path: pathlib.
 
 def test_growth_of_nothing_and_sites_without_servers_are_refused() -> None:
     nothing = ("growth", "--servers", "none", "--sites", "none", "--document-sizes", "none")
-    assert refused(*nothing).message == "nothing is to grow"
+    assert refused(*nothing).message == "no dimension to vary was selected"
     assert "a site without a server" in refused("growth", "--servers", "5,100", "--sites", "none").message
 
 
@@ -132,7 +134,7 @@ def test_an_interrupted_run_ends_with_a_line_that_says_so(capsys: pytest.Capture
     (line,) = partials(said.out)
     assert said.out.splitlines()[-1] == line
     assert '"have":2,"wanted":9' in line
-    assert "everything that was started is gone" in said.err
+    assert "all benchmark processes were stopped" in said.err
 
 
 def test_a_run_that_fails_shows_what_it_had_and_why_it_has_no_more(

@@ -258,5 +258,5 @@ def test_figures_of_different_machines_are_compared_with_a_word(tmp_path: pathli
     for path, cores in ((was, 2), (now, 64)):
         described = msgspec.json.encode(msgspec.structs.replace(where, cores=cores)).decode()
         path.write_text(described + "\n" + path.read_text())
-    assert "of different machines: here, 2 cores" in run("compare", str(was), str(now)).stderr
+    assert "from different machines: here, 2 cores" in run("compare", str(was), str(now)).stderr
     assert "different" not in run("compare", str(was), str(was)).stderr

@@ -40,7 +40,7 @@ def test_the_revisions_follow_the_basic_document_one_by_one() -> None:
 
 
 def test_an_edit_that_does_not_fit_is_told() -> None:
-    with pytest.raises(errors.UsageError, match="stands there 0 times"):
+    with pytest.raises(errors.UsageError, match="occurs 0 times"):
         documents.edited("a: 1\n", [documents.Edit("b: 1", "b: 2")])
 
 
