@@ -1,13 +1,14 @@
-"""Distributes the configuration over hops. Each hop is a watch: a child mirrors its parent's `/config` prefix, acts
-on it, and writes its ack key back.
+"""Distributes the configuration from tier to tier. Each parent-child connection (a hop) works like a watch: the
+child mirrors its parent's `/config` prefix, acts on it, and writes its ack back.
 
-The contract between a state machine of this package and the driver that runs it:
+The state machines in this package have the following contract with the driver that runs them:
 
-1. The driver calls `handle(input, now)` with one input of `events.Input`; `now` is monotonic seconds. 2. It carries
-out the returned outputs in their order. `Store` is made durable before any later output; then the driver calls
-`handle(Stored(ticket), now)`. 3. It calls `handle(Tick(), now)` no later than `deadline`; earlier calls are harmless.
-4. A state machine never waits, logs, reads a clock, draws a random number or touches a socket. Where jitter is
-needed, it returns the maximum delay, and the driver draws.
+1. The driver calls `handle(input, now)` with one `events.Input`. `now` is in monotonic seconds.
+2. The driver performs the returned outputs in order. It makes a `Store` durable before it performs any later
+   output, and then calls `handle(Stored(ticket), now)`.
+3. The driver calls `handle(Tick(), now)` no later than `deadline`. Earlier calls are harmless.
+4. A state machine never waits, logs, reads a clock, draws a random number or uses a socket. If it needs jitter,
+   it returns the maximum delay, and the driver picks the random value.
 
-Pure by rule (import-linter): of `trust` it imports `trust.signing` alone.
+The package does no I/O. An import-linter rule allows it to import only `trust.signing` from `trust`.
 """

@@ -1,16 +1,22 @@
-"""Who runs what: MIC's picture of all servers against one target, from the rows that relays tell.
+"""Computes the coordinator's view of how far each server has come with the current target, from the rows that
+relays report.
 
-A server is *asked* if the target's document names it, or an older one does and it has not acked `released`. It is
-*reachable* while it has a live link, and, once it had one since the activation, until it has done what was asked (a
-link lost before that is `lost`, after `limits.SILENT_S` of grace, in which a child changes its parent). A link that fell
-silent before the activation and was noticed later counts as none. It is *ready* if
-its greatest ack is what a live link of it tells now, and names this very version and digest at the level wanted. Absent
-servers never block.
+A server is counted in up to three sets:
 
-Laws: an ack for another version or digest never counts; `ready <= reachable <= asked`; rows and link losses in any order
-that keeps each link's own order end in the same picture.
-Sync words are those of docs/reference/glossary.md; counts are kept as rows come in, so that a row costs the same at ten
-servers and at ten thousand.
+- It is *targeted* (`asked`) if the target's document lists it, or if an older document did and the server has not
+  acked `released` yet.
+- It is *reachable* while it is connected. If it has been connected since the activation, it also stays reachable
+  until it has finished. If it disconnects before then, it becomes `lost` after a grace period of
+  `limits.SILENT_S`, which allows for a change of parent. A connection that fell silent before the activation does
+  not count, even if the silence was only noticed afterwards.
+- It is *ready* if its latest ack is reported on an open connection and has exactly the expected version, digest
+  and level.
+
+Offline servers never block a rollout. docs/reference/glossary.md defines the states. The counts are updated as
+rows arrive, so a row costs the same with ten servers as with ten thousand.
+
+Invariants: an ack for another version or digest never counts. `ready <= reachable <= asked` always holds. The
+result does not depend on how the rows and disconnects of different connections are interleaved.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -21,8 +27,8 @@ from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import messages, objects, split_acks
 
 TWOFOLD_S = 3 * limits.SILENT_S
-"""A child that changes its parent has two links until the former parent notices; after this time, they count as two
-machines with one identity.
+"""How long a server may have two connections before they count as two machines with one identity. A child that
+changes its parent has two connections until the previous parent notices.
 """
 
 
@@ -33,14 +39,14 @@ Summary = sync_words.Summary
 Asked = server_facts.Asked
 Seen = server_facts.Seen
 Facts = server_facts.Facts
-# Members of enumerations under names of their own: every row needs them, and Python 3.11 looks up a member by a call.
+# Every row needs these enum members, and looking one up costs a function call in Python 3.11.
 _APPLYING, _CONVERGED = Sync.APPLYING, Sync.CONVERGED
 _READY, _OK = messages.Level.READY, messages.Outcome.OK
 _PROGRESS = (messages.Level.ACCEPTED, messages.Level.APPLIED, _READY)
 
 
 class Convergence:
-    """The state of all servers against one target."""
+    """The state of every server relative to one target."""
 
     def __init__(self) -> None:
         self.facts: dict[names.ServerId, Facts] = {}
@@ -51,24 +57,28 @@ class Convergence:
         self.activated = 0.0
         self.converged_at: float | None = None
         self.index = 0
-        """Rises with every visible change."""
+        """A counter that increases with every visible change."""
         self.excused: frozenset[names.ServerId] = frozenset()
-        """Servers in maintenance: unless converged, they count as absent, whatever becomes of them."""
+        """The servers in maintenance. Unless they have converged, they count as offline whatever their actual
+        state.
+        """
         self._counts: dict[Sync, int] = dict.fromkeys(Sync, 0)
         self._reachable = 0
         self._grace: dict[names.ServerId, float] = {}
-        self._twofold: dict[names.ServerId, float] = {}
-        """Servers with more than one link, and since when."""
-        self._twins: set[names.ServerId] = set()
-        """Those that are two machines with one identity, or of which a relay reports a link that does not exist."""
+        self._duplicate_since: dict[names.ServerId, float] = {}
+        """The servers that have more than one connection, each with the time at which that began."""
+        self._duplicates: set[names.ServerId] = set()
+        """The servers whose duplicate connection persists: two machines share the identity, or a relay reports a
+        connection that does not exist.
+        """
         self._by_link: dict[names.LinkId, dict[names.ServerId, Facts]] = {}
-        """The servers that have this link among theirs."""
+        """For each connection, the servers that are reported as connected through it."""
         self.expected = expected.Expected()
 
     # --- the target ------------------------------------------------------------------------------------------------
 
     def expect(self, target: objects.Target | None) -> None:
-        """Set what the servers run of this target, where that is not the active revision; `activate` follows."""
+        """Set which servers should run a revision other than the target's active one. Call `activate` afterwards."""
         before, self.expected = self.expected, expected.Expected(target)
         asked = ((server, item.site) for server, item in self.asked.items())
         for server in self.expected.changed(before, asked):
@@ -83,32 +93,36 @@ class Convergence:
         request: Mapping[names.ServerId, Asked],
         now: float,
     ) -> None:
-        """Start another target (or the same again, after a restart): the state of every server is computed anew."""
+        """Start tracking a new target, or the same one after a restart, and recompute the state of every server."""
         same = (version, digest) == (self.version, self.digest)
         placing = names.NO_VERSION if self.version == names.NO_VERSION else version
         self.rollout, self.version, self.digest = rollout, version, digest
         if not same:
             self.activated, self.converged_at = now, None
             self._grace.clear()
-        self._ask(request, placing)
+        self._set_targeted(request, placing)
         self._recount(now, anew=not same)
 
     def excuse(self, servers: frozenset[names.ServerId], now: float) -> None:
-        """Begin or end the maintenance of servers. One that is still away when it ends is absent, not lost."""
+        """Set the servers that are in maintenance. A server that is still disconnected afterwards is offline, not
+        lost.
+        """
         if servers == self.excused:
             return
         self.excused = servers
         for server in servers & self.facts.keys():
-            self._forgive(server, self.facts[server])
+            self._clear_obligation(server, self.facts[server])
         self._recount(now)
 
-    def _forgive(self, server: names.ServerId, facts: Facts) -> None:
+    def _clear_obligation(self, server: names.ServerId, facts: Facts) -> None:
         if not facts.links:
             facts.latched = False
             self._grace.pop(server, None)
 
-    def _ask(self, request: Mapping[names.ServerId, Asked], placing: names.Version) -> None:
-        """`placing` is the oldest version that a newly asked server can hold, where that is known."""
+    def _set_targeted(self, request: Mapping[names.ServerId, Asked], placing: names.Version) -> None:
+        """Set the targeted servers. `placing` is the oldest version that a newly targeted server can have, if
+        known.
+        """
         if request == self.asked:
             return
         for server, item in request.items():
@@ -122,9 +136,11 @@ class Convergence:
             facts.asked = self.asked.get(server)
 
     def seen(self, seen: Mapping[names.ServerId, Seen], now: float, wall: float, before: float = 0.0) -> None:
-        """What an earlier MIC committed: the past, never a live link. Who owed it something may still be on the way here.
+        """Load the server states that a previous leader committed. They are history and never count as a
+        connection.
 
-        `before` is the wall second until which that MIC was in office, as far as this is known.
+        A server that had not finished the current rollout gets a grace period to reconnect. `before` is the last
+        wall-clock time at which the previous leader is known to have been active.
         """
         for server, item in seen.items():
             facts = self.facts.setdefault(server, Facts({}))
@@ -138,7 +154,7 @@ class Convergence:
         self._recount(now, keep_since=True)
 
     def remember(self, server: names.ServerId, ack: messages.AckState | None, last: float) -> Seen:
-        """The state of a server to commit, with `ack` as the stored form of its last ack."""
+        """Return the state to commit for a server. `ack` is its last ack, in the form in which acks are stored."""
         facts = self.facts[server]
         owes = server in self.asked and facts.latched and not facts.done and not facts.silent
         owed = self.rollout if owes else names.RolloutId("")
@@ -147,9 +163,7 @@ class Convergence:
     # --- reports ---------------------------------------------------------------------------------------------------
 
     def row(self, link: names.LinkId, row: messages.Row, now: float) -> None:
-        """Take the state of one server, as the relay behind `link` reports it (or its own, where it is linked
-        directly).
-        """
+        """Record the state of one server, as reported on `link` by its relay or by the server itself."""
         server, ack = row.server, row.ack
         facts = self.facts.get(server)
         if facts is None:
@@ -161,18 +175,20 @@ class Convergence:
             if link not in facts.links:
                 self._by_link.setdefault(link, {})[server] = facts
                 if facts.links:
-                    self._twofold.setdefault(server, now)
+                    self._duplicate_since.setdefault(server, now)
             facts.links[link] = None if ack is None else ack.epoch
         elif link in facts.links:
             del facts.links[link]
             self._by_link.get(link, {}).pop(server, None)
-            self._untwin(server, facts)
-            self._lost(facts, now, now - limits.SILENT_S)  # its IC waits so long before it says this
+            self._clear_duplicate(server, facts)
+            self._lost(
+                facts, now, now - limits.SILENT_S
+            )  # the relay waits this long before it reports a disconnect
         facts.remark, facts.refused = (row.remark, "") if row.linked else ("", row.remark)
-        self._judge(server, facts, now)
+        self._evaluate(server, facts, now)
 
     def rows(self, link: names.LinkId, full: bool, rows: Iterable[messages.Row], now: float) -> None:
-        """Take the rows of a roll-up; a full one replaces every link that this relay reported."""
+        """Record the rows of a roll-up. A full roll-up replaces everything that this relay reported as connected."""
         listed = tuple(rows)
         if full:
             kept = {row.server for row in listed}
@@ -182,12 +198,14 @@ class Convergence:
             self.row(link, row, now)
 
     def group(self, link: names.LinkId, group: messages.Group, now: float) -> Sequence[messages.Row]:
-        """Take the acks of those servers that were applying the revision, and still do or run it now; returns the rows
-        of the others, for `rows`. Law: the picture is the one that `row` makes of them.
+        """Record a group of acks on a fast path, and return the rows that the caller must pass to `rows` instead.
+
+        The fast path covers servers that were applying the revision and are still applying it or are now ready.
+        Its result is the same as that of calling `row` for each server.
         """
         shared, version, linked = group.shared, self.version, self._by_link.get(link, {})
-        right = (shared.version, shared.digest, shared.outcome) == (version, self.digest, _OK)
-        if self.expected or not right or shared.level not in _PROGRESS:
+        is_expected = (shared.version, shared.digest, shared.outcome) == (version, self.digest, _OK)
+        if self.expected or not is_expected or shared.level not in _PROGRESS:
             return split_acks.rows([group])
         others, ready = list[messages.Row](), shared.level is _READY
         acks = split_acks.states(shared, group.own)
@@ -216,12 +234,13 @@ class Convergence:
             self._counts[_APPLYING] -= servers
             self._counts[_CONVERGED] += servers
             self.index += servers - 1
-            self._touched(now)
+            self._mark_changed(now)
 
     def link_down(self, link: names.LinkId, now: float, heard: float | None = None) -> None:
-        """A relay or a directly linked server is gone, and with it every link that it held.
+        """Record that a relay or a directly connected server has disconnected, along with every server behind it.
 
-        `heard`: when it was heard last, where it has fallen silent; a link that was closed was alive until now.
+        If the peer fell silent, `heard` is the time of its last message. Otherwise the peer counts as alive until
+        now.
         """
         for server in list(self._by_link.get(link, {})):
             self._unlink(link, server, now, now if heard is None else heard)
@@ -231,46 +250,48 @@ class Convergence:
         facts = self.facts[server]
         facts.links.pop(link, None)
         self._by_link[link].pop(server, None)
-        self._untwin(server, facts)
+        self._clear_duplicate(server, facts)
         self._lost(facts, heard, heard)
-        self._judge(server, facts, now)
+        self._evaluate(server, facts, now)
 
     def _lost(self, facts: Facts, heard: float, ended: float) -> None:
-        """A link is gone: `heard` is when it told something last, `ended` the earliest moment at which it may have ended."""
+        """Record a disconnect. `heard` is the time of the last message, and `ended` the earliest possible time of
+        the disconnect.
+        """
         if not facts.links:
-            taken = facts.ack is not None and facts.ack.version == self.version
-            facts.since, facts.silent = heard, ended < self.activated and not taken
+            has_version = facts.ack is not None and facts.ack.version == self.version
+            facts.since, facts.silent = heard, ended < self.activated and not has_version
 
-    def _untwin(self, server: names.ServerId, facts: Facts) -> None:
+    def _clear_duplicate(self, server: names.ServerId, facts: Facts) -> None:
         if len(facts.links) < 2:
-            self._twofold.pop(server, None)
-            self._twins.discard(server)
+            self._duplicate_since.pop(server, None)
+            self._duplicates.discard(server)
 
     def tick(self, now: float) -> None:
-        """End grace periods, and report servers that have had two links for too long."""
-        for server, since in self._twofold.items():
-            if now - since > TWOFOLD_S and server not in self._twins:
-                self._twins.add(server)
+        """Expire grace periods, and flag the servers that have had two connections for too long."""
+        for server, since in self._duplicate_since.items():
+            if now - since > TWOFOLD_S and server not in self._duplicates:
+                self._duplicates.add(server)
                 self.index += 1
         for server in [s for s, until in self._grace.items() if until <= now]:
-            self._judge(server, self.facts[server], now)
+            self._evaluate(server, self.facts[server], now)
 
     @property
     def deadline(self) -> float | None:
-        """When the next grace period ends."""
+        """Return when the next grace period expires, if any."""
         return min(self._grace.values()) if self._grace else None
 
     # --- evaluation -------------------------------------------------------------------------------------------------
 
     def _recount(self, now: float, *, keep_since: bool = False, anew: bool = False) -> None:
-        """`anew`: every server has to do what is asked of it once more."""
+        """Recompute the state of every server and all counts. With `anew`, every server has to finish again."""
         counts, reachable = dict.fromkeys(WORST_FIRST, 0), 0
         version, applying, staged, excused = self.version, 0, bool(self.expected), self.excused
         for server, facts in self.facts.items():
             if anew:
                 facts.latched, facts.done, facts.silent = bool(facts.links), False, False
             before, wanted, ack = facts.sync, facts.asked, facts.ack
-            if (  # the usual case after an activation, with the result that `_sync` has
+            if (  # fast path for the usual case after an activation; the result equals that of `_sync`
                 not staged
                 and server not in excused
                 and ack is not None
@@ -287,7 +308,7 @@ class Convergence:
                 continue
             sync = facts.sync = Sync.PARKED if wanted is None else self._sync(server, facts, wanted, now)
             if not keep_since:
-                self._date(facts, before, now)
+                self._update_since(facts, before, now)
             facts.reachable = wanted is not None and self._is_reachable(facts)
             if wanted is not None:
                 counts[sync] += 1
@@ -297,44 +318,44 @@ class Convergence:
         counts[_APPLYING] += applying
         self.expected.keep(self.asked)
         self._counts, self._reachable = counts, reachable + applying
-        self._touched(now)
+        self._mark_changed(now)
 
-    def _judge(self, server: names.ServerId, facts: Facts, now: float) -> None:
+    def _evaluate(self, server: names.ServerId, facts: Facts, now: float) -> None:
         """Compute the state of one server and update the counts."""
-        before, was = facts.sync, facts.reachable
+        before, was_reachable = facts.sync, facts.reachable
         if facts.links:
             facts.latched = True
         elif server in self.excused:
-            self._forgive(server, facts)
+            self._clear_obligation(server, facts)
         elif facts.latched and not facts.done and server not in self._grace and before is not Sync.LOST:
             self._grace[server] = now + limits.SILENT_S
         request = self.asked.get(server)
         sync = facts.sync = Sync.PARKED if request is None else self._sync(server, facts, request, now)
         if self._grace and (facts.links or sync not in sync_words.MOVING):
             self._grace.pop(server, None)
-        self._date(facts, before, now)
+        self._update_since(facts, before, now)
         facts.reachable = request is not None and self._is_reachable(facts)
         if request is not None:
             if sync is not before:
                 self._counts[before] -= 1
                 self._counts[sync] += 1
-            self._reachable += facts.reachable - was
+            self._reachable += facts.reachable - was_reachable
             if self.expected:
                 self.expected.count(server, request.site, facts)
-        self._touched(now)
+        self._mark_changed(now)
 
     @staticmethod
-    def _date(facts: Facts, before: Sync, now: float) -> None:
-        """The age of an absent server counts from when it was heard last, whatever is asked of it meanwhile."""
+    def _update_since(facts: Facts, before: Sync, now: float) -> None:
+        """Update when the server entered its state. An offline server keeps the time of its last message."""
         counts = bool(facts.links) or facts.sync is Sync.UNKNOWN
         if facts.since == 0.0 or (facts.sync is not before and counts):
             facts.since = now
 
     def _sync(self, server: names.ServerId, facts: Facts, request: Asked, now: float) -> Sync:
-        sync = self._unexcused(server, facts, request, now)
+        sync = self._actual_sync(server, facts, request, now)
         return Sync.MAINTENANCE if server in self.excused and sync is not Sync.CONVERGED else sync
 
-    def _unexcused(self, server: names.ServerId, facts: Facts, request: Asked, now: float) -> Sync:
+    def _actual_sync(self, server: names.ServerId, facts: Facts, request: Asked, now: float) -> Sync:
         reached = self._reached(facts.ack, leaving=request.leaving)
         if self.expected:
             reached = self._staged(server, facts.ack, request, reached)
@@ -342,11 +363,11 @@ class Convergence:
             if facts.ack is None or facts.ack.epoch not in facts.links.values():
                 return (
                     Sync.LEAVING if request.leaving else Sync.APPLYING
-                )  # reconnected, and has not sent an ack yet
+                )  # the server has reconnected but has not sent an ack yet
             facts.done = facts.done or reached is Sync.CONVERGED
             return reached
         if reached is Sync.CONVERGED:
-            facts.done = True  # its last ack before the link ended
+            facts.done = True  # this was its last ack before it disconnected
         if facts.latched and not facts.done:
             until = self._grace.get(server)
             if until is not None and until > now:
@@ -360,7 +381,9 @@ class Convergence:
     def _staged(
         self, server: names.ServerId, ack: messages.AckState | None, request: Asked, reached: Sync
     ) -> Sync:
-        """The state during a staged rollout or before a confirmation; `reached` is that under the active revision."""
+        """Return the server's state during a staged rollout or an unconfirmed revision. `reached` is its state
+        relative to the active revision.
+        """
         if self.expected.reverted(ack):
             return Sync.REVERTED
         early = self.expected.of(server, request.site, ack)
@@ -368,11 +391,13 @@ class Convergence:
             return reached
         if ack is None or (ack.version, ack.digest) != early:
             return Sync.STALE if ack is not None and ack.code == messages.STALE else Sync.APPLYING
-        gone = ack.level is messages.Level.RELEASED  # the new revision may no longer contain the server
-        return self._progress(ack, messages.Level.RELEASED if gone else messages.Level.READY, Sync.APPLYING)
+        released = ack.level is messages.Level.RELEASED  # the new revision may no longer contain the server
+        return self._progress(
+            ack, messages.Level.RELEASED if released else messages.Level.READY, Sync.APPLYING
+        )
 
     def _reached(self, ack: messages.AckState | None, *, leaving: bool) -> Sync:
-        """The state that the ack of a linked server proves."""
+        """Return the state that follows from the ack of a connected server."""
         moving = Sync.LEAVING if leaving else Sync.APPLYING
         if ack is None or ack.version != self.version or ack.digest != self.digest:
             return Sync.STALE if ack is not None and ack.code == messages.STALE else moving
@@ -380,7 +405,7 @@ class Convergence:
 
     @staticmethod
     def _progress(ack: messages.AckState, wanted: messages.Level, moving: Sync) -> Sync:
-        """The state that an ack for the expected revision proves."""
+        """Return the state that follows from an ack for the expected revision."""
         if ack.outcome is messages.Outcome.REFUSED:
             return Sync.STALE
         if ack.outcome is messages.Outcome.FAILED:
@@ -395,7 +420,7 @@ class Convergence:
             return False
         return bool(facts.links) or (facts.latched and not facts.done)
 
-    def _touched(self, now: float) -> None:
+    def _mark_changed(self, now: float) -> None:
         self.index += 1
         if self.converged_at is None and self.asked and self._counts[Sync.CONVERGED] == len(self.asked):
             self.converged_at = now
@@ -404,44 +429,46 @@ class Convergence:
 
     @property
     def summary(self) -> Summary:
-        """The present counts of the active revision's rollout; the cost does not depend on the number of servers."""
+        """Return the current counts for the active revision's rollout, in constant time."""
         return self.expected.others(self._counts, self._reachable, len(self.asked))
 
     def reason(self, server: names.ServerId) -> str:
-        """Why a server is not ready, as part of a sentence; remarks of its parent and its own come first."""
+        """Return why a server is not ready, as a sentence fragment. Warnings from its parent and from the server
+        come first.
+        """
         facts = self.facts[server]
         refused = f"refused: {facts.refused}" if facts.refused and not facts.links else ""
         parts = (self.remark(server), self._why(server), refused)
         return "; ".join(part for part in parts if part)
 
     def remark(self, server: names.ServerId) -> str:
-        """Problems with its identity or trust, independent of what it runs; empty where there are none, or without a
-        link.
-        """
+        """Return the server's identity and trust warnings, or an empty string if it has none or is disconnected."""
         facts = self.facts[server]
         if not facts.links:
             return ""
         text = facts.ack.detail if facts.ack is not None and _remarks(facts.ack) else ""
-        twins = children.TWINS if server in self._twins else ""
-        parts = (facts.remark, "" if twins in facts.remark else twins, text)
+        duplicate = children.TWINS if server in self._duplicates else ""
+        parts = (facts.remark, "" if duplicate in facts.remark else duplicate, text)
         return "; ".join(dict.fromkeys(part for part in parts if part))
 
     def is_good(self, server: names.ServerId) -> bool:
-        """Whether it runs what it should, without a remark; every observation needs that of every server."""
+        """Return whether the server has converged and has no warning. This must be fast: it runs for every server
+        in every health observation.
+        """
         facts = self.facts[server]
         if facts.sync is not _CONVERGED:
             return False
-        silent = not (facts.remark or server in self._twins or facts.ack is None or facts.ack.detail)
-        return silent or not self.remark(server)
+        no_warning = not (facts.remark or server in self._duplicates or facts.ack is None or facts.ack.detail)
+        return no_warning or not self.remark(server)
 
     def remarked(self) -> list[names.ServerId]:
-        """Asked servers with a remark; reads three fields of each of 10,000 servers without one."""
+        """Return the targeted servers that have a warning. A server without one costs only three field reads."""
         return [
             server
             for server in self.asked
             if (
                 (facts := self.facts[server]).remark
-                or server in self._twins
+                or server in self._duplicates
                 or (facts.ack and facts.ack.detail)
             )
             and self.remark(server)
@@ -456,11 +483,11 @@ class Convergence:
             case Sync.CONVERGED | Sync.PARKED:
                 return ""
             case Sync.LOST:
-                return "link lost during apply"
+                return "disconnected while applying the revision"
             case Sync.UNKNOWN:
-                return "nothing heard of it yet"
+                return "has not reported yet"
             case Sync.PENDING:
-                return "no link"
+                return "not connected"
             case Sync.REVERTED if ack is not None:
                 return ack.detail
             case _ if (
@@ -468,19 +495,25 @@ class Convergence:
             ):
                 return f"{ack.code}: {ack.detail}" if ack.detail else ack.code
             case _ if ack is None or ack.version != version:
-                return "no link, expected back" if not facts.links else "has not taken it yet"
+                return (
+                    "disconnected, expected to reconnect"
+                    if not facts.links
+                    else "has not accepted the revision yet"
+                )
             case _:
                 return f"{ack.level.word}, not {'released' if facts.sync is Sync.LEAVING else 'ready'} yet"
 
 
 def _remarks(ack: messages.AckState) -> bool:
-    """Whether code and detail contain more than the progress."""
+    """Return whether the ack's code and detail are a warning, as opposed to the reason for a failure or a
+    rollback.
+    """
     return ack.outcome is messages.Outcome.OK and ack.code not in ("", messages.REVERTED)
 
 
 def _oldest(ack: messages.AckState, before: names.Version) -> names.Version:
-    """The oldest version that a server can hold after this ack."""
+    """Return the oldest version that a server can have after sending this ack."""
     if ack.level is messages.Level.RELEASED:
         return names.NO_VERSION
-    taken = ack.outcome is messages.Outcome.FAILED or ack.level >= messages.Level.ACCEPTED
-    return ack.version if taken and ack.outcome is not messages.Outcome.REFUSED else before
+    has_version = ack.outcome is messages.Outcome.FAILED or ack.level >= messages.Level.ACCEPTED
+    return ack.version if has_version and ack.outcome is not messages.Outcome.REFUSED else before

@@ -1,7 +1,9 @@
-"""What MIC expects each server to run while a target has stages or waits for a confirmation. Pure.
+"""Computes which revision each server should run during a staged rollout or an unconfirmed revision. This module
+does no I/O.
 
-Laws: it is what `effective.running` says to the server itself; a server that went back by itself is told apart by its ack.
-Servers that should run the next revision already are counted apart, so that no failure of it is one of the active revision.
+Invariants: the result agrees with what `effective.running` returns on the server itself. A server that reverted
+automatically is recognised by its ack. Servers that should already run the next revision are counted separately,
+so that their failures do not count against the active revision.
 """
 
 from collections.abc import Container, Iterable, Mapping
@@ -14,7 +16,9 @@ Runs = tuple[names.Version, names.Digest]
 
 
 class Expected:
-    """The expectations under one target; false where every server runs the active revision."""
+    """The expected revisions under one target. The object is falsy if every server should run the active
+    revision.
+    """
 
     def __init__(self, target: objects.Target | None = None) -> None:
         staged = target is not None and (target.early is not None or target.unconfirmed is not None)
@@ -30,9 +34,10 @@ class Expected:
     def of(
         self, server: names.ServerId, site: names.SiteName, ack: messages.AckState | None = None
     ) -> Runs | None:
-        """The revision that this server runs before it is active; None where it runs the active one.
+        """Return the prepared revision if this server should already run it, or None if it should run the active
+        one.
 
-        `ack` is its last one: an older program runs the active revision only.
+        `ack` is the server's last ack. It shows whether the server's version is too old for staged rollouts.
         """
         target = self._target
         if target is None or target.prepared is None or not effective.is_early(target, server, site):
@@ -44,13 +49,15 @@ class Expected:
     def changed(
         self, before: "Expected", servers: Iterable[tuple[names.ServerId, names.SiteName]]
     ) -> tuple[names.ServerId, ...]:
-        """The servers that are expected to run something else than before."""
+        """Return the servers whose expected revision differs from that in `before`."""
         if not self and not before:
             return ()
         return tuple(server for server, site in servers if self.of(server, site) != before.of(server, site))
 
     def reverted(self, ack: messages.AckState | None) -> bool:
-        """Whether the ack is of a server that went back because the confirmation did not arrive in time."""
+        """Return whether the ack comes from a server that reverted because the confirmation did not arrive in
+        time.
+        """
         unconfirmed = None if self._target is None else self._target.unconfirmed
         if ack is None or unconfirmed is None or ack.code != messages.REVERTED:
             return False
@@ -62,7 +69,7 @@ class Expected:
     # --- counts -----------------------------------------------------------------------------------------------------
 
     def count(self, server: names.ServerId, site: names.SiteName, facts: server_facts.Facts) -> None:
-        """Take the present state of an asked server."""
+        """Update the counts with the current state of a targeted server."""
         self._drop(server)
         if self.of(server, site, facts.ack) is not None:
             self._ahead[server] = facts.sync, facts.reachable
@@ -76,21 +83,23 @@ class Expected:
             self._reachable -= reachable
 
     def keep(self, asked: Container[names.ServerId]) -> None:
-        """Forget the servers that are not asked any more."""
+        """Forget the servers that are no longer targeted."""
         for server in [one for one in self._ahead if one not in asked]:
             self._drop(server)
 
     def is_ahead(self, server: names.ServerId) -> bool:
-        """Whether it should run the next revision already."""
+        """Return whether the server should already run the next revision."""
         return server in self._ahead
 
     @property
     def ahead(self) -> sync_words.Summary:
-        """The servers that should run the next revision."""
+        """Return the counts for the servers that should run the next revision."""
         return sync_words.summary(self._counts, self._reachable, len(self._ahead))
 
     def others(self, counts: Mapping[sync_words.Sync, int], reachable: int, asked: int) -> sync_words.Summary:
-        """The servers that should run the active revision; the arguments are the numbers of all."""
+        """Return the counts for the servers that should run the active revision, given the counts for all
+        servers.
+        """
         if not self._ahead:
             return sync_words.summary(counts, reachable, asked)
         if asked == len(self._ahead):  # the last stage before the revision becomes active

@@ -1,7 +1,8 @@
-"""State machine of the active MIC: serves ICs and ServerShells, tracks convergence, and sends requests to servers.
+"""The active coordinator's state machine: serves site relays and server agents, tracks convergence, and sends
+requests to servers.
 
-Everything it serves comes from the store, through `serve`: MIC never accepts an object from a child. A child that
-shows a verified target newer than the store's causes one `NeedsRecovery`.
+Invariants: everything that it serves comes from the store through `serve`, and it never accepts an object from a
+child. If a child presents a verified target that is newer than the store's, it emits `NeedsRecovery` once.
 """
 
 import collections
@@ -21,13 +22,15 @@ _NO_LINK = names.LinkId(0)
 
 
 class Released(msgspec.Struct, frozen=True):
-    """Output: no earlier revision runs on this server any more, so it may be parked."""
+    """Output: the server no longer runs any earlier revision, so it can become unassigned."""
 
     server: names.ServerId
 
 
 class NewerAdmission(msgspec.Struct, frozen=True):
-    """Output: a server shows a newer admission than the store has, which was restored from an older copy."""
+    """Output: a server presented a newer membership record than the store has, so the store was restored from an
+    older copy.
+    """
 
     admission: objects.Admission
 
@@ -40,11 +43,11 @@ class NeedsRecovery(msgspec.Struct, frozen=True):
 
 
 class Drained(msgspec.Struct, frozen=True):
-    """Output: every linked server has accepted the newest configuration, or the time is over."""
+    """Output: every connected server has accepted the newest configuration, or the drain has timed out."""
 
 
 class Served(msgspec.Struct, frozen=True):
-    """The objects that MIC serves, and the servers that must ack them."""
+    """The objects that the coordinator serves, and the servers that must acknowledge them."""
 
     content: mirror.Content
     expanded: expansion.Expanded
@@ -55,7 +58,7 @@ class Served(msgspec.Struct, frozen=True):
 
 
 class Relay(msgspec.Struct, frozen=True):
-    """An IC that is linked."""
+    """A connected site relay."""
 
     link: names.LinkId
     role: str
@@ -78,37 +81,37 @@ Output = (
 _Inner = publisher.Output | requests.Output
 
 
-class _Standing(msgspec.Struct, frozen=True):
-    """Whose acks count: those of expelled or revoked servers never do.
+class _Membership(msgspec.Struct, frozen=True):
+    """An index of the servers whose acks count, which excludes expelled and revoked servers.
 
-    Computed once per change of admissions or revocations, because every row of a roll-up needs it.
+    Every row of a roll-up needs it, so it is computed only when the membership records or revocations change.
     """
 
     admissions: Mapping[names.ServerId, mirror.SignedAdmission]
     revoked: frozenset[names.ServerId]
     sites: Mapping[names.ServerId, names.SiteName]
     by_site: Mapping[names.SiteName, frozenset[names.ServerId]]
-    """Without parked servers."""
+    """The servers of each site, excluding unassigned servers."""
     parked: frozenset[names.ServerId]
 
     @classmethod
     def of(
         cls, admissions: Mapping[names.ServerId, mirror.SignedAdmission], revoked: frozenset[names.ServerId]
-    ) -> "_Standing":
-        """Compute it from the present admissions and the revoked identities."""
+    ) -> "_Membership":
+        """Build the index from the current membership records and the revoked identities."""
         expelled, parked = objects.AdmissionState.EXPELLED, objects.AdmissionState.PARKED
-        there = {server: item.content for server, item in admissions.items() if server not in revoked}
-        sites = {server: item.site for server, item in there.items() if item.state is not expelled}
+        unrevoked = {server: item.content for server, item in admissions.items() if server not in revoked}
+        sites = {server: item.site for server, item in unrevoked.items() if item.state is not expelled}
         by_site = collections.defaultdict[names.SiteName, set[names.ServerId]](set)
         for server, site in sites.items():
             by_site[site].add(server)
-        waiting = frozenset(server for server, item in there.items() if item.state is parked)
-        grouped = {site: frozenset(servers - waiting) for site, servers in by_site.items()}
-        return cls(admissions, revoked, sites, grouped, waiting)
+        unassigned = frozenset(server for server, item in unrevoked.items() if item.state is parked)
+        grouped = {site: frozenset(servers - unassigned) for site, servers in by_site.items()}
+        return cls(admissions, revoked, sites, grouped, unassigned)
 
 
 class Master:
-    """The state machine."""
+    """The active coordinator's state machine."""
 
     def __init__(
         self, cluster: names.ClusterId, server_id: names.ServerId, served: Served, shelf: encoding.BodyCache
@@ -117,26 +120,26 @@ class Master:
         self.shelf = shelf
         self._convergence = convergence.Convergence()
         self._served_at: float | None = None
-        """When something was served that `convergence` does not count yet."""
+        """The time of the last `serve` call, while `convergence` does not reflect that call yet."""
         self.sightings = parked_servers.Sightings()
         self.signs = store_signs.Signs()
-        """What servers have seen of the store."""
+        """The store positions that servers have seen in freshness objects."""
         self.asks = requests.Asks()
         self.publisher = publisher.Publisher(cluster, server_id, served.content, shelf, self._authorize)
         self._cluster = cluster
         self._drain = drain.Drain()
         self._recovering = False
-        self._deaf: dict[names.ServerId, int] = {}
-        """Servers whose acks have a used number (after a lost or restored disk), with the boot counter that they must
-        exceed.
+        self._reused_epochs: dict[names.ServerId, int] = {}
+        """The servers that reuse ack numbers after a disk loss or restore, each with the boot counter that it
+        must exceed.
         """
         self._raising: dict[int, names.ServerId] = {}
         self._raises = 0
         self._keyring = signing.Keyring(cluster, served.content.trust.content)
-        self._stood = _Standing.of({}, frozenset())
+        self._cached_membership = _Membership.of({}, frozenset())
         self._replaced: dict[tuple[names.ServerName, str], names.SiteName] = {}
-        """ICs that an earlier document placed, with their sites. They serve until their server has the active revision,
-        because its servers get that through them.
+        """The site relays from earlier documents, with their sites. Such a relay may keep serving until its own
+        server has applied the active revision, because its site receives that revision through it.
         """
 
     def _authorize(
@@ -144,7 +147,7 @@ class Master:
     ) -> authorization.Verdict:
         facts = self.convergence.facts.get(peer)
         if facts is not None and facts.heard and facts.ack is not None:
-            self.publisher.remember(peer, facts.ack.epoch)  # for the boot counter of its welcome
+            self.publisher.remember(peer, facts.ack.epoch)  # the welcome needs the server's boot counter
         return authorization.judge(authorization.MIC, self._situation, peer, hello, proof)
 
     @property
@@ -153,13 +156,13 @@ class Master:
             self.served.content, self._keyring, self.served.expanded, replaced=self._replaced
         )
 
-    def _shown(self, child: publisher.Child) -> tuple[Output, ...]:
-        """Where the hello of a server that was let in shows a newer admission than the store has."""
-        held = self.served.content.admissions.get(child.peer)
-        if held is not None and held.raw == child.hello.admission:
-            return ()  # as nearly always
+    def _check_admission(self, child: publisher.Child) -> tuple[Output, ...]:
+        """Emit `NewerAdmission` if an authorized server's hello has a newer membership record than the store."""
+        stored = self.served.content.admissions.get(child.peer)
+        if stored is not None and stored.raw == child.hello.admission:
+            return ()  # the usual case
         newest = authorization.admission_of(self._situation, child.peer, child.hello)
-        if newest is None or (held is not None and newest is held.content):
+        if newest is None or (stored is not None and newest is stored.content):
             return ()
         return (NewerAdmission(newest),)
 
@@ -176,19 +179,21 @@ class Master:
         content = served.content
         if content.trust.raw != self.served.content.trust.raw:
             self._keyring = signing.Keyring(self._cluster, content.trust.content)
-        moved = content.admissions is not self.served.content.admissions
+        admissions_changed = content.admissions is not self.served.content.admissions
         if served.expanded is not self.served.expanded:
             self._replaced = _replaced(self._replaced, self.served.expanded, served.expanded)
-        waited, self.served = _is_temporary(self.served.content), served
-        if moved:
-            self.sightings.keep(self._standing.parked)
+        was_temporary, self.served = _is_temporary(self.served.content), served
+        if admissions_changed:
+            self.sightings.keep(self._membership.parked)
         offers, self._served_at = self.publisher.publish(content), now
-        outputs = self._through(offers, now)
-        return (*outputs, *self._released()) if waited and not _is_temporary(content) else outputs
+        outputs = self._process(offers, now)
+        return (*outputs, *self._released()) if was_temporary and not _is_temporary(content) else outputs
 
     @property
     def convergence(self) -> convergence.Convergence:
-        """Who runs what. After something else was served, it is counted when it is needed: the offers go out first."""
+        """Return the state of all servers. It is recomputed on first use after `serve`, so that the offers are
+        sent first.
+        """
         if self._served_at is not None:
             self._count_served(self._served_at)
         return self._convergence
@@ -201,66 +206,70 @@ class Master:
         self._convergence.activate(served.rollout, content.version, content.digest, served.asked, now)
 
     def _released(self) -> tuple[Output, ...]:
-        """Servers that left during a staged rollout or before a confirmation, and said so then."""
+        """Emit `Released` for the removed servers that acked their release during a staged rollout or an
+        unconfirmed revision.
+        """
         facts, converged = self.convergence.facts, convergence.Sync.CONVERGED
         leaving = [server for server, asked in self.convergence.asked.items() if asked.leaving]
         return tuple(Released(server) for server in leaving if facts[server].sync is converged)
 
     def freshen(self, raw: bytes) -> None:
-        """A newly signed freshness object; the next heartbeat sends it."""
+        """Set the newly signed freshness object that the next heartbeat sends."""
         self.publisher.freshen(raw)
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
-        """Handle events of the children's links, and ticks."""
+        """Handle a tick or an event on a child's connection."""
         outputs: list[Output] = []
         match event:
-            case events.Heard(link, messages.Ask() as ask) if self._barred(link, ask):
+            case events.Heard(link, messages.Ask() as ask) if self._is_denied(link, ask):
                 outputs.append(requests.refusal(link, ask))
             case events.Heard(link, messages.Ask() as ask) if link in self.publisher.children:
-                outputs += self._through(self._received(link, ask), now)
+                outputs += self._process(self._received(link, ask), now)
             case events.Heard(link, messages.Answer() as answer) if link in self.publisher.children:
-                outputs += self._through(self.asks.answered(link, answer), now)
+                outputs += self._process(self.asks.answered(link, answer), now)
             case events.Tick():
                 self.convergence.tick(now)
-                outputs += self._through(self.asks.tick(now), now)
-                outputs += self._through(self.publisher.handle(event, now), now)
+                outputs += self._process(self.asks.tick(now), now)
+                outputs += self._process(self.publisher.handle(event, now), now)
                 outputs += self._raise_boots(now)
             case events.Gone(link):
-                outputs += self._through(self.asks.gone(link), now)
-                outputs += self._through(self.publisher.handle(event, now), now)
+                outputs += self._process(self.asks.gone(link), now)
+                outputs += self._process(self.publisher.handle(event, now), now)
             case _:
-                outputs += self._through(self.publisher.handle(event, now), now)
+                outputs += self._process(self.publisher.handle(event, now), now)
         if self._drain.over(self.publisher.children.values(), self.served.content.version, now):
             outputs.append(Drained())
         return tuple(outputs)
 
-    def _barred(self, link: names.LinkId, ask: messages.Ask) -> bool:
+    def _is_denied(self, link: names.LinkId, ask: messages.Ask) -> bool:
         return link in self.publisher.children and not self.publisher.may_ask(link, ask.verb)
 
     def answer(
         self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
-        """Answer an `Asked`."""
-        return self._through(self.asks.answer(link, ask_id, code, data), now)
+        """Send the response to an `Asked` request."""
+        return self._process(self.asks.answer(link, ask_id, code, data), now)
 
     def ask(
         self, number: int, server: names.ServerId, verb: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
-        """Send a request to a server, over its own link or its IC's; ends in `Answered(number, ...)`."""
-        return self._through(
-            self.asks.ask(requests.Owner(None, number), self._way(server), verb, server, data, now), now
+        """Send a request to a server, directly or through its relay. The result arrives as `Answered(number,
+        ...)`.
+        """
+        return self._process(
+            self.asks.ask(requests.Owner(None, number), self._route_to(server), verb, server, data, now), now
         )
 
     def ask_relay(
         self, number: int, link: names.LinkId, verb: str, now: float, data: bytes = b""
     ) -> tuple[Output, ...]:
-        """Send a request to an IC itself; ends as `ask` does."""
-        way = link if link in self.publisher.children else None
-        return self._through(self.asks.ask(requests.Owner(None, number), way, verb, "", data, now), now)
+        """Send a request to a site relay itself. The result arrives as `Answered(number, ...)`."""
+        route = link if link in self.publisher.children else None
+        return self._process(self.asks.ask(requests.Owner(None, number), route, verb, "", data, now), now)
 
     @property
     def relays(self) -> tuple[Relay, ...]:
-        """Every linked IC, accepted for its site."""
+        """Return the connected site relays that the current document assigns to a site."""
         result = []
         for child in self.publisher.children.values():
             if child.hello.kind is messages.ChildKind.IC:
@@ -270,8 +279,8 @@ class Master:
         return tuple(result)
 
     def drained(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
-        """Everything written to that link has been sent."""
-        return self._through(self.publisher.drained(link, now), now)
+        """Note that the connection's write buffer is empty, so that another chunk can be sent."""
+        return self._process(self.publisher.drained(link, now), now)
 
     def drain(self, now: float) -> tuple[Output, ...]:
         """Prepare to stop."""
@@ -279,155 +288,166 @@ class Master:
         return self.handle(events.Tick(), now)
 
     def _received(self, link: names.LinkId, ask: messages.Ask) -> tuple[requests.Output, ...]:
-        """Only WS and DC forward people's requests, which may be large, or wait for news."""
+        """Handle part of a request. Only the WS and DC roles get the higher limits, because they forward user
+        requests, which may be large or long-polling.
+        """
         if self.publisher.children[link].hello.kind not in messages.PEOPLE:
             return self.asks.received(link, ask)
         most = versions.requests_accepted(messages.PROTOCOL)
         return self.asks.received(link, ask, most_bytes=limits.ASK_BYTES, most=most)
 
-    def _way(self, server: names.ServerId) -> names.LinkId | None:
+    def _route_to(self, server: names.ServerId) -> names.LinkId | None:
         facts = self.convergence.facts.get(server)
         if facts is not None and facts.links:
             return next(reversed(facts.links))
         return self.sightings.way(server)
 
-    def _through(self, inner: tuple[_Inner, ...], now: float) -> tuple[Output, ...]:
+    def _process(self, inner: tuple[_Inner, ...], now: float) -> tuple[Output, ...]:
         outputs: list[Output] = []
-        for answered in inner:
-            match answered:
+        for output in inner:
+            match output:
                 case publisher.ChildUp(link) | publisher.ChildAck(link) | publisher.ChildRemarked(link):
-                    came = isinstance(answered, publisher.ChildUp)
-                    outputs += self._child_report(self.publisher.children[link], now, came=came)
+                    is_new = isinstance(output, publisher.ChildUp)
+                    outputs += self._child_report(self.publisher.children[link], now, is_new=is_new)
                 case publisher.ChildDown() | publisher.ChildRefused():
-                    self._without_link(answered, now)
+                    self._on_disconnect(output, now)
                 case publisher.ChildRollup(link, rollup):
-                    outputs += self._rolled(link, rollup, now)
+                    outputs += self._on_rollup(link, rollup, now)
                 case publisher.ChildSign(raw):
                     self.signs.shown(raw, self._keyring)
                 case publisher.UpwardOffer(link, offer):
                     outputs += self._offered(offer)
                 case publisher.UpwardChunk():
-                    pass  # without an effect here
+                    pass  # the coordinator never accepts a body from a child
                 case requests.Answered(number) if number in self._raising:
                     del self._raising[number]
                 case _:
-                    outputs.append(answered)
+                    outputs.append(output)
         return tuple(outputs)
 
-    def _child_report(self, child: publisher.Child, now: float, *, came: bool) -> tuple[Output, ...]:
-        """What a ServerShell reports over its own link; no other kind of child reports a server. `came`: its link is new."""
+    def _child_report(self, child: publisher.Child, now: float, *, is_new: bool) -> tuple[Output, ...]:
+        """Record the state that a directly connected server agent reports. `is_new` means that it has just
+        connected.
+        """
         if child.hello.kind is not messages.ChildKind.SHELL:
             return ()
         row = messages.Row(child.peer, True, child.ack, child.remark)
         outputs = self._report_row(child.link, row, now)
-        return (*outputs, *self._shown(child)) if came else outputs
+        return (*outputs, *self._check_admission(child)) if is_new else outputs
 
-    def _without_link(self, child_refused: publisher.ChildDown | publisher.ChildRefused, now: float) -> None:
-        if isinstance(child_refused, publisher.ChildDown):
-            silent = child_refused.reason == publisher.SILENT
-            self.convergence.link_down(
-                child_refused.child.link, now, child_refused.child.heard if silent else None
-            )
-            self.sightings.link_down(child_refused.child.link)
-        elif child_refused.kind is messages.ChildKind.SHELL and child_refused.peer in self.convergence.asked:
-            self.convergence.row(
-                _NO_LINK, messages.Row(child_refused.peer, False, None, child_refused.reason), now
-            )
+    def _on_disconnect(self, event: publisher.ChildDown | publisher.ChildRefused, now: float) -> None:
+        if isinstance(event, publisher.ChildDown):
+            silent = event.reason == publisher.SILENT
+            self.convergence.link_down(event.child.link, now, event.child.heard if silent else None)
+            self.sightings.link_down(event.child.link)
+        elif event.kind is messages.ChildKind.SHELL and event.peer in self.convergence.asked:
+            self.convergence.row(_NO_LINK, messages.Row(event.peer, False, None, event.reason), now)
 
-    def _rolled(self, link: names.LinkId, rollup: messages.Rollup, now: float) -> list[Output]:
-        """An IC's report counts for the servers of its own site only (I11)."""
+    def _on_rollup(self, link: names.LinkId, rollup: messages.Rollup, now: float) -> list[Output]:
+        """Record a relay's roll-up. Its report counts only for the servers of its own site (I11)."""
         child = self.publisher.children[link]
         site = topology.site_of_ic(self.served.expanded, child.admit.server)
         site = self._replaced.get((child.admit.server, child.hello.name), site)
         if site is None:
             return []
-        if rollup.full or self._deaf or self._replaced:  # these need a look at each server
-            return self._reported(
+        if rollup.full or self._reused_epochs or self._replaced:  # these cases need a check of each server
+            return self._record_rows(
                 link, site, (*rollup.rows, *split_acks.rows(rollup.groups)), now, full=rollup.full
             )
-        outputs = self._reported(link, site, rollup.rows, now)
-        own = self._standing.by_site.get(site, frozenset())
+        outputs = self._record_rows(link, site, rollup.rows, now)
+        own = self._membership.by_site.get(site, frozenset())
         for group in rollup.groups:
             usual = own.issuperset(group.servers)
-            left = self.convergence.group(link, group, now) if usual else split_acks.rows([group])
-            outputs += self._reported(link, site, left, now)
+            remaining = self.convergence.group(link, group, now) if usual else split_acks.rows([group])
+            outputs += self._record_rows(link, site, remaining, now)
         return outputs
 
-    def _reported(
+    def _record_rows(
         self,
         link: names.LinkId,
         site: names.SiteName,
-        told: Sequence[messages.Row],
+        reported_rows: Sequence[messages.Row],
         now: float,
         *,
         full: bool = False,
     ) -> list[Output]:
-        if not (told or full):
+        if not (reported_rows or full):
             return []
-        parked, rows = self._standing.parked, self._believed(told, site)
-        self.sightings.rows(link, [row for row in told if row.server in parked], full=full)
+        parked, rows = self._membership.parked, self._trusted_rows(reported_rows, site)
+        self.sightings.rows(link, [row for row in reported_rows if row.server in parked], full=full)
         self.convergence.rows(link, full, rows, now)
-        return [output for row in rows for output in self._noted(row)]
+        return [output for row in rows for output in self._after_row(row)]
 
-    def _believed(self, rows: Sequence[messages.Row], site: names.SiteName) -> Sequence[messages.Row]:
-        """Rows of the site's servers; of others only the end of a link (a server that was parked meanwhile)."""
-        believed: list[messages.Row] = []
-        sites = self._standing.sites
+    def _trusted_rows(self, rows: Sequence[messages.Row], site: names.SiteName) -> Sequence[messages.Row]:
+        """Return the rows to trust: those of the site's own servers, and only disconnects for other servers,
+        which may have become unassigned in the meantime.
+        """
+        trusted: list[messages.Row] = []
+        sites = self._membership.sites
         for row in rows:
             if sites.get(row.server) == site:
-                believed.append(row)
+                trusted.append(row)
             elif not row.linked and row.server in self.convergence.facts:
-                believed.append(messages.Row(row.server, False, None))
-        return believed
+                trusted.append(messages.Row(row.server, False, None))
+        return trusted
 
     @property
-    def _standing(self) -> _Standing:
+    def _membership(self) -> _Membership:
         admissions, revoked = self.served.content.admissions, self._keyring.revoked
-        if self._stood.admissions is not admissions or self._stood.revoked is not revoked:
-            self._stood = _Standing.of(admissions, revoked)
-        return self._stood
+        if (
+            self._cached_membership.admissions is not admissions
+            or self._cached_membership.revoked is not revoked
+        ):
+            self._cached_membership = _Membership.of(admissions, revoked)
+        return self._cached_membership
 
     def _report_row(self, link: names.LinkId, row: messages.Row, now: float) -> tuple[Output, ...]:
         self.convergence.row(link, row, now)
-        return self._noted(row)
+        return self._after_row(row)
 
-    def _noted(self, row: messages.Row) -> tuple[Output, ...]:
-        """The outputs that follow from a row in the table."""
+    def _after_row(self, row: messages.Row) -> tuple[Output, ...]:
+        """Do the bookkeeping for a row that was just recorded, and emit `Released` if a removed server has
+        finished.
+        """
         request = self.convergence.asked.get(row.server)
         if row.ack is not None:
-            self._mind(row.server, row.ack, linked=row.linked)
+            self._track_epoch(row.server, row.ack, linked=row.linked)
             if self._replaced and row.ack.version == self.served.content.version:
-                self._has_taken(row)
+                self._forget_replaced_relay(row)
         if request is None or not request.leaving or _is_temporary(self.served.content):
             return ()
         released = self.convergence.facts[row.server].sync is convergence.Sync.CONVERGED
         return (Released(row.server),) if released else ()
 
-    def _has_taken(self, row: messages.Row) -> None:
-        """The server of a replaced IC runs the active revision, and has stopped that IC."""
+    def _forget_replaced_relay(self, row: messages.Row) -> None:
+        """Forget a replaced site relay once its server has applied the active revision, which stops that relay."""
         request = self.convergence.asked.get(row.server)
         if request is not None and row.ack is not None and row.ack.level >= messages.Level.APPLIED:
             for key in [key for key in self._replaced if key[0] == request.name]:
                 del self._replaced[key]
 
-    def _mind(self, server: names.ServerId, ack: messages.AckState, *, linked: bool) -> None:
-        """Record a server whose ack is ignored because an earlier one had a greater number."""
+    def _track_epoch(self, server: names.ServerId, ack: messages.AckState, *, linked: bool) -> None:
+        """Track whether this server's acks are being ignored because an earlier ack had a higher epoch."""
         known = self.convergence.facts[server].ack
         if known is not None and known is not ack and ack.epoch < known.epoch:
             if linked:
-                self._deaf[server] = known.epoch.boot
+                self._reused_epochs[server] = known.epoch.boot
             return
         self.publisher.remember(server, ack.epoch)
-        if linked and self._deaf:  # a relay's memory of an ended link says nothing about the present
-            self._deaf.pop(server, None)
+        if (
+            linked and self._reused_epochs
+        ):  # a relay's record of a closed connection says nothing about the server's current state
+            self._reused_epochs.pop(server, None)
 
     def _raise_boots(self, now: float) -> tuple[Output, ...]:
-        """Ask these servers to raise their boot counters; an IC cannot know the numbers of other sites, or those
-        before its start.
+        """Ask the servers that reuse ack numbers to raise their boot counters.
+
+        A site relay cannot do this, because it does not know the numbers used in other sites or before it
+        started.
         """
         outputs: list[Output] = []
-        for server, boot in self._deaf.items():
-            if server in self._raising.values() or self._way(server) is None:
+        for server, boot in self._reused_epochs.items():
+            if server in self._raising.values() or self._route_to(server) is None:
                 continue
             self._raises -= 1  # negative, because `context` numbers its own requests from 1
             self._raising[self._raises] = server
@@ -435,8 +455,8 @@ class Master:
         return tuple(outputs)
 
     def _offered(self, offer: messages.Offer) -> list[Output]:
-        """A child holds newer objects: they are never accepted, but a verified newer target means that the store is
-        outdated.
+        """Inspect the newer objects that a child offers. They are never accepted, but a verified newer target
+        proves that the store is out of date.
         """
         content = self.served.content
         keyring = self._keyring
@@ -453,7 +473,7 @@ class Master:
                 and not self._recovering
             ):
                 self._recovering = True
-                reason = f"a server has {signed.content.version}, the store {content.version}"
+                reason = f"a server has {signed.content.version}, but the store has {content.version}"
                 return [NeedsRecovery(signed.content.version, reason)]
         return []
 
@@ -462,7 +482,9 @@ class Master:
 
 
 def _is_temporary(content: mirror.Content) -> bool:
-    """Whether the servers may still go back to another revision: none is parked meanwhile."""
+    """Return whether servers may still roll back to another revision. No server becomes unassigned during that
+    time.
+    """
     target = None if content.target is None else content.target.content
     return target is not None and (target.early is not None or target.unconfirmed is not None)
 
@@ -472,7 +494,7 @@ def _replaced(
     old: expansion.Expanded,
     new: expansion.Expanded,
 ) -> dict[tuple[names.ServerName, str], names.SiteName]:
-    """The ICs of earlier documents that the new one does not place where they are."""
+    """Return the site relays of earlier documents that the new document has removed or moved to another server."""
     result = dict(before)
     for placed in old.by_type.get(core_params.IC, ()):
         if placed.server is not None and placed.site is not None:

@@ -1,8 +1,10 @@
-"""The mirror of a parent's `/config` prefix: the newest of every signed object, as raw bytes and decoded.
+"""The mirror of a parent's `/config` prefix: the newest signed object of each kind, both raw and decoded.
 
-Immutable; a change makes a new value. It contains verified objects only, from `intake` or from the local ledger,
-whose objects are verified again when they are read. Law: `take` never lowers a number;
-`from_ledger(to_ledger(content))` is the same content.
+A mirror is immutable, so every change creates a new value. It contains only verified objects, which come from
+`intake` or from the local configuration cache (`hop.ledger`). Cached objects are verified again when they are
+read.
+
+Invariants: `take` never lowers a serial number, and `from_ledger(to_ledger(content))` equals `content`.
 """
 
 import functools
@@ -23,7 +25,7 @@ ADMISSION_PREFIX = "admission/"
 
 
 class UnknownKindError(errors.SignatureError):
-    """A signed object of a kind that only newer programs know; the caller skips it."""
+    """The signed object is of a kind that only newer versions know. The caller skips the object."""
 
 
 class SignedTarget(msgspec.Struct, frozen=True):
@@ -50,7 +52,7 @@ AnySigned = SignedTarget | SignedRecord | SignedTrust | SignedAdmission
 
 
 _KEYS: Mapping[type, str] = {SignedTarget: TARGET_KEY, SignedRecord: RECORD_KEY, SignedTrust: TRUST_KEY}
-"""Keys in the ledger, and fields of a `Content`."""
+"""The key of each kind of object in the local cache, which is also its field name in `Content`."""
 _TRUST = objects.Kind.TRUST.value
 _SHAPES: Mapping[str, tuple[Callable[[bytes, Any], AnySigned], Callable[[bytes], msgspec.Struct]]] = {
     objects.Kind.TARGET.value: (SignedTarget, objects.decode_target),
@@ -60,11 +62,11 @@ _SHAPES: Mapping[str, tuple[Callable[[bytes, Any], AnySigned], Callable[[bytes],
 
 
 class Admissions(dict[names.ServerId, SignedAdmission]):
-    """Admissions by server; not changed once they are part of a `Content`."""
+    """The membership records by server. The mapping must not change once it is part of a `Content`."""
 
     @functools.cached_property
     def greatest(self) -> names.Serial:
-        """The greatest serial, used as cursor: admissions are sent in the order of their numbers."""
+        """Return the highest serial number. It serves as a cursor, because membership records are sent in order."""
         return max((item.content.serial for item in self.values()), default=names.NO_SERIAL)
 
 
@@ -77,11 +79,13 @@ class Content(msgspec.Struct, frozen=True, dict=True):
     """The record of the active revision of `target`."""
     admissions: Mapping[names.ServerId, SignedAdmission] = {}
     runs: objects.Pointer | None = None
-    """What one server runs, where that is not the active revision: set by its ServerShell, for its nodes."""
+    """The revision that this server runs, if that is not the active one. The server agent sets it for its
+    workers.
+    """
 
     @functools.cached_property
     def version(self) -> names.Version:
-        """What runs here; cached, because every ack is compared with it."""
+        """Return the version that runs here. The result is cached, because every ack is compared with it."""
         if self.target is None:
             return names.NO_VERSION
         if self.runs is not None:
@@ -96,9 +100,9 @@ class Content(msgspec.Struct, frozen=True, dict=True):
 
     @functools.cached_property
     def numbers(self) -> objects.Numbers:
-        """The cursor of every kind; cached, because every heartbeat needs it.
+        """Return the highest serial number of each kind of object.
 
-        There may be thousands of admissions, which rarely change between revisions.
+        The result is cached, because every heartbeat needs it and there may be thousands of membership records.
         """
         held = self.admissions
         greatest = held.greatest if isinstance(held, Admissions) else Admissions(held).greatest
@@ -109,7 +113,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         )
 
     def take(self, signed: AnySigned) -> "Content":
-        """The content with one object replaced; the caller has checked that it is newer."""
+        """Return a copy with one object replaced. The caller must have checked that the object is newer."""
         match signed:
             case SignedTarget():
                 return msgspec.structs.replace(self, target=signed)
@@ -122,7 +126,9 @@ class Content(msgspec.Struct, frozen=True, dict=True):
                 return msgspec.structs.replace(self, admissions=merged)
 
     def take_all(self, signed: tuple[AnySigned, ...]) -> "Content":
-        """The content with several objects replaced; merges admissions in one step, since there may be thousands."""
+        """Return a copy with several objects replaced. Membership records are merged in one step, as there may be
+        thousands.
+        """
         trust, target, record = self.trust, self.target, self.record
         admissions: dict[names.ServerId, SignedAdmission] = {}
         for admission in signed:
@@ -139,7 +145,9 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         return Content(trust, target, record, merged)
 
     def running(self, pointer: objects.Pointer | None) -> "Content":
-        """The content for the nodes of a server that runs this revision; None for the active one."""
+        """Return the content for the workers of a server that runs the revision `pointer`. None means the active
+        revision.
+        """
         return (
             self
             if pointer == self.runs
@@ -148,7 +156,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
 
 
 def ledger_key(signed: AnySigned) -> str:
-    """The ledger key of an object."""
+    """Return the key under which an object is stored in the local configuration cache."""
     key = _KEYS.get(type(signed))
     if key is not None:
         return key
@@ -157,7 +165,9 @@ def ledger_key(signed: AnySigned) -> str:
 
 
 def verify(raw: bytes, keyring: signing.Keyring) -> AnySigned:
-    """Verify and decode any of the four kinds. Raises `errors.SignatureError`, also where the payload is invalid."""
+    """Verify and decode a signed object. Raises `errors.SignatureError` if its signature or its payload is
+    invalid.
+    """
     envelope = signing.opened(raw)
     kind = envelope.kind
     try:
@@ -165,19 +175,20 @@ def verify(raw: bytes, keyring: signing.Keyring) -> AnySigned:
             return SignedTrust(raw, keyring.renewed(raw).body)
         shape = _SHAPES.get(kind)
         if shape is None:
-            raise UnknownKindError(f"no object of a hop (got {kind[:64]})")
+            raise UnknownKindError(f"unknown kind of signed object: {kind[:64]}")
         signed, decode = shape
         return signed(raw, decode(keyring.proved(envelope, kind)))
     except (msgspec.DecodeError, UnicodeDecodeError) as problem:
         raise errors.SignatureError(
-            f"the payload of {kind} cannot be read ({redaction.reason(problem)})"
+            f"the payload of the signed {kind} object cannot be read ({redaction.reason(problem)})"
         ) from None
 
 
 def from_ledger(stored: Mapping[str, bytes], keyring: signing.Keyring) -> Content:
-    """The content of a ledger, with each object verified again. Raises `errors.SignatureError`.
+    """Load the content from the local configuration cache and verify each object again. Raises
+    `errors.SignatureError`.
 
-    `keyring` is that of the identity; a newer `trust` in the ledger replaces it.
+    `keyring` comes from the server's identity. A newer `trust` object in the cache replaces it.
     """
     if TRUST_KEY in stored:
         keyring = keyring.renewed(stored[TRUST_KEY])
@@ -187,7 +198,7 @@ def from_ledger(stored: Mapping[str, bytes], keyring: signing.Keyring) -> Conten
 
 
 def to_ledger(content: Content) -> dict[str, bytes]:
-    """All objects by ledger key."""
+    """Return all raw objects by their key in the local configuration cache."""
     every: list[AnySigned] = [content.trust, *content.admissions.values()]
     every += [record for record in (content.target, content.record) if record is not None]
     return {ledger_key(admission): admission.raw for admission in every}

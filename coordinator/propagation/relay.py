@@ -1,8 +1,9 @@
-"""State machine of an IC (Site Infrastructure Configurator): mirrors MIC, serves the servers of its site, rolls up
-their acks.
+"""The site relay's state machine: mirrors the coordinator, serves the servers of its site, and rolls up their
+acks.
 
-It combines both sides of a hop with the table of acks, the relaying of requests to servers, and draining. It never
-creates or alters a signed object, and reports only servers that were linked to it.
+It combines a subscriber and a publisher with the ack table, request forwarding and draining.
+
+Invariants: the relay never creates or alters a signed object, and it reports only servers that have contacted it.
 """
 
 from collections.abc import Iterable
@@ -18,7 +19,7 @@ from coordinator.propagation.transfer import encoding
 
 
 class Drained(msgspec.Struct, frozen=True):
-    """Output: every linked child has accepted the newest configuration, or the time is over."""
+    """Output: every connected child has accepted the newest configuration, or the drain has timed out."""
 
 
 Output = (
@@ -51,7 +52,7 @@ _OUTWARD = (
 
 
 class Relay:
-    """The state machine."""
+    """The site relay's state machine."""
 
     def __init__(
         self,
@@ -61,7 +62,9 @@ class Relay:
         check: intake.Check,
         floor: names.Version = names.NO_VERSION,
     ) -> None:
-        """`floor`: the version accepted before, where its body is lost; nothing older is accepted."""
+        """Start from the stored `content`. `floor` is a previously accepted version whose body was lost; no older
+        version is accepted.
+        """
         self.intake = intake.Intake(content, shelf, me.cluster, check, floor=floor)
         self.intake.relays = True
         self.intake.hold()
@@ -73,7 +76,7 @@ class Relay:
         self._expected = expected.Expected()
         self._drain = drain.Drain()
         self._refusal = ""
-        """Why this IC refuses the newest revision."""
+        """Why this relay rejected the newest revision, or an empty string."""
 
     @property
     def content(self) -> mirror.Content:
@@ -86,7 +89,7 @@ class Relay:
         content = self.intake.content
         own = content.admissions.get(self.subscriber.me.server_id)
         site = None if own is None else own.content.site
-        # An IC's permission table does not depend on the document; expanding it here would delay all children.
+        # A relay's authorization does not depend on the document, and expanding it here would delay all children.
         situation = authorization.Situation(content, self.intake.keyring, None, site)
         return authorization.judge(authorization.IC, situation, peer, hello, proof)
 
@@ -103,42 +106,42 @@ class Relay:
         return request if request is not None and request < due else due
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
-        """Handle one input of either side."""
+        """Handle one input from the parent's side or the children's side."""
         if isinstance(event, events.Heard):
             return self._heard(event, now)
         outputs: list[Output] = []
         match event:
             case events.Tick():
-                self.table.note(self._trouble, now)
-                outputs += self._through(self.asks.tick(now), now)
-                outputs += self._through(self.subscriber.handle(event, now), now)
-                outputs += self._through(self.publisher.handle(event, now), now)
+                self.table.note(self._problem, now)
+                outputs += self._process(self.asks.tick(now), now)
+                outputs += self._process(self.subscriber.handle(event, now), now)
+                outputs += self._process(self.publisher.handle(event, now), now)
             case events.Gone(link):
-                outputs += self._through(self.asks.gone(link), now)
-                outputs += self._through(self._side(link).handle(event, now), now)
+                outputs += self._process(self.asks.gone(link), now)
+                outputs += self._process(self._side(link).handle(event, now), now)
             case events.Arrived():
-                outputs += self._through(self.publisher.handle(event, now), now)
+                outputs += self._process(self.publisher.handle(event, now), now)
             case _:
-                outputs += self._through(self.subscriber.handle(event, now), now)
+                outputs += self._process(self.subscriber.handle(event, now), now)
         return (*outputs, *self._flush(now))
 
     def _heard(self, event: events.Heard, now: float) -> tuple[Output, ...]:
         child = self.publisher.children.get(event.link)
         if child is None:
-            return (*self._through(self._heard_of_other(event, now), now), *self._flush(now))
+            return (*self._process(self._heard_of_other(event, now), now), *self._flush(now))
         if isinstance(event.frame, messages.Ack):
             return self.take_acks(((event.link, event.frame.state, now),), now) or ()
-        return (*self._through(self._heard_of_child(event, now), now), *self._flush(now))
+        return (*self._process(self._heard_of_child(event, now), now), *self._flush(now))
 
     @property
     def awaited(self) -> int:
-        """The number of linked servers that have not answered the newest revision yet."""
+        """Return the number of connected servers that have not finished with the newest revision yet."""
         return len(self._unanswered)
 
     def take_acks(self, acks: publisher.Acks, now: float) -> tuple[Output, ...] | None:
-        """Acks of children, as `handle` takes each, in one step; None where they only change the table.
+        """Handle a batch of acks with the same result as `handle`. Return None if they only change the table.
 
-        There is one from every server for every revision.
+        This path must be fast, because every server acks every revision.
         """
         before = self.table.deadline
         counted = self.publisher.take_acks(acks)
@@ -154,46 +157,50 @@ class Relay:
                     unanswered.discard(server)
         if counted:
             self.table.take_acks(counted, acks[0][2], awaited if unanswered else 0)
-        return self._taken(before, now)
+        return self._after_acks(before, now)
 
     def take_group(
         self, shared: messages.AckState, parts: publisher.Parts, now: float
     ) -> tuple[Output, ...] | None:
-        """Split acks with one shared part; as `take_acks` of the whole ones."""
+        """Handle split acks that have the same shared part, with the same result as `take_acks` for the whole
+        acks.
+        """
         before, unanswered, awaited = self.table.deadline, self._unanswered, len(self._unanswered)
-        counted, left = ({}, parts) if self._expected else self.publisher.take_group(shared, parts)
+        counted, remaining = ({}, parts) if self._expected else self.publisher.take_group(shared, parts)
         if counted:
             if shared.version == self.content.version and shared.level >= _READY:
                 unanswered.difference_update(counted)
             self.table.take_group(shared, counted, parts[0][2], awaited if unanswered else 0)
-        acks = [(link, split_acks.joined(messages.SplitAck(shared, own)), at) for link, own, at in left]
+        acks = [(link, split_acks.joined(messages.SplitAck(shared, own)), at) for link, own, at in remaining]
         outputs = self.take_acks(acks, now) if acks else None
-        return self._taken(before, now) if outputs is None else outputs
+        return self._after_acks(before, now) if outputs is None else outputs
 
-    def _taken(self, before: float | None, now: float) -> tuple[Output, ...] | None:
-        """The outputs after acks; `before` was the table's deadline."""
+    def _after_acks(self, before: float | None, now: float) -> tuple[Output, ...] | None:
+        """Return the outputs that follow a batch of acks. `before` is the table's deadline before the batch."""
         due = self.table.deadline
         if due is before and (due is None or (self._unanswered and now < due)) and not self._drain.deadline:
             return None
         return self._flush(now)
 
     def take_beats(self, beats: publisher.Beats) -> tuple[Output, ...] | None:
-        """Heartbeats of children without a freshness object, as `handle` takes each; None where nothing is missing."""
+        """Handle a batch of child heartbeats that carry no freshness object. Return None if nothing has to be
+        resent.
+        """
         outputs = self.publisher.take_beats(beats)
-        return tuple(self._through(outputs, beats[-1][2])) if outputs else None
+        return tuple(self._process(outputs, beats[-1][2])) if outputs else None
 
     def _heard_of_child(self, event: events.Heard, now: float) -> tuple[_Inner, ...]:
         link, frame = event.link, event.frame
         if isinstance(frame, messages.Ask):
-            barred = not self.publisher.may_ask(link, frame.verb)
-            return (requests.refusal(link, frame),) if barred else self.asks.received(link, frame)
+            denied = not self.publisher.may_ask(link, frame.verb)
+            return (requests.refusal(link, frame),) if denied else self.asks.received(link, frame)
         if isinstance(frame, messages.Answer):
             return self.asks.answered(link, frame)
         return self.publisher.handle(event, now)
 
     def _heard_of_other(self, event: events.Heard, now: float) -> tuple[_Inner, ...]:
-        """Handle an input of the parent, or of a connection that has not sent its hello and may not send requests
-        yet.
+        """Handle a frame from the parent, or from a child that has not sent its hello and so may not send
+        requests yet.
         """
         link, frame = event.link, event.frame
         if link == self.subscriber.link:
@@ -204,66 +211,68 @@ class Relay:
         return self._side(link).handle(event, now)
 
     def follow(self, parents: tuple[events.Parent, ...], now: float) -> tuple[Output, ...]:
-        """Set the addresses of MIC."""
-        return tuple(self._through(self.subscriber.follow(parents, now), now))
+        """Set the coordinator's addresses."""
+        return tuple(self._process(self.subscriber.follow(parents, now), now))
 
     def redial(self, now: float) -> tuple[Output, ...]:
-        """As `Subscriber.redial`."""
-        return tuple(self._through(self.subscriber.redial(now), now))
+        """Reconnect to the coordinator after a certificate renewal; see `Subscriber.redial`."""
+        return tuple(self._process(self.subscriber.redial(now), now))
 
     def answer(
         self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
-        """Answer an `Asked`."""
-        return tuple(self._through(self.asks.answer(link, ask_id, code, data), now))
+        """Send the response to an `Asked` request."""
+        return tuple(self._process(self.asks.answer(link, ask_id, code, data), now))
 
     def ask(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
-        """Send a request to MIC in the IC's own name; ends in `Answered(number, ...)`."""
+        """Send the relay's own request to the coordinator. The result arrives as `Answered(number, ...)`."""
         owner = requests.Owner(None, number)
-        return tuple(self._through(self.asks.ask(owner, self.subscriber.link, verb, "", data, now), now))
+        return tuple(self._process(self.asks.ask(owner, self.subscriber.link, verb, "", data, now), now))
 
     def drained(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
-        """Everything written to that link has been sent."""
-        return tuple(self._through(self.publisher.drained(link, now), now))
+        """Note that the connection's write buffer is empty, so that another chunk can be sent."""
+        return tuple(self._process(self.publisher.drained(link, now), now))
 
     def drain(self, now: float) -> tuple[Output, ...]:
-        """Prepare to stop: serve until every linked child has accepted the newest configuration, at most
-        `limits.DRAIN_S`.
+        """Prepare to stop: keep serving until every connected child has accepted the newest configuration, for at
+        most `limits.DRAIN_S`.
         """
         self._drain.start(now)
         return self._flush(now)
 
     @property
-    def _trouble(self) -> str:
-        """The problem of this IC that keeps its servers from newer configurations, for MIC and people."""
+    def _problem(self) -> str:
+        """Return the problem that prevents this relay from passing on newer configurations, as shown in its
+        servers' status.
+        """
         if self._refusal:
-            return f"its IC {self._refusal}"
+            return f"its site relay {self._refusal}"
         distrust = self.intake.distrust
-        return f"its IC is shown what does not verify: {distrust}" if distrust else ""
+        return f"its site relay receives objects that fail verification: {distrust}" if distrust else ""
 
     def _side(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
         return self.publisher if self.publisher.owns(link) else self.subscriber
 
-    def _through(self, inner: Iterable[_Inner], now: float) -> list[Output]:
-        """Handle outputs that concern the other side; pass on the rest."""
+    def _process(self, inner: Iterable[_Inner], now: float) -> list[Output]:
+        """Handle the outputs with which the subscriber and the publisher affect each other, and return the rest."""
         if not inner:
             return []
         outputs: list[Output] = []
-        for changed in inner:
-            if isinstance(changed, _OUTWARD):
-                outputs.append(changed)
-            elif isinstance(changed, requests.Asked):
-                outputs += self._relayed(changed, now)
-            elif isinstance(changed, requests.Answered):
-                outputs.append(changed)
-            elif isinstance(changed, publisher.ChildSign):
-                self.subscriber.shown(changed.raw)
+        for output in inner:
+            if isinstance(output, _OUTWARD):
+                outputs.append(output)
+            elif isinstance(output, requests.Asked):
+                outputs += self._relayed(output, now)
+            elif isinstance(output, requests.Answered):
+                outputs.append(output)
+            elif isinstance(output, publisher.ChildSign):
+                self.subscriber.shown(output.raw)
             else:
-                outputs += self._through(self._across(changed, now), now)
+                outputs += self._process(self._cross_over(output, now), now)
         return outputs
 
-    def _across(self, child_down: _Inner, now: float) -> tuple[_Inner, ...]:
-        match child_down:
+    def _cross_over(self, output: _Inner, now: float) -> tuple[_Inner, ...]:
+        match output:
             case intake.Changed():
                 self._refusal = ""
                 before, content = self.publisher.content, self.content
@@ -275,7 +284,7 @@ class Relay:
             case subscriber.Up() | subscriber.TellAgain():
                 self.table.tell_all(now)
             case publisher.ChildUp() | publisher.ChildDown() | publisher.ChildRefused():
-                self._child(child_down, now)
+                self._child(output, now)
             case publisher.ChildRemarked(link):
                 child = self.publisher.children[link]
                 self.table.remarked(child.peer, child.remark, now)
@@ -284,14 +293,14 @@ class Relay:
             case publisher.UpwardChunk(link, chunk):
                 return self.intake.piece(link, chunk)
             case intake.Refused(version, digest, refusal):
-                self._refusal = f"refuses {version}: {refusal.code}: {refusal.detail}"
+                self._refusal = f"rejected {version}: {refusal.code}: {refusal.detail}"
                 facts = {
                     "version": str(version),
                     "digest": digest,
                     "code": refusal.code,
                     "detail": refusal.detail,
                 }
-                return (events.Note(events.Severity.WARNING, "revision refused", facts),)
+                return (events.Note(events.Severity.WARNING, "rejected a revision", facts),)
             case _:
                 pass
         return ()
@@ -299,7 +308,7 @@ class Relay:
     # --- acks ------------------------------------------------------------------------------------------------------
 
     def _await(self, before: mirror.Content, content: mirror.Content) -> None:
-        """Another target: the servers that will run something else are expected to ack it."""
+        """After a change of target, start waiting for acks from the servers whose revision changes."""
         staged = self._expected
         self._expected = expected.Expected(None if content.target is None else content.target.content)
         peers = {child.peer for child in self.publisher.children.values() if child.placed}
@@ -310,9 +319,11 @@ class Relay:
             self._unanswered.update(self._expected.changed(staged, placed))
 
     def _site(self, server: names.ServerId) -> names.SiteName:
-        """Of an admission that this relay knows; a child may have shown a newer one."""
-        held = self.content.admissions.get(server)
-        return names.SiteName("") if held is None else held.content.site
+        """Return the server's site according to the mirrored membership record. The child may have presented a
+        newer one.
+        """
+        admission = self.content.admissions.get(server)
+        return names.SiteName("") if admission is None else admission.content.site
 
     def _settled(self, server: names.ServerId, ack: messages.AckState) -> bool:
         """Whether no further ack of this server is expected."""
@@ -325,16 +336,16 @@ class Relay:
         return ack.version == version and (ack.level >= _READY or ack.outcome is not _OK)
 
     def _child(
-        self, child_down: publisher.ChildUp | publisher.ChildDown | publisher.ChildRefused, now: float
+        self, output: publisher.ChildUp | publisher.ChildDown | publisher.ChildRefused, now: float
     ) -> None:
-        match child_down:
+        match output:
             case publisher.ChildRefused(peer, kind, reason):
                 if kind is messages.ChildKind.SHELL and peer in self.content.admissions:
                     self.table.refused(peer, reason[: limits.DETAIL_CHARACTERS], now)
             case publisher.ChildUp(link):
                 self._child_up(self.publisher.children[link], now)
             case publisher.ChildDown(child):
-                self.intake.gone(child.link)  # it may have been sending newer objects
+                self.intake.gone(child.link)  # the child may have been sending newer objects
                 self._unanswered.discard(child.peer)
                 self.table.unlinked(child.peer, now)
 
@@ -361,21 +372,23 @@ class Relay:
     # --- requests --------------------------------------------------------------------------------------------------
 
     def _relayed(self, request: requests.Asked, now: float) -> list[Output]:
-        """Route a request: to the server that it names, to MIC where the verb allows it, else to this IC itself."""
+        """Route a request to the server that it names, to the coordinator if the operation allows that, or to
+        this relay.
+        """
         owner = requests.Owner(request.link, request.id)
         if self.publisher.owns(request.link):
             if request.verb not in requests.UPWARD_VERBS:
-                return self._through(self.asks.answer(request.link, request.id, "not_allowed", b""), now)
+                return self._process(self.asks.answer(request.link, request.id, "not_allowed", b""), now)
             up = self.subscriber.link
-            return self._through(self.asks.ask(owner, up, request.verb, "", request.data, now), now)
+            return self._process(self.asks.ask(owner, up, request.verb, "", request.data, now), now)
         if not request.server and request.verb == requests.CHECK:
             data = msgspec.json.encode(self.intake.holding.status())
-            return self._through(self.asks.answer(request.link, request.id, "", data), now)
+            return self._process(self.asks.answer(request.link, request.id, "", data), now)
         if not request.server:
             return [request]
         child = self.publisher.by_peer(names.ServerId(request.server), messages.ChildKind.SHELL)
         down = None if child is None else child.link
-        return self._through(self.asks.ask(owner, down, request.verb, request.server, request.data, now), now)
+        return self._process(self.asks.ask(owner, down, request.verb, request.server, request.data, now), now)
 
 
 def _keeps_rights(before: mirror.Content, after: mirror.Content) -> bool:

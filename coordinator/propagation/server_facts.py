@@ -1,4 +1,6 @@
-"""What MIC asks of a server, knows of it, and commits of it. Pure values; `convergence` creates and updates them."""
+"""Values for what the coordinator expects of a server, knows about it, and commits about it. `convergence`
+maintains them.
+"""
 
 import dataclasses
 
@@ -10,65 +12,73 @@ from coordinator.propagation.protocol import messages
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """The acks that are required of one server."""
+    """A server that the current rollout targets."""
 
     name: names.ServerName
     site: names.SiteName
     leaving: bool = False
-    """The document no longer contains it: `released` is required."""
+    """Whether the document no longer lists the server, in which case it must ack `released`."""
 
 
 class Seen(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The committed state of one server, so that a new MIC knows since when it is absent."""
+    """The committed state of one server, from which a new leader learns how long the server has been offline."""
 
     ack: messages.AckState | None
     last: float
-    """Wall-clock seconds of the last message over its link."""
+    """The wall-clock time of the last message from the server."""
     owes: names.RolloutId = names.RolloutId("")
-    """The rollout during which it had a link without finishing: it counts as reachable or lost, not as absent."""
+    """The rollout that the server was connected for but did not finish. It then counts as reachable or lost, not
+    as offline.
+    """
     oldest: names.Version = names.NO_VERSION
-    """As in `Facts`."""
+    """The oldest version that the server can have; see `Facts.oldest`."""
     linked: bool = False
-    """It had a link when this was written: it was seen until that MIC ended, not only until `last`."""
+    """Whether the server was connected when this was written. If so, it counts as seen until that leader stopped,
+    not only until `last`.
+    """
 
 
 @dataclasses.dataclass(slots=True)
 class Facts:
-    """The known state of one server. Every ack changes most of it, which takes a `Struct` four times as long."""
+    """The known state of one server. This is a dataclass because every ack updates it, and a `Struct` is four
+    times slower to update.
+    """
 
     links: dict[names.LinkId, names.Epoch | None]
-    """Its links, each with the epoch of the last ack over it; an ack counts while a live link reports it."""
+    """The server's connections, each with the epoch of the last ack on it. An ack counts only while an open
+    connection reports it.
+    """
     ack: messages.AckState | None = None
     since: float = 0.0
-    """Monotonic second at which `sync` became what it is; without a link, at which it was heard last."""
+    """The monotonic time at which `sync` last changed or, for a disconnected server, of its last message."""
     silent: bool = False
-    """Its last link may have ended before the activation, and it has said nothing of this version."""
+    """Whether the server may have disconnected before the activation and has not acked this version."""
     latched: bool = False
-    """Whether it had a link since the activation."""
+    """Whether the server has been connected at any time since the activation."""
     done: bool = False
-    """Whether it has finished once under this target."""
+    """Whether the server has converged at least once under this target."""
     oldest: names.Version = names.NO_VERSION
-    """The oldest version that it can hold: the last that it acked, or the one that placed it.
+    """The oldest version that the server can have: the last one that it acked, or the one that added it.
 
-    `NO_VERSION` where that is unknown, and where it has released everything.
+    It is `NO_VERSION` if that is unknown or if the server has released everything.
     """
     sync: sync_words.Sync = sync_words.Sync.UNKNOWN
     reachable: bool = False
-    """As included in the counts."""
+    """Whether the server is currently included in the count of reachable servers."""
     remark: str = ""
-    """What its parent reports about its link, while there is one."""
+    """The parent's warning about the server's connection, while the server is connected."""
     refused: str = ""
-    """Why its last connection attempt was refused, while it has no link."""
+    """Why the server's last connection attempt was denied, while it is disconnected."""
     asked: Asked | None = None
-    """What is asked of it, as in `Convergence.asked`: a pass over all servers then looks none of them up."""
+    """A copy of the server's entry in `Convergence.asked`, which saves a lookup in passes over all servers."""
     heard: bool = False
-    """Whether `ack` came over a link, and not from what an earlier MIC committed."""
+    """Whether `ack` arrived on a connection, as opposed to being loaded from what a previous leader committed."""
 
     def is_outdated_by(self, ack: messages.AckState) -> bool:
-        """Whether an ack that comes over a link replaces the known one.
+        """Return whether an ack that arrived on a connection replaces the known one.
 
-        That may be the same ack with less in it: the store keeps no details, and programs of protocol 1 leave out newer
-        fields, where they store or relay it.
+        An ack with the same epoch can do so if the known copy is incomplete. The store keeps no details, and
+        peers with protocol 1 drop newer fields when they store or relay an ack.
         """
         known = self.ack
         if known is None or ack.epoch != known.epoch:

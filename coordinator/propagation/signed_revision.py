@@ -1,7 +1,8 @@
-"""One signature check for the two objects of a revision: the target contains the digest of its signed record.
+"""Verifies a revision's target and record with one signature check, using the record's digest that the target
+contains.
 
-Pure. Law: `verified` returns a pair only where `mirror.verify` returns the same two objects, since a MIC names only
-records whose signature holds.
+Invariant: `verified` returns a pair only if `mirror.verify` would return the same two objects. This holds because
+the coordinator refers only to records whose signature is valid.
 """
 
 import hashlib
@@ -29,8 +30,9 @@ def sign_target(
 def verified(
     raws: tuple[bytes, ...], keyring: signing.Keyring
 ) -> tuple[mirror.SignedRecord, mirror.SignedTarget] | None:
-    """Both objects of an offer that has only a record and the target that names it, as with nearly every revision.
-    None for any other offer: each object must then be verified by itself.
+    """Verify an offer that consists of a record and the target that refers to it, as nearly every offer does.
+
+    Return None for any other offer. The caller must then verify each object separately.
     """
     if len(raws) != 2:
         return None

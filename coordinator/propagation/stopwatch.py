@@ -1,7 +1,10 @@
-"""How long a tier took for each of the last revisions, on its own clock. Pure.
+"""Measures how long a tier took for each of the last few revisions, on the tier's own clock. This module does no
+I/O.
 
-`Timed` stands between a state machine and its driver and only reads what passes. Law: machine and peers behave the same with
-and without it, and nothing of it is sent unless it is asked for; so durations are compared, never clocks.
+`Timed` sits between a state machine and its driver and only observes their inputs and outputs.
+
+Invariants: timing does not change the behaviour of the state machine or its peers. Measurements are sent only on
+request and only as durations, so clocks are never compared.
 """
 
 import abc
@@ -17,25 +20,27 @@ from coordinator.propagation.child import intake
 from coordinator.propagation.protocol import events, messages
 
 KEPT = 3
-"""Revisions; of each, a number per child or role."""
+"""The number of revisions for which times are kept."""
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """The request `trace`: about a revision, and of an IC about one of its servers."""
+    """A `trace` request for one revision. In a request to a site relay, `child` selects one of its servers."""
 
     version: names.Version
     child: str = ""
 
 
 class Took(msgspec.Struct, frozen=True):
-    """Milliseconds since the revision was offered here."""
+    """Durations in milliseconds, measured from when the revision was offered to this tier."""
 
     stored_ms: float
-    """Until it was durable and was passed on."""
+    """The time until the revision was durable and was passed on."""
     ready_ms: float
-    """Until the child was ready, or without a child everything here."""
+    """The time until the requested child was ready or, if no child was requested, until everything here was
+    ready.
+    """
     last: str = ""
-    """What was ready last: a role."""
+    """The role that became ready last."""
     last_ms: float = 0.0
 
 
@@ -43,7 +48,7 @@ class _Run(msgspec.Struct):
     offered: float
     stored: float
     ready: dict[str, float]
-    """When each child or role was ready first; empty name: everything."""
+    """When each child or role first became ready. The empty name stands for all of them together."""
 
 
 class Stopwatch:
@@ -54,7 +59,7 @@ class Stopwatch:
         self._runs: OrderedDict[names.Version, _Run] = OrderedDict()
 
     def offered(self, now: float) -> None:
-        """Objects came while nothing else was on its way: a new revision may be among them."""
+        """Record the arrival of an offer while no transfer was in progress. It may contain a new revision."""
         self._offered = now
 
     def stored(self, version: names.Version, now: float) -> None:
@@ -64,16 +69,20 @@ class Stopwatch:
             self._runs.popitem(last=False)
 
     def times(self, version: names.Version) -> dict[str, float]:
-        """When each child or role was ready first; a dictionary of no effect where the revision is not among the last."""
+        """Return when each child or role first became ready. For an untracked revision, return a throwaway
+        dictionary.
+        """
         run = self._runs.get(version)
         return {} if run is None else run.ready
 
     def ready(self, version: names.Version, name: str, now: float) -> None:
-        """Only the first time counts: a role may fail and come back later."""
+        """Record that a child or role is ready. Only the first time counts, because a role may fail and recover
+        later.
+        """
         self.times(version).setdefault(name, now)
 
     def took(self, asked: Asked) -> Took | None:
-        """None where it is not known, or not ready yet."""
+        """Return the durations, or None if the revision is not tracked or is not ready yet."""
         run = self._runs.get(asked.version)
         if run is None or asked.child not in run.ready:
             return None
@@ -85,7 +94,7 @@ class Stopwatch:
         return Took((run.stored - run.offered) * 1000, (ready - run.offered) * 1000, last, last_ms)
 
     def answer(self, data: bytes) -> tuple[str, bytes]:
-        """(code, JSON) to a request `trace`."""
+        """Return the code and the JSON data of the response to a `trace` request."""
         try:
             found = self.took(msgspec.json.decode(data, type=Asked))
         except (msgspec.DecodeError, UnicodeDecodeError):
@@ -110,7 +119,7 @@ class Machine(Protocol):
 
 
 class Timed(abc.ABC):
-    """A machine for its driver. What counts as ready is for each tier to say."""
+    """Wraps a state machine to time its revisions. Each tier's subclass defines what counts as ready."""
 
     def __init__(self, machine: Machine) -> None:
         self.watch = Stopwatch()
@@ -125,7 +134,7 @@ class Timed(abc.ABC):
         return self._machine.drained(link, now)
 
     def handle(self, event: Any, now: float) -> tuple[object, ...]:  # noqa: ANN401 as in `hop.driver`
-        """Pass it on, and look at what goes in and comes out."""
+        """Pass an input to the state machine, and record any times that the input and its outputs reveal."""
         offered = isinstance(event, events.Heard) and isinstance(event.frame, messages.Offer)
         if offered and not self._machine.intake.busy:
             self.watch.offered(now)
@@ -139,11 +148,11 @@ class Timed(abc.ABC):
 
     @abc.abstractmethod
     def _ready(self, event: object, outputs: tuple[object, ...]) -> Iterator[tuple[names.Version, str]]:
-        """Who is ready with which revision, by this input and its outputs."""
+        """Yield (version, name) for each child or role that this input and its outputs show to be ready."""
 
 
 def ack_in(event: object) -> messages.AckState | None:
-    """The ack that a child sends, also with its greeting."""
+    """Return the ack that a child sent in this event, either alone or in its hello."""
     if not isinstance(event, events.Heard):
         return None
     frame = event.frame

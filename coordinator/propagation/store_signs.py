@@ -1,8 +1,12 @@
-"""How far MIC's store was, as servers have seen it in signs of life: witnesses against a store that went back in time. Pure.
+"""Keeps the store positions that servers have seen in freshness objects, to detect a store that was restored to
+an older state.
 
-A store whose disks were put back from old copies holds nothing that shows what it has lost; the servers do. Each keeps the
-newest sign of the last terms of the store and shows them to every parent, and ICs pass on what is new to them.
-Law: a sign counts as MIC signed it, whichever server shows it; what is kept is bounded.
+A store whose disks were restored from old copies has no trace of what it lost, but the servers do. Each server
+keeps the newest freshness object from each of the store's last few terms and reports them to every parent. Site
+relays forward those that are new to them.
+
+Invariants: a freshness object counts because the coordinator signed it, whichever server reports it. At most
+`KEPT` are kept.
 """
 
 from collections.abc import Iterable
@@ -17,7 +21,7 @@ KEPT = 4  # terms: an old copy is most often put back within one or two
 
 
 class Signs:
-    """The newest sign of each of the last terms, as it was signed."""
+    """The newest signed freshness object from each of the store's last few terms."""
 
     def __init__(self) -> None:
         self._kept: dict[tuple[str, int], tuple[objects.StorePoint, bytes]] = {}
@@ -31,7 +35,7 @@ class Signs:
         return tuple(point for point, _raw in self._kept.values())
 
     def take(self, fresh: objects.Fresh, raw: bytes) -> bool:
-        """Whether this verified sign says more than those that are kept."""
+        """Keep this verified freshness object if its store position is new, and return whether it was kept."""
         point = fresh.store
         if point is None or not self._is_news(point):
             return False
@@ -42,7 +46,9 @@ class Signs:
         return True
 
     def shown(self, raw: bytes, keyring: signing.Keyring) -> bool:
-        """A child shows a sign: whether it says more than those that are kept; False of whatever does not verify."""
+        """Verify and keep a freshness object that a child reports. Return False if it is invalid or its position
+        is not new.
+        """
         try:
             claimed = objects.decode_fresh(signing.opened(raw).payload)
             if claimed.store is None or not self._is_news(claimed.store):
@@ -56,6 +62,6 @@ class Signs:
         return known is None or known[0].index < point.index
 
     def recall(self, raws: Iterable[bytes], keyring: signing.Keyring) -> None:
-        """What was kept on disk."""
+        """Load the freshness objects that were saved on disk."""
         for raw in raws:
             self.shown(raw, keyring)

@@ -1,4 +1,4 @@
-"""The words for the state of a server and of a rollout, as docs/reference/glossary.md describes them."""
+"""Defines the states of a server and of a rollout, which docs/reference/glossary.md describes."""
 
 import enum
 from collections.abc import Mapping
@@ -20,7 +20,7 @@ class Sync(enum.StrEnum):
     LEAVING = "leaving"
     APPLYING = "applying"
     MAINTENANCE = "maintenance"
-    """Not converged, and excused."""
+    """The server has not converged, but it is in maintenance and does not count against the rollout."""
     CONVERGED = "converged"
     PARKED = "parked"
 
@@ -42,7 +42,7 @@ class RolloutState(enum.StrEnum):
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """A rollout in numbers."""
+    """The state of a rollout and its server counts."""
 
     state: RolloutState
     ready: int
@@ -51,7 +51,7 @@ class Summary(msgspec.Struct, frozen=True):
 
 
 def summary(counts: Mapping[Sync, int], reachable: int, asked: int) -> Summary:
-    """The rollout in numbers; `counts` are those of the asked servers."""
+    """Summarise a rollout. `counts` is the number of targeted servers in each state."""
     ready = counts[Sync.CONVERGED]
     if any(map(counts.__getitem__, MOVING)):
         state = RolloutState.RUNNING

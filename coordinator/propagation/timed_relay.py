@@ -1,4 +1,4 @@
-"""An IC's state machine as its driver runs it: with the times of its servers. Pure."""
+"""Wraps the site relay's state machine to record when each of its servers became ready. This module does no I/O."""
 
 from collections.abc import Iterator
 
@@ -11,7 +11,7 @@ _READY, _OK = messages.Level.READY, messages.Outcome.OK
 
 
 class TimedRelay(stopwatch.Timed):
-    """A server is ready once its ack says so."""
+    """A timed site relay. A server counts as ready when its ack reports that it is ready."""
 
     def __init__(self, machine: relay.Relay) -> None:
         super().__init__(machine)

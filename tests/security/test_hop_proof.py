@@ -79,7 +79,7 @@ def test_who_holds_another_key_than_its_admission_names_is_refused(
     outputs = cluster.come(served, 1, cluster.sid("n2"), hello, shown=events.Proof(key))
     (bye,) = cluster.said(outputs, messages.Bye)
     assert isinstance(bye, messages.Bye)
-    assert "another key" in bye.reason
+    assert "does not match its membership record" in bye.reason
     assert not below(served)
 
 
@@ -128,7 +128,7 @@ def test_a_parent_with_another_key_is_no_parent(made: cluster.Cluster, child: st
     outputs = one.handle(events.Heard(link, welcome), 1.0)
     assert one.subscriber.link is None
     (close,) = [each for each in outputs if isinstance(each, events.Close)]
-    assert "another key" in close.reason
+    assert "does not match its membership record" in close.reason
 
 
 # --- a certificate that has run out -----------------------------------------------------------------------------------
@@ -261,7 +261,9 @@ def test_what_does_not_verify_is_told_once_and_shown_as_long_as_its_link_stands(
             for each in cluster.hear(one, link, messages.Offer((raw,), None))
             if isinstance(each, events.Note)
         ]
-    refused = [each for each in notes if isinstance(each, events.Note) and each.phrase == "object refused"]
+    refused = [
+        each for each in notes if isinstance(each, events.Note) and each.phrase == "rejected an object"
+    ]
     assert len(refused) == 1
     assert "does not hold" in one.intake.distrust
     one.handle(events.Gone(link, "closed"), 3.0)

@@ -19,8 +19,8 @@ def test_mic_says_why_it_turned_a_server_away_until_that_is_linked() -> None:
     mic = made.mic()
     hello = made.hello(SHELL, "", "n1")
     outputs = cluster.come(mic, 1, SID("n1"), msgspec.structs.replace(hello, speaks=0))
-    assert "protocol too far away" in cluster.said(outputs, messages.Bye)[0].reason
-    assert "refused: protocol too far away" in mic.convergence.reason(SID("n1"))
+    assert "incompatible protocol version" in cluster.said(outputs, messages.Bye)[0].reason
+    assert "refused: incompatible protocol version" in mic.convergence.reason(SID("n1"))
     cluster.come(mic, 2, SID("n1"), hello)
     assert "refused" not in mic.convergence.reason(SID("n1"))
 
@@ -32,9 +32,9 @@ def test_an_ic_tells_mic_whom_it_turned_away() -> None:
     hello = msgspec.structs.replace(made.hello(SHELL, "", "n2"), speaks=0)
     outputs = cluster.come(ic, 1, SID("n2"), hello, 2.0)
     told = rows((*outputs, *ic.handle(events.Tick(), 3.5)))[SID("n2")]
-    assert (told.linked, "protocol too far away" in told.remark) == (False, True)
+    assert (told.linked, "incompatible protocol version" in told.remark) == (False, True)
     mic.convergence.row(names.LinkId(5), told, 12.0)
-    assert "refused: protocol too far away" in mic.convergence.reason(SID("n2"))
+    assert "refused: incompatible protocol version" in mic.convergence.reason(SID("n2"))
 
 
 def test_what_an_ic_itself_refuses_stands_at_each_of_its_servers() -> None:
@@ -46,7 +46,7 @@ def test_what_an_ic_itself_refuses_stands_at_each_of_its_servers() -> None:
     cluster.hear(ic, parent, messages.Offer((record.raw, target.raw), None), 2.5)
     told = rows(ic.handle(events.Tick(), 3.5))[SID("n2")]
     assert told.linked
-    assert "its IC refuses" in told.remark
+    assert "its site relay rejected" in told.remark
     assert "too_large" in told.remark
 
 

@@ -1,1 +1,1 @@
-"""The child's side of a hop: find a parent, subscribe, accept what it offers."""
+"""The child's side of a hop: finds a parent, subscribes to it, and accepts the objects that it offers."""

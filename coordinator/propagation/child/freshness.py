@@ -1,8 +1,10 @@
-"""Tracks MIC's freshness object, so that a child detects outdated data. Pure.
+"""Lets a child detect that its configuration may be out of date. This module does no I/O.
 
-MIC signs a counter together with its newest numbers at intervals. A parent that forwards it and withholds the objects
-is detected, and so is one that withholds the freshness object itself. Law: only a rising (generation, term, count)
-counts; a repeated one has no effect.
+The coordinator periodically signs a freshness object, which contains a counter and the newest serial numbers. A
+child can therefore detect a parent that withholds newer objects, or that withholds the freshness object itself.
+
+Invariant: a freshness object counts only if its (generation, term, count) has increased, so a replay has no
+effect.
 """
 
 import msgspec
@@ -21,21 +23,22 @@ class Freshness(msgspec.Struct):
     raw: bytes = b""
     """The signed bytes, as they are relayed."""
     received: float | None = None
-    """Monotonic second at which it arrived."""
+    """When the newest freshness object arrived, in monotonic seconds."""
     since: float | None = None
-    """Monotonic second since which one could have arrived."""
+    """When this child started to expect freshness objects, in monotonic seconds."""
     withheld: float | None = None
-    """Since when it names newer objects than the parent has sent."""
+    """Since when the freshness object has announced newer objects than the parent has sent, in monotonic seconds."""
     order: tuple[int, int, int] = (0, 0, 0)
     spoken: objects.Numbers = objects.Numbers()
     wall: float = 0.0
-    """MIC's wall clock in it; 0 where it had none."""
+    """The coordinator's wall-clock time in the freshness object, or 0 if the object contains none."""
     seen: store_signs.Signs = msgspec.field(default_factory=store_signs.Signs)
-    """Of this child, and of those below it."""
+    """The store positions that this child and its descendants have seen in freshness objects."""
 
     def heard(self, raw: bytes, keyring: signing.Keyring, now: float) -> bool:
-        """Take a freshness object; returns whether it is newer than the last. Raises `SignatureError`,
-        `msgspec.DecodeError`, `UnicodeDecodeError`.
+        """Verify and record a freshness object, and return whether it is newer than the previous one.
+
+        Raises `SignatureError`, `msgspec.DecodeError` or `UnicodeDecodeError` if the object is invalid.
         """
         if raw == self.raw:
             return False  # most heartbeats repeat the last one, which needs no verification
@@ -48,18 +51,21 @@ class Freshness(msgspec.Struct):
         return True
 
     def ahead_s(self, wall: float, now: float) -> float:
-        """Seconds by which a clock that shows `wall` is ahead of MIC's; negative where it is behind, 0 where MIC's is
+        """Return how many seconds the time `wall` is ahead of the coordinator's clock, or 0 if that clock is
         unknown.
 
-        The object takes some seconds over several hops, so this detects errors of minutes.
+        The result is negative if `wall` is behind. A freshness object takes a few seconds to cross several hops,
+        so the result is only good for detecting a skew of minutes.
         """
         if self.received is None or not self.wall:
             return 0.0
         return wall - (self.wall + now - self.received)
 
     def compare(self, mine: objects.Numbers, *, unserved: bool, now: float) -> None:
-        """Compare the numbers that MIC has issued with those received; `unserved`: the target is not withheld, but
-        was refused here, or this server is parked.
+        """Record whether the coordinator has issued newer objects than this child has received.
+
+        Set `unserved` if the target is missing for a legitimate reason: this child rejected it, or the server is
+        unassigned.
         """
         served = mine.target > names.NO_SERIAL and not unserved  # WS and DC never get a target
         behind = self.spoken.trust > mine.trust or (served and self.spoken.target > mine.target)
@@ -69,13 +75,15 @@ class Freshness(msgspec.Struct):
             self.withheld = now
 
     def is_quiet(self, now: float) -> bool:
-        """Whether MIC has said nothing for longer than it takes another one to take office."""
+        """Return whether the coordinator has been silent for longer than a leader failover takes."""
         last = self.received if self.received is not None else self.since
         return last is not None and now - last > QUIET_S
 
     def stale_since(self, now: float) -> float | None:
-        """Monotonic second of the last freshness object (or of the start), if that is over `STALE_S` ago; or since
-        when objects are withheld.
+        """Return the monotonic time since which the data has been stale, or None if it is not stale.
+
+        The data is stale if no freshness object has arrived, or newer objects have been withheld, for more than
+        `limits.STALE_S`.
         """
         last = self.received if self.received is not None else self.since
         oldest = min((item for item in (last, self.withheld) if item is not None), default=None)

@@ -1,8 +1,7 @@
-"""The handshake between a child and the parent that it dialled: the hello, and the check of the parent's identity.
-Pure.
+"""Builds the hello that a child sends to a parent, and verifies the parent's identity. This module does no I/O.
 
-Law: a hello fits the frame limit for unauthenticated peers; a parent is accepted only where the identity from TLS,
-the admission that it shows and the dialled address belong to the same server.
+Invariants: a hello fits within the frame limit for unauthenticated peers. A parent is accepted only if its TLS
+identity, its membership record and the dialled address all belong to the same server.
 """
 
 import msgspec
@@ -23,7 +22,7 @@ class Me(msgspec.Struct, frozen=True):
 
 
 class Dialled(msgspec.Struct, frozen=True):
-    """The expected server, and the identity that TLS has shown."""
+    """The parent that the child expected to reach, and the identity that TLS authenticated."""
 
     parent: events.Parent
     peer: names.ServerId
@@ -31,7 +30,7 @@ class Dialled(msgspec.Struct, frozen=True):
 
 
 def hello(me: Me, boot: int, content: mirror.Content, ack: messages.AckState | None) -> messages.Hello:
-    """The child's first frame, in the oldest protocol, because the parent's version is not known yet."""
+    """Build the child's first frame. It uses the oldest protocol, because the parent's version is not known yet."""
     own = content.admissions.get(me.server_id)
     admission = b"" if own is None or me.kind is messages.ChildKind.NODE else own.raw
     hello = messages.Hello(
@@ -57,9 +56,9 @@ def hello(me: Me, boot: int, content: mirror.Content, ack: messages.AckState | N
 
 
 def mistrust(me: Me, keyring: signing.Keyring, dialled: Dialled, frame: messages.Welcome) -> str:
-    """Why this is not the expected parent; empty if it is."""
+    """Return the reason not to trust this parent, or an empty string if it is the expected parent."""
     if frame.cluster != me.cluster:
-        return f"another cluster (got {frame.cluster[:32]}, have {me.cluster})"
+        return f"the parent belongs to another cluster: {frame.cluster[:32]} (expected {me.cluster})"
     if too_far := versions.refusal(frame):
         return too_far
     if me.kind is messages.ChildKind.NODE:
@@ -70,17 +69,17 @@ def mistrust(me: Me, keyring: signing.Keyring, dialled: Dialled, frame: messages
     except errors.SignatureError as problem:
         return problem.message
     if not isinstance(signed, mirror.SignedAdmission):
-        return "no admission"
+        return "the parent sent no membership record"
     return _mistrust(signed.content, newest, dialled)
 
 
 def _mistrust(admission: objects.Admission, keyring: signing.Keyring, dialled: Dialled) -> str:
     if admission.server_id != dialled.peer or admission.server_id in keyring.revoked:
-        return f"admission of another server (got {admission.name})"
+        return f"the parent's membership record ({admission.name}) is revoked or belongs to another server"
     if not admission.names_key(dialled.proof.key):
-        return f"the parent holds another key than its admission names (got {admission.name})"
+        return f"the key of the parent {admission.name} does not match its membership record"
     if admission.state is not objects.AdmissionState.PLACED:
-        return f"parent is {admission.state} (got {admission.name})"
+        return f"the parent {admission.name} is {admission.state} and cannot serve the configuration"
     if dialled.parent.server and admission.name != dialled.parent.server:
-        return f"another server answers (got {admission.name}, have {dialled.parent.server})"
+        return f"the server at this address is {admission.name} (expected {dialled.parent.server})"
     return ""

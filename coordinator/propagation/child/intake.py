@@ -1,12 +1,16 @@
-"""Accepts signed objects and bodies, from the parent or from a child with newer ones.
+"""Verifies, stores and accepts the signed objects and document bodies that a parent, or a child with newer ones,
+sends.
 
-Rules of a hop: newer -> accept; same and equal -> accept again; same number, other bytes -> refuse and report; older
--> refuse. Clocks play no part. An object is accepted only once verified; a target only together with its record and
-its body, after checks of size, digest and content. Everything is durable before it takes effect: one `Store` at a
-time, and objects accepted meanwhile wait for the next. Law: the accepted version never decreases (I3); after a
-failure, a body is not pulled twice in a row.
+A newer object is accepted, and an identical one is accepted again. An older object is rejected. An object with a
+known serial number but different bytes is rejected and reported. Clocks play no part in the order.
 
-Every child runs this code with every revision, so parts that rarely have work are guarded by one attribute.
+Every object is verified first. A target is accepted only together with its record and its body, after the body's
+size, digest and content have been checked. Nothing takes effect before it is durable. Only one `Store` is in
+progress at a time, and objects that arrive during it wait for the next one.
+
+Invariants: the accepted version never decreases (I3). A body that failed is not pulled twice in a row.
+
+Every child runs this code for every revision, so each rarely used part is skipped by testing a single attribute.
 """
 
 from collections.abc import Callable, Sequence
@@ -24,7 +28,7 @@ Refusal = prepared_body.Refusal
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """Output: this version is refused; the ack reports it."""
+    """Output: this version was rejected, and the ack must report the rejection."""
 
     version: names.Version
     digest: names.Digest
@@ -32,7 +36,7 @@ class Refused(msgspec.Struct, frozen=True):
 
 
 class Changed(msgspec.Struct, frozen=True):
-    """Output: `content` and `shelf` contain something newer, durably."""
+    """Output: something newer has been stored durably, and `content` and the body cache now contain it."""
 
 
 _CHANGED = Changed()
@@ -40,7 +44,7 @@ _CHANGED = Changed()
 Output = events.Send | events.Store | events.Judge | events.Accepted | events.Note | Refused | Changed
 
 Check = Callable[[bytes], Refusal | None]
-"""The caller's check of a body, with the same limits as at upload; pure."""
+"""The caller's validation of a body. It applies the same limits as an upload and has no side effects."""
 
 _NO_FRAME = (names.Digest(""), "", b"")
 ROOM_BEATS = 3  # heartbeats until a full disk is tried again
@@ -66,11 +70,14 @@ class Intake:
         floor: names.Version = names.NO_VERSION,
         own: names.ServerId | None = None,
     ) -> None:
-        """`floor`: the version accepted once whose body is lost (a damaged disk); nothing older is accepted. `own`:
-        the server whose admission is accepted; None for those of all servers.
+        """Start from the stored `content`.
+
+        `floor` is a previously accepted version whose body was lost to disk damage; no older version is accepted.
+        `own` is the only server whose membership record is accepted, or None to accept the records of all
+        servers.
         """
         self.relays = False
-        """Whether bodies are relayed, preferably in the encoding in which they came."""
+        """Whether this process forwards bodies to children. If so, it reuses the encoding in which they arrived."""
         self._floor = floor
         self._own = own
         self.content = content
@@ -84,11 +91,11 @@ class Intake:
         self._judging: tuple[names.Digest, bytes] | None = None
         self._storing_held: tuple[names.Digest, bytes] | None = None
         self._parent: names.LinkId | None = None
-        """The link over which chunks of a prepared body are requested."""
+        """The connection on which chunks of the prepared revision's body are requested."""
         self._staged: dict[str, tuple[mirror.AnySigned, ...]] = {}
         self._staged_body: tuple[names.Digest, bytes] | None = None
         self._frame = _NO_FRAME
-        """The frame of the body that came last, as returned by `Assembly.came`."""
+        """The zstd frame of the most recently received body, as returned by `Assembly.came`."""
         self._storing: tuple[mirror.AnySigned, ...] | None = None
         self._ticket = 0
         self._wanted: next_target.Wanted | None = None
@@ -96,26 +103,30 @@ class Intake:
         self._storing_body: names.Digest | None = None
         """Digest of the body that is being stored."""
         self.patient = False
-        """On a full disk, refuse a new target until there is space; otherwise the full disk is fatal."""
+        """If true, a full disk causes new targets to be rejected until space is free. If false, a full disk is
+        fatal.
+        """
         self._beats_without_room: int | None = None
         self._complaints = refusal_log.Complaints()
         self.led = False
-        """Of a worker node: its parent, the ServerShell, says which revision of the target runs (`Offer.runs`)."""
+        """True in a worker process, where the server agent chooses which of the target's revisions runs
+        (`Offer.runs`).
+        """
         self._runs: objects.Pointer | None = None
 
     def hold(self, entitled: Callable[[], bool] = _always) -> None:
-        """Also pull the body of a prepared revision from here on, while `entitled` returns True."""
+        """Start prefetching the body of the prepared revision. Prefetching pauses while `entitled` returns False."""
         self._holds, self._entitled = True, entitled
         self._prepare(self.content)
 
     @property
     def distrust(self) -> str:
-        """Why objects from a present link were refused; empty where none were."""
+        """Return why objects from an open connection were rejected, or an empty string if none were."""
         return self._complaints.last
 
     @property
     def busy(self) -> bool:
-        """Whether something accepted is not durable yet or still arriving."""
+        """Return whether an accepted object is still being received or stored."""
         return self._storing is not None or bool(self._staged) or self._wanted is not None
 
     # --- objects ---------------------------------------------------------------------------------------------------
@@ -123,10 +134,10 @@ class Intake:
     def offered(
         self, link: names.LinkId, offer: messages.Offer, *, below: bool = False
     ) -> tuple[Output, ...]:
-        """Handle objects from a parent or (`below`) from a child with newer ones.
+        """Handle an offer from the parent or, if `below` is set, from a child that has newer objects.
 
-        Admissions are accepted from a parent only, which sends all of them in rising order: a single one from a child
-        would make the earlier ones seem received.
+        Membership records are accepted only from the parent, which sends all of them in ascending order.
+        Accepting a single record from a child would advance the cursor past records that were never received.
         """
         if link and not below:
             self._parent = link
@@ -146,7 +157,9 @@ class Intake:
     def _considered(
         self, link: names.LinkId, offer: messages.Offer, *, below: bool
     ) -> tuple[list[Output], list[mirror.SignedRecord]]:
-        """Handle all objects but the records, which need their target first."""
+        """Handle the offered objects. Revision records are returned to the caller, because they need their target
+        first.
+        """
         outputs: list[Output] = []
         records: list[mirror.SignedRecord] = []
         admissions: list[mirror.SignedAdmission] = []
@@ -156,7 +169,7 @@ class Intake:
             except mirror.UnknownKindError:
                 continue  # from a newer program; no fault of the parent
             except errors.SignatureError as problem:
-                outputs += self._complaints.add("object refused", link, problem.message)
+                outputs += self._complaints.add("rejected an object", link, problem.message)
                 continue
             match signed:
                 case mirror.SignedTarget():
@@ -173,7 +186,7 @@ class Intake:
         return outputs, records
 
     def _onwards(self) -> list[Output]:
-        """Request or store whatever is possible now."""
+        """Return the pull requests and the `Store` that can be started now."""
         outputs: list[Output] = []
         if self._wanted is not None:
             pull = self._wanted.next_pull(self.content.digest)
@@ -186,7 +199,9 @@ class Intake:
         return outputs
 
     def _admitted(self) -> names.Serial:
-        """The greatest accepted admission, durable or not."""
+        """Return the highest serial number among the accepted membership records, including those not yet
+        durable.
+        """
         taken = [one for group in self._staged.values() for one in group] + list(self._storing or ())
         serials = [one.content.serial for one in taken if isinstance(one, mirror.SignedAdmission)]
         return max([*serials, self.content.numbers.admission])
@@ -194,7 +209,9 @@ class Intake:
     def _consider_trust(self, link: names.LinkId, signed: mirror.SignedTrust) -> Sequence[Output]:
         held, new = self.content.trust, signed.content.serial
         if new == held.content.serial and held.raw and signed.raw != held.raw:
-            return self._complaints.add("two trusts of one number", link, f"seq {new.seq}")
+            return self._complaints.add(
+                "two different trust bundles have the same serial number", link, f"seq {new.seq}"
+            )
         if new > held.content.serial:
             self.keyring = signing.Keyring(self.keyring.cluster, signed.content)
             self._stage(signed)
@@ -205,7 +222,9 @@ class Intake:
             return ()
         held = self.content.admissions.get(signed.content.server_id)
         if held is not None and held.content.serial == signed.content.serial and held.raw != signed.raw:
-            return self._complaints.add("two admissions of one number", link, signed.content.server_id)
+            return self._complaints.add(
+                "two different membership records have the same serial number", link, signed.content.server_id
+            )
         if held is None or signed.content.serial > held.content.serial:
             self._stage(signed)
         return ()
@@ -215,7 +234,9 @@ class Intake:
             self._wanted = None
         new, held = signed.content, self._newest_target()
         if self._floor is not names.NO_VERSION and new.version < self._floor:
-            return self._complaints.add(next_target.OUTDATED, link, f"got {new.version}, have {self._floor}")
+            return self._complaints.add(
+                next_target.OUTDATED, link, f"offered {new.version}, accepted {self._floor}"
+            )
         if held is not None and not new.follows(held.content):
             complaint = next_target.out_of_order(signed, held)
             if complaint is not None:
@@ -226,7 +247,9 @@ class Intake:
         return ()
 
     def _choose(self, link: names.LinkId, offer: messages.Offer) -> None:
-        """Which revision of the offered target runs; the same target may come again with another choice."""
+        """Select the revision of the offered target that this worker runs. A target may be resent with another
+        selection.
+        """
         wanted, held = self._wanted, self.content.target
         if wanted is None and held is not None:
             wanted = next_target.Wanted(link, held)
@@ -250,7 +273,7 @@ class Intake:
     # --- the target's body -----------------------------------------------------------------------------------------
 
     def _match(self, wanted: next_target.Wanted, records: Sequence[mirror.SignedRecord]) -> Sequence[Output]:
-        """Give the pending target its record, which names the body."""
+        """Attach the matching revision record to the pending target. The record identifies the body to fetch."""
         if wanted.record is not None:
             return ()
         target, digest = wanted.target.content, wanted.target.content.active.digest
@@ -259,9 +282,18 @@ class Intake:
             record = next_target.record_of(target, (held,))
         if record is None or record.content.digest != digest:
             self._wanted = None
-            return self._complaints.add("target without its record", wanted.link, str(target.version))
+            return self._complaints.add(
+                "the target arrived without its revision record", wanted.link, str(target.version)
+            )
         if record.content.size_bytes > limits.DOCUMENT_BYTES:
-            return self._refuse(wanted, Refusal("too_large", f"body of {record.content.size_bytes} bytes"))
+            return self._refuse(
+                wanted,
+                Refusal(
+                    "too_large",
+                    f"the document is too large: {record.content.size_bytes} bytes (limit "
+                    f"{limits.DOCUMENT_BYTES})",
+                ),
+            )
         back = target.unconfirmed
         if back is not None and self._holds and back.previous.digest not in self.shelf:
             wanted.previous = back.previous
@@ -269,7 +301,7 @@ class Intake:
         return self._complete(wanted, record)
 
     def _complete(self, wanted: next_target.Wanted, record: mirror.SignedRecord) -> Sequence[Output]:
-        """Take the target where everything that it needs is here already."""
+        """Accept the pending target if every body that it needs is already cached."""
         body = self.shelf.get(wanted.digest)
         return () if body is None or wanted.previous is not None else self._take(wanted, record, body)
 
@@ -290,7 +322,7 @@ class Intake:
         except errors.ProtocolError as problem:
             if not wanted.start_again():
                 self._wanted = None
-            return (refusal_log.warning("body refused", link, problem.message),)
+            return (refusal_log.warning("rejected a document", link, problem.message),)
         if body is None:
             return ()
         if wanted.previous is not None:
@@ -302,7 +334,7 @@ class Intake:
         return self._take(wanted, wanted.record, body)
 
     def _keep_previous(self, wanted: next_target.Wanted, body: bytes) -> Sequence[Output]:
-        """Store the body to go back to; the own body of the target is fetched after that."""
+        """Stage the body of the rollback revision for storing. The target's own body is fetched afterwards."""
         assert wanted.previous is not None
         refusal = self._check(body)
         if refusal is not None:
@@ -328,7 +360,7 @@ class Intake:
         return (Refused(target.version, target.active.digest, refusal),)
 
     def nudge(self, parent: names.LinkId) -> tuple[Output, ...]:
-        """Called at every heartbeat to the parent: repeat a request without an answer since the one before."""
+        """Repeat any request that has been unanswered since the previous heartbeat. Call this at every heartbeat."""
         self._parent = parent
         self.holding.nudge()
         again: tuple[Output, ...] = ()
@@ -356,7 +388,7 @@ class Intake:
         return ()
 
     def judged(self, digest: names.Digest, refusal: Refusal | None) -> tuple[Output, ...]:
-        """Handle the result of the check of a large body; ignored where it is not the prepared one any more."""
+        """Handle the result of validating a large body. It is ignored if that body is no longer the prepared one."""
         if self._judging is None or self._judging[0] != digest or digest != self.holding.digest:
             return ()
         self._judged(refusal)
@@ -376,7 +408,7 @@ class Intake:
         return () if pull is None else (events.Send((self._parent,), pull),)
 
     def _prepare(self, content: mirror.Content) -> None:
-        """Want the body of the revision that the target prepares, beside the active one."""
+        """Start fetching the body of the target's prepared revision, if there is one."""
         if content.target is None:
             return
         pointer = content.target.content.prepared
@@ -419,7 +451,7 @@ class Intake:
         return events.Store(self._ticket, raws, body, keep, packed, base, alone or self.patient)
 
     def stored(self, ticket: int, problem: str = "", lacks: str = "disk_full") -> tuple[Output, ...]:
-        """The batch is durable and takes effect; or the disk was full, which is a `problem`."""
+        """Put the stored batch into effect. If `problem` is set, the batch could not be stored and is discarded."""
         if self._storing is None or ticket != self._ticket:
             return ()
         batch, self._storing = self._storing, None
@@ -445,7 +477,9 @@ class Intake:
         return (_CHANGED, events.Accepted(version, digest, body), *self._onwards())
 
     def _no_room(self, batch: tuple[mirror.AnySigned, ...], refusal: Refusal) -> tuple[Output, ...]:
-        """Discard the batch; its objects are requested again once there may be space."""
+        """Discard a batch that could not be stored. Its objects are requested again later, when space may be
+        free.
+        """
         # the body may also be the prepared one, which `_tidy` keeps in memory: it must be stored with the next batch
         self.shelf.keep(frozenset(self.shelf.digests) - {self._storing_body})
         self._tidy(self.content.digest, self.content.digest)
@@ -477,16 +511,16 @@ class Intake:
         return ()
 
     def _tidy(self, before: names.Digest, after: names.Digest) -> None:
-        """Keep only the bodies that are still needed in memory: the former one serves as base of a delta."""
+        """Evict the bodies that are no longer needed. The previous body stays in memory as the base for deltas."""
         previous = next_target.previous(self.content.target, self._newest_target())
         self.shelf.keep(frozenset((before, after, self.holding.digest, *previous)))
 
     def refusing(self, serial: names.Serial) -> bool:
-        """Whether this target was refused here, so that requesting it again is useless."""
+        """Return whether this target was already rejected here, in which case requesting it again is pointless."""
         return self._refused == serial
 
     def gone(self, link: names.LinkId) -> None:
-        """The link has ended: nothing more arrives over it."""
+        """Abandon the transfers on a connection that has closed."""
         self._complaints.gone(link)
         if self._wanted is not None and self._wanted.link == link:
             self._wanted = None
@@ -495,6 +529,6 @@ class Intake:
             self.holding.gone()
 
     def again(self) -> None:
-        """Retry a refused target or prepared body (after `retry`, or a change on this machine)."""
+        """Retry a rejected target or prepared body, after a `retry` command or a change on this machine."""
         self._refused = None
         self.holding.again()

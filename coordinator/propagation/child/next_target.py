@@ -1,7 +1,9 @@
-"""Tracks the newest target until its record and its body have arrived: what to request, and when to repeat a request.
+"""Tracks the newest target until its record and its body have arrived, and decides what to request and when to
+retry.
 
-Laws: one chunk is requested at a time; a delta that does not apply costs one full pull, never a loop; an unconfirmed
-revision is accepted only where the body of the previous one is stored.
+Invariants: only one chunk is requested at a time. A delta that cannot be applied leads to one pull of the full
+body, never to a loop. An unconfirmed revision is accepted only after the body of the previous revision has been
+stored.
 """
 
 from collections.abc import Sequence
@@ -13,7 +15,7 @@ from coordinator.propagation import mirror
 from coordinator.propagation.protocol import messages, objects
 from coordinator.propagation.transfer import encoding
 
-OUTDATED = "target older than accepted"
+OUTDATED = "the target is older than the accepted version"
 
 
 class Wanted(msgspec.Struct):
@@ -24,23 +26,23 @@ class Wanted(msgspec.Struct):
     record: mirror.SignedRecord | None = None
     assembly: encoding.Assembly | None = None
     full: bool = False
-    """A delta has failed: pull without base, once."""
+    """Whether a delta failed, so that the full body is being pulled. This fallback is tried once."""
     requested: int | None = None
     """Offset of the last requested chunk."""
     nudged: int | None = None
     """Offset that was missing at the last heartbeat."""
     runs: objects.Pointer | None = None
-    """Of a worker node: what its server runs of this target, where that is not the active revision."""
+    """In a worker process: the revision that its server runs, if that is not the target's active revision."""
     previous: objects.Pointer | None = None
-    """The revision to go back to, while its body is missing: it is fetched first."""
+    """The rollback revision, while its body is missing. That body is fetched first."""
 
     @property
     def digest(self) -> names.Digest:
-        """The body that takes effect with this target."""
+        """Return the digest of the body that takes effect with this target."""
         return self.target.content.active.digest if self.runs is None else self.runs.digest
 
     def awaits(self, record: mirror.SignedRecord) -> None:
-        """Its record has arrived; the body is next."""
+        """Attach the target's record and start to assemble the next body that is needed."""
         self.record = record
         pointer = self.previous or self.runs
         if pointer is None:
@@ -49,21 +51,21 @@ class Wanted(msgspec.Struct):
             self.assembly = encoding.Assembly(pointer.digest, pointer.size_bytes)
 
     def has_previous(self) -> mirror.SignedRecord:
-        """The revision to go back to is durable; its own body is next. Returns its record."""
+        """Note that the rollback body is durable, start on the target's own body, and return the target's record."""
         assert self.record is not None
         self.previous, self.full, self.requested, self.nudged = None, False, None, None
         self.awaits(self.record)
         return self.record
 
     def next_pull(self, base: str) -> messages.Pull | None:
-        """The next request to the parent, returned once; `base` is the digest of the present body."""
+        """Return the next pull request, or None if it was already sent. `base` is the digest of the current body."""
         if self.assembly is None or self.requested == self.assembly.offset:
             return None
         self.requested = self.assembly.offset
         return messages.Pull(self.assembly.digest, "" if self.full else base, self.requested)
 
     def nudge(self) -> None:
-        """Called at every heartbeat: repeat a request that was sent before the last one and has no answer."""
+        """Repeat a request that has been unanswered since the previous heartbeat. Call this at every heartbeat."""
         if self.assembly is None:
             return
         if self.nudged == self.assembly.offset:
@@ -71,13 +73,15 @@ class Wanted(msgspec.Struct):
         self.nudged = self.assembly.offset
 
     def is_stuck(self, link: names.LinkId, raw: bytes) -> bool:
-        """Whether another link was asked for the body of this target and does not answer."""
+        """Return whether this target's body was requested on another connection, which has stopped responding."""
         if self.assembly is None or self.link == link:
             return False
         return self.target.raw == raw and self.nudged == self.assembly.offset
 
     def start_again(self) -> bool:
-        """The data did not fit; returns False where it was the whole body already."""
+        """Fall back to pulling the full body after invalid data. Return False if the full body has already been
+        tried.
+        """
         if self.full:
             return False
         assert self.record is not None
@@ -87,13 +91,13 @@ class Wanted(msgspec.Struct):
 
 
 def previous(*targets: mirror.SignedTarget | None) -> tuple[names.Digest, ...]:
-    """The bodies to go back to, of unconfirmed revisions."""
+    """Return the digests of the bodies that these targets roll back to if they are not confirmed."""
     unconfirmed = [signed.content.unconfirmed for signed in targets if signed is not None]
     return tuple(one.previous.digest for one in unconfirmed if one is not None)
 
 
 def record_of(target: objects.Target, records: Sequence[mirror.SignedRecord]) -> mirror.SignedRecord | None:
-    """The record of its active revision."""
+    """Return the record of the target's active revision, or None if it is not among `records`."""
     for record in records:
         if record.content.is_of(target):
             return record
@@ -101,16 +105,21 @@ def record_of(target: objects.Target, records: Sequence[mirror.SignedRecord]) ->
 
 
 def out_of_order(new: mirror.SignedTarget, held: mirror.SignedTarget) -> tuple[str, str] | None:
-    """Why a target is not accepted, as phrase and detail; empty where it is only known already. None where it is
-    newer.
+    """Return why a target is not accepted, as a log message and a detail, or None if the target is newer.
+
+    Both strings are empty if the target is merely one that is already known or superseded.
     """
     serial, known = new.content.serial, held.content.serial
     if serial <= known:
         conflict = serial == known and new.raw != held.raw
-        return ("two targets of one number", f"seq {serial.seq}") if conflict else ("", "")
+        return (
+            ("two different targets have the same serial number", f"seq {serial.seq}")
+            if conflict
+            else ("", "")
+        )
     version, before = new.content.version, held.content.version
     if version < before:
-        return OUTDATED, f"got {version}, have {before}"
+        return OUTDATED, f"offered {version}, accepted {before}"
     if version == before and new.content.active.digest != held.content.active.digest:
-        return "two digests of one revision", str(version)
+        return "the same revision has two different digests", str(version)
     return None

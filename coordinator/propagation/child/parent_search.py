@@ -1,7 +1,11 @@
-"""Chooses the next parent to dial: for the first link, or for a better one while the present link stays in use.
+"""Chooses which parent to dial next, either for the first connection or to replace the current one with a better
+one.
 
-There is at most one *main* attempt, which becomes the link, and beside it one *candidate*. Law: attempts never stop
-and never delay anything else; while all parents fail, the maximum wait grows up to its bound.
+There are at most two attempts at a time: the *main* attempt, which becomes the connection, and one *candidate* to
+replace it.
+
+Invariants: attempts never stop and never delay other work. While all parents fail, the back-off grows up to its
+limit.
 """
 
 import enum
@@ -10,9 +14,10 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator.propagation.protocol import events, messages
+from coordinator.support import backoff
 
 DIALLING_S = limits.BACKOFF_CLAMP_MIN_S + limits.DIAL_TIMEOUT_S + limits.SILENT_S
-"""The longest wait before a dial, the dial, and a margin: an attempt without a result by then never gets one."""
+"""The longest back-off plus the dial timeout and a margin. An attempt that has no result by then is abandoned."""
 _ROUNDS = 8  # after so many doublings the wait has reached its bound
 _ROUNDS_BEFORE_REFERRERS = 3  # a parent that only restarts is often back by then
 
@@ -26,48 +31,48 @@ class Phase(enum.Enum):
 
 
 class Attempt(msgspec.Struct):
-    """An attempt to connect to one parent; a successful one becomes the link."""
+    """An attempt to connect to one parent. A successful attempt becomes the connection in use."""
 
     parent: events.Parent
     phase: Phase
     dial: int
     since: float
     link: names.LinkId = names.LinkId(0)
-    """0 while it is dialled."""
+    """The connection's id, or 0 while the dial is in progress."""
     peer: names.ServerId = names.ServerId("")
     heard: float = 0.0
     behind: int = 0
-    """Successive heartbeats that named newer objects than this child holds."""
+    """The number of consecutive heartbeats in which the parent announced newer objects than this child has."""
     ahead: int = 0
-    """Successive heartbeats that named older ones."""
+    """The number of consecutive heartbeats in which the parent announced an older target than this child has."""
     shown: messages.AckState | None = None
-    """The ack in this child's hello."""
+    """The ack that this child sent in its hello."""
     newer_only: bool = False
-    """It becomes the link only where its parent knows a newer target."""
+    """If true, the child switches to this parent only if the parent has a newer target."""
     referrals_only: bool = False
-    """It only asks for referrals, and never becomes the link."""
+    """If true, the attempt only asks for referrals and never becomes the connection in use."""
     proof: events.Proof = events.NO_PROOF
 
 
 class Search:
-    """The attempts, and the list of parents."""
+    """The list of parents and the attempts to connect to them."""
 
     def __init__(self, longest_s: float = limits.BACKOFF_CLAMP_MIN_S) -> None:
-        """`longest_s`: the bound of the wait before a dial."""
+        """Start without parents. `longest_s` is the maximum back-off before a dial."""
         self._longest_s = longest_s
         self.parents: tuple[events.Parent, ...] = ()
         self.main: Attempt | None = None
         self.candidate: Attempt | None = None
         self.hurry = True
-        """Dial next without a delay."""
+        """Whether the next dial skips the back-off."""
         self._candidate_at = 0.0
         self._dials = 0
         self._tried = 0
-        """Candidates since the link or the list of parents has changed."""
+        """The number of candidates tried since the connection or the list of parents last changed."""
         self._strays = 0
-        """Candidates since a parent has forwarded something new of MIC, whatever the link."""
+        """The number of candidates tried since any parent last forwarded fresh data from the coordinator."""
         self._stale_links = 0
-        """Links since then."""
+        """The number of connections established since the data became stale."""
         self._next = 0
         self._round = 0
         self._not_before = 0.0
@@ -77,19 +82,21 @@ class Search:
 
     @property
     def attempts(self) -> tuple[Attempt, ...]:
-        """Attempts that are pending or linked."""
+        """Return the attempts that are pending or connected."""
         return tuple(item for item in (self.main, self.candidate) if item is not None)
 
     @property
     def linked(self) -> Attempt | None:
-        """The attempt whose link is in use."""
+        """Return the attempt whose connection is in use, if any."""
         main = self.main
         return main if main is not None and main.phase is Phase.LINKED else None
 
     def follow(
         self, parents: tuple[events.Parent, ...], now: float, referrers: tuple[events.Parent, ...] = ()
     ) -> None:
-        """Set the list of parents, best first; `referrers` are dialled in turn, at intervals, while none of them answers."""
+        """Set the list of parents, best first. While no parent responds, the `referrers` are dialled in turn at
+        intervals.
+        """
         self.parents, self._referrers = parents, referrers
         self._next, self._round, self._not_before, self._tried = 0, 0, now, 0
         self._strays, self._stale_links = 0, 0
@@ -97,12 +104,16 @@ class Search:
         self.hurry = True
 
     def referred(self, parents: tuple[events.Parent, ...]) -> None:
-        """Referrals have changed the list. Unlike `follow` it keeps the wait before a dial, which no peer can take away."""
+        """Update the list of parents after a referral. Unlike `follow`, this keeps the current back-off, so that
+        a peer cannot force immediate redials.
+        """
         self.parents, self._round = parents, 0
 
     def seek(self, now: float, *, stale: bool, quiet: bool = False) -> tuple[events.Dial, ...]:
-        """Dial for a first link, or for a better one; `stale`: the present parent forwards nothing new of MIC; `quiet`: it
-        has not for a while, and others are asked whether they know a newer target.
+        """Dial a parent if there is no connection yet, or if a better parent may be available.
+
+        `stale` means that the current parent no longer forwards fresh data from the coordinator. `quiet` means
+        that it has been silent for a shorter time; other parents are then asked whether they have a newer target.
         """
         if not self.parents:
             return ()
@@ -139,7 +150,9 @@ class Search:
         return attempt
 
     def _better(self, main: Attempt, now: float, *, stale: bool) -> tuple[events.Parent, ...]:
-        """The parents before the present one; one of the others, each time another, where it is stale."""
+        """Return the parents that rank above the current one. If the current one is stale, return the next
+        alternative.
+        """
         if stale and now - main.since > self._patience_s:
             return self._elsewhere(main)
         rank = self.parents.index(main.parent) if main.parent in self.parents else len(self.parents)
@@ -147,15 +160,19 @@ class Search:
 
     @property
     def _patience_s(self) -> float:
-        """How long a parent may take to forward something new of MIC: the first one long; the next ones, which are tried
-        because of that, briefly at first. Two links belong to each try: the other parent's, and the one back.
+        """Return how long to wait for a parent to forward fresh data from the coordinator.
+
+        The first parent gets the full `limits.STALE_S`. Its replacements get a short time that doubles with each
+        attempt. One attempt counts as two connections: to the alternative parent, and back to the preferred one.
         """
-        tries = self._stale_links // 2
-        return min(limits.STALE_S, limits.SILENT_S * 2**tries) if tries else limits.STALE_S
+        attempts = self._stale_links // 2
+        return backoff.delay_s(attempts, limits.SILENT_S, limits.STALE_S) if attempts else limits.STALE_S
 
     def _elsewhere(self, main: Attempt) -> tuple[events.Parent, ...]:
-        """Another one each time, in turn from both ends of the list: servers of the same site may be just as stale, and
-        the search leads back from them.
+        """Return the next alternative parent, alternating between the two ends of the list.
+
+        The parents at the front are in the same site and may be equally stale, so the far end must be tried
+        early.
         """
         others = [parent for parent in self.parents if parent != main.parent]
         if not others:
@@ -168,33 +185,35 @@ class Search:
         return Attempt(parent, Phase.DIALLING, self._dials, now)
 
     def _dial(self, attempt: Attempt) -> events.Dial:
-        delay = min(self._longest_s, limits.BACKOFF_MIN_S * 2**self._round)
+        delay = backoff.delay_s(self._round, limits.BACKOFF_MIN_S, self._longest_s)
         if self.hurry:
             self.hurry, delay = False, 0.0
         return events.Dial(attempt.dial, attempt.parent, delay)
 
     def by_dial(self, dial: int) -> Attempt | None:
-        """The attempt that still waits for this dial."""
+        """Return the attempt that is waiting for the result of this dial, if any."""
         for attempt in self.attempts:
             if attempt.dial == dial and attempt.phase is Phase.DIALLING:
                 return attempt
         return None
 
     def by_link(self, link: names.LinkId) -> Attempt | None:
-        """Called for every frame."""
+        """Return the attempt that owns this connection, if any. This runs for every frame, so it must be fast."""
         main, candidate = self.main, self.candidate
         if main is not None and main.link == link:
             return main
         return candidate if candidate is not None and candidate.link == link else None
 
     def turned_away(self, attempt: Attempt, retry_after_s: float, now: float) -> None:
-        """The parent refused and named a delay, which applies where there is no other parent."""
+        """Record that the parent denied the connection. Its retry delay is honoured only if there is no other
+        parent.
+        """
         if attempt is not self.candidate and not attempt.referrals_only:
             wait = min(max(retry_after_s, 0.0), limits.BACKOFF_CLAMP_MAX_S)
             self._not_before = now + (wait if len(self.parents) == 1 else 0.0)
 
     def welcomed(self, attempt: Attempt, now: float) -> Attempt | None:
-        """Make this attempt the link; returns the former link's attempt, if there was one."""
+        """Make this attempt the connection in use, and return the attempt that it replaces, if any."""
         old = self.main if attempt is self.candidate else None
         if old is not None:
             self.main, self.candidate = attempt, None
@@ -205,7 +224,7 @@ class Search:
         return old
 
     def forget(self, attempt: Attempt, now: float) -> bool:
-        """The attempt has failed, or its link has ended; returns whether it was the link in use."""
+        """Remove an attempt that failed or was disconnected, and return whether it was the connection in use."""
         was_link = attempt is self.linked
         if was_link:
             self._next, self._round = (

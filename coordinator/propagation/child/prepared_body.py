@@ -1,10 +1,12 @@
-"""Fetches the body of the prepared revision: pulled in the background, durable and checked before it is reported as
-`held`.
+"""Prefetches the body of the prepared revision in the background. The body is validated and stored before it is
+reported as `held`.
 
-It does not run, and nothing here changes what is accepted. When a later target activates it, its body is here
-already, and only one small object has to be sent. Law: only the body of the revision that the newest target prepares
-is pulled; one that the check refuses is pulled once and never held, except after a lack of disk space; every problem
-is part of `told` until the body is held.
+A prepared revision does not run, and this module never changes the accepted version. When a later target
+activates the revision, the body is already here, so only one small object has to be sent.
+
+Invariants: only the revision that the newest target prepares is pulled. A body that fails validation is pulled
+once and never held, whereas one that did not fit on the disk is retried. `Holding.status` reports any problem
+until the body is held.
 """
 
 import enum
@@ -17,23 +19,23 @@ from coordinator.propagation.transfer import encoding
 
 Refusal = events.Refusal
 NO_ROOM = "no_room"
-"""Code of a refusal for lack of disk space."""
+"""The code for a prepared body that was rejected because the disk is full."""
 DISK_FULL = "disk_full"
-"""Code of a target that is refused for the same reason."""
+"""The code for a target that was rejected because the disk is full."""
 DIFFERS = "body_differs"
-"""Code where the parent sends another body than the announced one; it is requested again."""
+"""The code for a body that differs from the one that the parent announced. The body is requested again."""
 AGAIN_BEATS = 30  # a minute of heartbeats until a full disk is tried again
 
 
 def full(problem: str, lacks: str = DISK_FULL) -> Refusal:
-    """Why a target cannot be taken for lack of disk space, descriptors or memory."""
+    """Return the rejection of a target for which the server lacks disk space, file descriptors or memory."""
     if lacks == DISK_FULL:
         return Refusal(DISK_FULL, f"the disk of this server is full ({problem})")
     return Refusal(lacks, f"this server cannot store the revision ({problem})")
 
 
 class Trouble(msgspec.Struct, frozen=True):
-    """One problem, of one role or, where `role` is empty, of the whole document."""
+    """A problem with one role or, if `role` is empty, with the whole document."""
 
     role: str
     code: str
@@ -41,7 +43,7 @@ class Trouble(msgspec.Struct, frozen=True):
 
 
 class Told(msgspec.Struct, frozen=True):
-    """The answer about the prepared revision."""
+    """The status of the prepared revision on one server or relay."""
 
     revision: int
     digest: str
@@ -58,7 +60,7 @@ class Stage(enum.Enum):
     COMING = "coming"
     REFUSED = "refused"
     HELD = "held"
-    """Durable."""
+    """The body has been validated and stored durably."""
 
 
 class Holding:
@@ -74,16 +76,18 @@ class Holding:
         self._nudged: int | None = None
         self._beats = 0
         self.frame = (names.Digest(""), b"")
-        """The body that came last as one zstd frame, where it came as one."""
+        """The digest and zstd frame of the last body received. The frame is empty unless the body arrived as one
+        frame.
+        """
         self._came: encoding.Assembly | None = None
 
     @property
     def digest(self) -> names.Digest:
-        """Digest of the prepared body; empty where there is none."""
+        """Return the digest of the prepared body, or an empty digest if no revision is prepared."""
         return names.Digest("") if self.pointer is None else self.pointer.digest
 
     def want(self, pointer: objects.Pointer | None, *, held: bool) -> None:
-        """Set the revision that the newest target prepares; `held`: its body is here, durably."""
+        """Set the revision that the newest target prepares. `held` means that its body is already stored durably."""
         if pointer == self.pointer and (self.stage is not Stage.NOTHING or pointer is None):
             return
         self.pointer, self.stage, self.refusal = pointer, Stage.NOTHING, None
@@ -92,21 +96,26 @@ class Holding:
         if pointer is None:
             return
         if pointer.size_bytes > limits.DOCUMENT_BYTES:
-            self.refused(Refusal("too_large", f"body of {pointer.size_bytes} bytes"))
+            self.refused(
+                Refusal(
+                    "too_large",
+                    f"the document is too large: {pointer.size_bytes} bytes (limit {limits.DOCUMENT_BYTES})",
+                )
+            )
             return
         self.stage = Stage.HELD if held else Stage.COMING
         if not held:
             self._assembly = encoding.Assembly(pointer.digest, pointer.size_bytes)
 
     def next_pull(self, base: str) -> messages.Pull | None:
-        """The next request to the parent, returned once; `base` is the digest of the present body."""
+        """Return the next pull request, or None if it was already sent. `base` is the digest of the current body."""
         if self._assembly is None or self._requested == self._assembly.offset:
             return None
         self._requested = self._assembly.offset
         return messages.Pull(self._assembly.digest, "" if self._full else base, self._assembly.offset)
 
     def nudge(self) -> None:
-        """Called at every heartbeat: repeat a request that was sent before the last one and has no answer."""
+        """Repeat a request that has been unanswered since the previous heartbeat. Call this at every heartbeat."""
         if self.stage is Stage.REFUSED and self.refusal is not None and self.refusal.code == NO_ROOM:
             self._beats += 1
             if self._beats >= AGAIN_BEATS:
@@ -118,7 +127,7 @@ class Holding:
         self._nudged = self._assembly.offset
 
     def again(self) -> None:
-        """Retry a refused body; the former refusal is reported until it is held."""
+        """Retry a rejected body. The earlier rejection is still reported until the body is held."""
         if self.stage is Stage.REFUSED and self.pointer is not None:
             if self.pointer.size_bytes > limits.DOCUMENT_BYTES:
                 return
@@ -127,14 +136,16 @@ class Holding:
             self._requested = self._nudged = None
 
     def gone(self) -> None:
-        """The parent has disconnected: begin again with the next one."""
+        """Restart the transfer from the beginning, because the parent has disconnected."""
         if self._assembly is not None and self.pointer is not None:
             self._assembly = encoding.Assembly(self.pointer.digest, self.pointer.size_bytes)
             self._requested = self._nudged = None
 
     def piece(self, chunk: messages.Chunk, base: bytes | None) -> bytes | None:
-        """Add a chunk; returns the body once it is complete. A delta that does not apply is followed by one full pull
-        at once; a full body that does not fit is requested again after the next heartbeats.
+        """Add a chunk, and return the body once it is complete.
+
+        If a delta cannot be applied, the full body is pulled immediately. If the full body is invalid too, it is
+        requested again after the next heartbeats.
         """
         if self._assembly is None or chunk.digest != self._assembly.digest:
             return None
@@ -153,21 +164,23 @@ class Holding:
         return body
 
     def teach(self, shelf: encoding.BodyCache, own: names.Digest) -> None:
-        """In a relay, keep the encoding in which the body came, to forward it; `own` is the active body here."""
+        """Cache the encoding in which the body arrived, so that a relay can forward it. `own` is the active
+        body's digest.
+        """
         if self._came is not None:
             shelf.learn(self._came, own)
             self._came = None
 
     def refused(self, refusal: Refusal) -> None:
-        """The check refuses the body."""
+        """Record that the body was rejected."""
         self.stage, self.refusal, self._beats = Stage.REFUSED, refusal, 0
 
     def stored(self) -> None:
-        """The body is durable."""
+        """Record that the body has been stored durably."""
         self.stage, self.refusal = Stage.HELD, None
 
     def status(self) -> Told:
-        """The answer for a request; the caller may add problems of its machine."""
+        """Return the status of the prepared revision. The caller may add problems that it finds on its machine."""
         refusal = self.refusal
         result = () if refusal is None else (Trouble("", refusal.code, refusal.detail),)
         revision = 0 if self.pointer is None else self.pointer.revision

@@ -1,8 +1,11 @@
-"""The parents of a ServerShell: those that it was given, and those that they refer it to. Pure.
+"""Keeps a server agent's list of parents: the configured ones and those that they refer it to. This module does
+no I/O.
 
-A server that was away may know only a MIC that stands by now, or has moved. Only the active MIC and the ICs have its next
-admission. A referral is unsigned, so it is only an address to dial: the handshake checks that parent like any other.
-Laws: a given parent is never dropped; a referred one refers to no further ones.
+A server that was offline may only know a coordinator that has since moved or become a standby, and only the
+active coordinator and the site relays have its new membership record. A referral is unsigned, so it is only an
+address to dial: the handshake verifies that parent like any other.
+
+Invariants: a configured parent is never dropped. Referrals from a parent that is itself a referral are ignored.
 """
 
 from collections.abc import Sequence
@@ -15,7 +18,7 @@ _PORTS = range(1, 2**16)  # port 0 would name a Unix socket
 
 
 class Referrals:
-    """The given parents, and what each has named last."""
+    """The configured parents and the latest referrals from each of them."""
 
     def __init__(self, given: tuple[events.Parent, ...]) -> None:
         self.given = given
@@ -26,14 +29,16 @@ class Referrals:
             for address in addresses
             if (address, limits.PORT_SHELL) not in self._places
         )
-        """The ServerShells on the machines of the given parents. They are asked for referrals, and never become the parent."""
+        """The server agents on the configured parents' machines. They are asked for referrals but never become
+        the parent.
+        """
         self._named: dict[events.Parent, tuple[events.Parent, ...]] = dict.fromkeys(
             (*given, *self.referrers), ()
         )
 
     @property
     def parents(self) -> tuple[events.Parent, ...]:
-        """Best first: a referred parent stands before the one that named it."""
+        """Return all parents, best first. A referred parent comes before the parent that referred to it."""
         listed: list[events.Parent] = []
         for parent in self.given:
             listed += (*self._named[parent], parent)

@@ -1,6 +1,6 @@
-"""Reports refused objects once per link and reason, however often they are offered.
+"""Logs a rejected object once per connection and reason, however often the object is offered.
 
-Law: a parent that keeps inventing reasons costs at most `KEPT` of them.
+Invariant: at most `KEPT` reasons are remembered per connection, so a faulty parent cannot exhaust memory.
 """
 
 from coordinator import names
@@ -15,13 +15,13 @@ def warning(phrase: str, link: names.LinkId, detail: str) -> events.Note:
 
 
 class Complaints:
-    """The reported refusals of all links."""
+    """The rejections that have already been logged, for each connection."""
 
     def __init__(self) -> None:
         self._reported: dict[names.LinkId, dict[str, None]] = {}
 
     def add(self, phrase: str, link: names.LinkId, detail: str) -> list[events.Note]:
-        """The notes to log; none where the same was reported before."""
+        """Return the warning to log, or an empty list if the same rejection was already logged."""
         values, why = self._reported.setdefault(link, {}), f"{phrase}: {detail}"
         if why in values:
             return []
@@ -32,9 +32,9 @@ class Complaints:
 
     @property
     def last(self) -> str:
-        """The newest reason of a present link; empty where there is none."""
+        """Return the latest reason for a rejection on an open connection, or an empty string if there is none."""
         return next((why for report in self._reported.values() for why in reversed(report)), "")
 
     def gone(self, link: names.LinkId) -> None:
-        """The link has ended: forget its refusals."""
+        """Forget the rejections of a connection that has closed."""
         self._reported.pop(link, None)

@@ -1,12 +1,17 @@
-"""The child's side of a hop: connects to a parent, mirrors its content, and sends its own acks.
+"""The child's side of a hop: connects to a parent, mirrors the parent's content, and sends acks.
 
-`parent_search` chooses the parent, `handshake` checks its identity, `intake` accepts its objects. A better parent is
-tried while the present link stays in use (make-before-break), so a change of parent is not an absence.
+`parent_search` chooses the parent, `handshake` verifies its identity, and `intake` accepts its objects. The
+current connection stays in use while a better parent is tried (make-before-break), so a server that changes its
+parent never appears offline.
 
-Rules: a parent with older objects is offered the newer ones; a parent that is silent for `limits.SILENT_S` is left;
-one that forwards no rising freshness object of MIC for `limits.STALE_S` is kept and reported as stale, and another
-one is tried. The server of an IC asks others sooner, and leaves its IC for one that knows a newer target: MIC may have
-moved, and the IC has missed where to. So only one server of a site asks.
+The subscriber follows these rules:
+
+- If the parent has older objects, the subscriber offers it the newer ones.
+- If the parent is silent for `limits.SILENT_S`, the subscriber disconnects.
+- If the parent forwards no newer freshness object for `limits.STALE_S`, the subscriber stays connected, reports
+  itself as stale, and tries another parent.
+- The server that hosts a site relay asks other parents sooner, and switches to one that has a newer target,
+  because the relay may have missed a move of the coordinator. Only that one server per site asks early.
 """
 
 import msgspec
@@ -18,11 +23,14 @@ from coordinator.propagation.protocol import events, messages, objects, versions
 from coordinator.support import redaction
 
 UNGREETED = (
-    "closed the link without a greeting: it may not accept this server's certificate, as after a rotation of the CA that "
-    "an expelled server has missed"
+    "the parent closed the connection before the handshake was complete. It may not accept "
+    "this server's certificate, for example because the server was revoked and missed a CA "
+    "rotation"
 )
-"""A parent refuses a certificate of a retired CA within the TLS handshake, which cannot carry a reason."""
-REASON_CHARACTERS = 200  # of a parent whose identity is not verified yet
+"""The reason to report when a parent closes silently. A parent rejects a certificate from a retired CA during the
+TLS handshake, which cannot carry a reason.
+"""
+REASON_CHARACTERS = 200  # limit for text from a parent whose identity has not been verified yet
 
 Me = handshake.Me
 _Phase = parent_search.Phase
@@ -30,30 +38,32 @@ _Attempt = parent_search.Attempt
 
 
 class Up(msgspec.Struct, frozen=True):
-    """Output: linked; the parent knows this child's numbers and its last ack."""
+    """Output: the child is connected, and the parent knows its serial numbers and its last ack."""
 
     link: names.LinkId
     parent: events.Parent
 
 
 class Down(msgspec.Struct, frozen=True):
-    """Output: the link has ended."""
+    """Output: the connection to the parent has closed."""
 
     reason: str
 
 
 class RaiseBoot(msgspec.Struct, frozen=True):
-    """Output: a greater boot counter of this server is known: store one above `known`, and send the ack again."""
+    """Output: the parent knows a higher boot counter for this server. Store a counter above `known` and resend
+    the ack.
+    """
 
     known: int
 
 
 class TellAgain(msgspec.Struct, frozen=True):
-    """Output: the parent has missed something: send it again."""
+    """Output: the parent has missed an ack or a roll-up, which must be sent again."""
 
 
 class Freshened(msgspec.Struct, frozen=True):
-    """Output: a newer freshness object of MIC."""
+    """Output: a newer freshness object has arrived from the coordinator."""
 
     raw: bytes
 
@@ -72,7 +82,7 @@ Output = (
 
 
 class Subscriber:
-    """The state machine. The caller sets `boot` and `ack`; the next hello contains both."""
+    """The child's state machine. The caller sets `boot` and `ack`, which are sent in the next hello."""
 
     def __init__(self, me: Me, taking: intake.Intake, boot: int) -> None:
         self.me = me
@@ -81,23 +91,25 @@ class Subscriber:
         self.ack: messages.AckState | None = None
         self.acked = 0
         self.turned_away = ""
-        """Why the last parent refused this child; empty once linked."""
+        """Why the last parent denied the connection. It is cleared when the child connects."""
         self.freshness = freshness.Freshness()
-        self._false_sign = ""
-        self._signs: list[bytes] = []
-        """Signs of life that the parent is still to be shown."""
-        people = me.kind in messages.PEOPLE
-        self._search = parent_search.Search(limits.BACKOFF_PEOPLE_S if people else limits.BACKOFF_CLAMP_MIN_S)
+        self._freshness_error = ""
+        self._unreported_freshness: list[bytes] = []
+        """The freshness objects that still have to be reported to the parent (see `store_signs`)."""
+        forwards_user_requests = me.kind in messages.PEOPLE
+        self._search = parent_search.Search(
+            limits.BACKOFF_PEOPLE_S if forwards_user_requests else limits.BACKOFF_CLAMP_MIN_S
+        )
         self._referrals = referrals.Referrals(())
         self._unplaced = False
-        self._look_at = 0.0
+        self._check_at = 0.0
         self._beat_at = 0.0
 
     # --- called by the owner ---------------------------------------------------------------------------------------
 
     @property
     def link(self) -> names.LinkId | None:
-        """The link in use."""
+        """Return the connection in use, if any."""
         main = self._search.main
         return main.link if main is not None and main.phase is _Phase.LINKED else None
 
@@ -107,15 +119,17 @@ class Subscriber:
         return None if linked is None else linked.parent
 
     def stale_since(self, now: float) -> float | None:
-        """As `Freshness.stale_since`."""
+        """Return since when the data has been stale; see `Freshness.stale_since`."""
         return self.freshness.stale_since(now)
 
     def follow(
         self, parents: tuple[events.Parent, ...], now: float, *, unplaced: bool = False
     ) -> tuple[Output, ...]:
-        """Set the list of parents, best first; the present link stays until a better one is open.
+        """Set the list of parents, best first. The current connection stays open until a better one is
+        established.
 
-        `unplaced`: of a server that no document of its own places, so that it asks ServerShells for referrals.
+        Set `unplaced` if this server has no document that lists it. It then also asks other server agents for
+        referrals.
         """
         if parents == self._referrals.given and unplaced == self._unplaced:
             return ()
@@ -125,12 +139,14 @@ class Subscriber:
         return self._seek(now)
 
     def redial(self, now: float) -> tuple[Output, ...]:
-        """Reconnect after a renewal: a link opened with an expired certificate keeps its few rights."""
+        """Reconnect after a certificate renewal, because a connection opened with an expired certificate stays
+        restricted.
+        """
         main = self._search.linked
         if main is None:
             return ()
         self._search.hurry = True
-        bye = messages.Bye("comes back with another certificate", 0.0)
+        bye = messages.Bye("reconnecting with a renewed certificate", 0.0)
         return (
             events.Send((main.link,), bye),
             *self._drop(main, "another certificate", now),
@@ -138,15 +154,17 @@ class Subscriber:
         )
 
     def send(self, frame: messages.AnyFrame) -> tuple[Output, ...]:
-        """Send a frame to the parent; nothing where there is none."""
+        """Send a frame to the parent. The frame is dropped if there is no connection."""
         link = self.link
         return () if link is None else (events.Send((link,), frame),)
 
     def shown(self, raw: bytes) -> None:
-        """A child has shown a sign of life: where it says more than those known here, the parent is shown it as well."""
+        """Record a freshness object that a child has seen, and forward it to the parent if its store position is
+        new.
+        """
         if self.freshness.seen.shown(raw, self.intake.keyring):
-            self._signs.append(raw)
-            del self._signs[: -store_signs.KEPT]
+            self._unreported_freshness.append(raw)
+            del self._unreported_freshness[: -store_signs.KEPT]
 
     def send_ack(self, ack: messages.AckState) -> tuple[Output, ...]:
         """Send the changed ack."""
@@ -156,13 +174,13 @@ class Subscriber:
     # --- inputs ----------------------------------------------------------------------------------------------------
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
-        """Handle an input; those of other links are ignored."""
+        """Handle one input. Inputs for connections that do not belong to this subscriber are ignored."""
         match event:
             case events.Heard():
                 return self._heard(event, now)
             case events.Stored():
                 outputs = self.intake.stored(event.ticket, event.problem, event.lacks)
-                return (*outputs, *self._banish(now)) if self.intake.keyring.revoked else outputs
+                return (*outputs, *self._drop_revoked(now)) if self.intake.keyring.revoked else outputs
             case events.Judged():
                 return self.intake.judged(event.digest, event.refusal)
             case events.Tick():
@@ -178,13 +196,13 @@ class Subscriber:
 
     @property
     def deadline(self) -> float:
-        """When `Tick` is due."""
-        return self._look_at
+        """Return when the next `Tick` is due."""
+        return self._check_at
 
     def _tick(self, now: float) -> tuple[Output, ...]:
-        if now < self._look_at:
+        if now < self._check_at:
             return ()
-        self._look_at = now + limits.HEARTBEAT_S / 2
+        self._check_at = now + limits.HEARTBEAT_S / 2
         outputs: list[Output] = []
         for attempt in self._search.attempts:
             if attempt.phase is _Phase.LINKED and now - attempt.heard > limits.SILENT_S:
@@ -193,19 +211,19 @@ class Subscriber:
                 outputs += self._drop(attempt, "no welcome", now)
             elif attempt.phase is _Phase.DIALLING and now - attempt.since > parent_search.DIALLING_S:
                 self._search.forget(attempt, now)
-        mine, spoken = self.intake.content.numbers, self.freshness.spoken
+        mine, announced = self.intake.content.numbers, self.freshness.spoken
         own = self.intake.content.admissions.get(self.me.server_id)
         parked = own is not None and own.content.state is objects.AdmissionState.PARKED
-        self.freshness.compare(mine, unserved=parked or self.intake.refusing(spoken.target), now=now)
+        self.freshness.compare(mine, unserved=parked or self.intake.refusing(announced.target), now=now)
         if self.link is not None and now >= self._beat_at:
             self._beat_at = now + limits.HEARTBEAT_S
-            sign = self._signs.pop() if self._signs else b""
+            sign = self._unreported_freshness.pop() if self._unreported_freshness else b""
             beat = messages.Heartbeat(sign, self.intake.content.numbers, self.acked)
             outputs += [*self.send(beat), *self.intake.nudge(self.link)]
         return (*outputs, *self._seek(now))
 
-    def _banish(self, now: float) -> tuple[Output, ...]:
-        """Trust has changed: leave a parent that it revokes."""
+    def _drop_revoked(self, now: float) -> tuple[Output, ...]:
+        """Disconnect from any parent whose identity has been revoked."""
         revoked = self.intake.keyring.revoked
         outputs: list[Output] = []
         for attempt in self._search.attempts:
@@ -219,22 +237,22 @@ class Subscriber:
         stale, main = self.stale_since(now) is not None, self._search.linked
         if main is None:
             return self._search.seek(now, stale=stale)
-        learning = self.intake.busy and (stale or main.newer_only)
-        if learning and now - main.since <= limits.STALE_S:
-            return ()  # it learns from this parent what the better ones may not know
+        catching_up = self.intake.busy and (stale or main.newer_only)
+        if catching_up and now - main.since <= limits.STALE_S:
+            return ()  # finish receiving first: the preferred parents may not have these objects
         quiet = main.peer == self.me.server_id and self.freshness.is_quiet(now)
         return self._search.seek(now, stale=stale, quiet=quiet)
 
     def _opened(self, event: events.Opened, now: float) -> tuple[Output, ...]:
         attempt = self._search.by_dial(event.dial)
         if attempt is None:
-            return (events.Close(event.link, "not wanted any more"),)
+            return (events.Close(event.link, "the connection is no longer needed"),)
         attempt.phase, attempt.link, attempt.peer = _Phase.GREETING, event.link, event.peer
         attempt.proof = event.proof
         attempt.since = now
         hello = handshake.hello(self.me, self.boot, self.intake.content, self.ack)
         attempt.shown = hello.ack
-        # TLS has authenticated a server of this cluster, and its welcome may contain a `trust` with many keys
+        # TLS has authenticated a server of this cluster. Allow large frames: its welcome may carry many trusted keys.
         return (events.Authenticated(event.link), events.Send((event.link,), hello))
 
     def _failed(self, event: events.DialFailed, now: float) -> tuple[Output, ...]:
@@ -281,7 +299,7 @@ class Subscriber:
             case messages.Chunk():
                 return self.intake.piece(event.link, frame)
             case messages.Heartbeat():
-                return self._beaten(attempt, frame, now)
+                return self._on_heartbeat(attempt, frame, now)
             case messages.Pull():
                 return self._pulled(event.link, frame)
             case messages.Newest():
@@ -298,7 +316,9 @@ class Subscriber:
             case messages.Bye():
                 return self._bye(attempt, frame, now)
             case _:
-                return self._drop(attempt, f"{type(frame).__name__.lower()} before welcome", now)
+                return self._drop(
+                    attempt, f"received a {type(frame).__name__.lower()} frame before the welcome", now
+                )
 
     def _bye(self, attempt: _Attempt, frame: messages.Bye, now: float) -> tuple[Output, ...]:
         self._refer(attempt, frame.referrals)
@@ -309,54 +329,63 @@ class Subscriber:
         return (*self._drop(attempt, f"bye: {frame.reason}", now), *self._seek(now))
 
     def _refer(self, attempt: _Attempt, addresses: tuple[objects.ParentAddress, ...]) -> None:
-        heeded = self.me.kind is messages.ChildKind.SHELL and attempt.peer not in self.intake.keyring.revoked
-        if heeded and self._referrals.take(attempt.parent, addresses):
+        trusted = self.me.kind is messages.ChildKind.SHELL and attempt.peer not in self.intake.keyring.revoked
+        if trusted and self._referrals.take(attempt.parent, addresses):
             self._search.referred(self._referrals.parents)
 
     def _welcomed(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
         dialled = handshake.Dialled(attempt.parent, attempt.peer, attempt.proof)
-        wrong = handshake.mistrust(self.me, self.intake.keyring, dialled, frame)
-        if wrong:
-            note = events.Note(events.Severity.WARNING, "parent refused", {"detail": wrong})
-            return (note, *self._drop(attempt, wrong, now), *self._seek(now))
-        if self._unplaced:  # a placed server gets the document from this parent
+        problem = handshake.mistrust(self.me, self.intake.keyring, dialled, frame)
+        if problem:
+            note = events.Note(events.Severity.WARNING, "rejected a parent", {"detail": problem})
+            return (note, *self._drop(attempt, problem, now), *self._seek(now))
+        if (
+            self._unplaced
+        ):  # an assigned server needs no referrals, because it gets the document from this parent
             self._refer(attempt, frame.referrals)
         if attempt.referrals_only:
-            return (*self._drop(attempt, "asked for referrals only", now), *self._seek(now))
+            return (
+                *self._drop(attempt, "the connection was only needed for referrals", now),
+                *self._seek(now),
+            )
         if attempt is self._search.candidate:
-            if self._behind(frame.numbers):  # a better parent, but it has to receive the newest objects first
-                return self._drop(attempt, "behind us", now)
+            if self._behind(
+                frame.numbers
+            ):  # a preferred parent must catch up before the child switches to it
+                return self._drop(attempt, "the parent has an older target", now)
             if attempt.newer_only and frame.numbers.target <= self.intake.content.numbers.target:
-                return self._drop(attempt, "knows nothing newer", now)
+                return self._drop(attempt, "the parent has no newer target", now)
         return self._linked(attempt, frame, now)
 
     def _linked(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
-        outputs = self._left(self._search.welcomed(attempt, now))
+        outputs = self._close_previous(self._search.welcomed(attempt, now))
         self.turned_away = ""
-        self._signs = list(self.freshness.seen.raws)
+        self._unreported_freshness = list(self.freshness.seen.raws)
         documents = self.me.kind in messages.PEOPLE
-        known_as = events.Authenticated(attempt.link, documents, versions.agreed(frame.speaks))
-        outputs += [known_as, Up(attempt.link, attempt.parent)]
+        authenticated = events.Authenticated(attempt.link, documents, versions.agreed(frame.speaks))
+        outputs += [authenticated, Up(attempt.link, attempt.parent)]
         if frame.trust:
             outputs += self.intake.offered(attempt.link, messages.Offer((frame.trust,), None))
         if frame.boot > self.boot:
             outputs.append(RaiseBoot(frame.boot))
         if self.ack != attempt.shown:
-            outputs.append(TellAgain())  # the ack changed meanwhile, or was too long for a hello
+            outputs.append(TellAgain())  # the ack changed during the handshake, or was too long for the hello
         if frame.numbers.target < self.intake.content.numbers.target:
             outputs += self._offer_upward(attempt.link)
         return tuple(outputs)
 
     def _behind(self, theirs: objects.Numbers) -> bool:
-        """Whether a parent serves an older target than the one here; a parked server gets none."""
+        """Return whether the parent's target is older than this child's. An unassigned server is not sent any
+        target.
+        """
         return names.NO_SERIAL < theirs.target < self.intake.content.numbers.target
 
-    def _left(self, old: _Attempt | None) -> list[Output]:
-        """Leave the former parent after a change."""
+    def _close_previous(self, old: _Attempt | None) -> list[Output]:
+        """Close the connection to the previous parent after switching to a new one."""
         if old is None:
             return []
         self.intake.gone(old.link)
-        bye = messages.Bye("moved to a better parent", 0.0)
+        bye = messages.Bye("switched to a preferred parent", 0.0)
         return [events.Send((old.link,), bye), events.Close(old.link, "moved")]
 
     def _offer_upward(self, link: names.LinkId) -> tuple[Output, ...]:
@@ -371,7 +400,7 @@ class Subscriber:
         chunk = self.intake.shelf.chunk(frame.digest, frame.base, frame.offset)
         return () if chunk is None else (events.Send((link,), chunk),)
 
-    def _beaten(self, attempt: _Attempt, frame: messages.Heartbeat, now: float) -> tuple[Output, ...]:
+    def _on_heartbeat(self, attempt: _Attempt, frame: messages.Heartbeat, now: float) -> tuple[Output, ...]:
         outputs: list[Output] = []
         if frame.fresh:
             outputs += self._freshen(frame.fresh, now)
@@ -392,9 +421,9 @@ class Subscriber:
         try:
             newer = self.freshness.heard(raw, self.intake.keyring, now)
         except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError) as problem:
-            text, self._false_sign = self._false_sign, redaction.reason(problem)
-            if text == self._false_sign:
-                return ()  # every heartbeat repeats it
-            note = {"detail": self._false_sign}
-            return (events.Note(events.Severity.WARNING, "freshness object refused", note),)
+            previous_error, self._freshness_error = self._freshness_error, redaction.reason(problem)
+            if previous_error == self._freshness_error:
+                return ()  # log it only once, because every heartbeat repeats the same object
+            note = {"detail": self._freshness_error}
+            return (events.Note(events.Severity.WARNING, "rejected an invalid freshness object", note),)
         return (Freshened(raw),) if newer else ()

@@ -1,1 +1,1 @@
-"""The parent's side of a hop: admit children, offer the objects that they lack, keep their acks."""
+"""The parent's side of a hop: authorizes children, offers them the objects that they lack, and keeps their acks."""

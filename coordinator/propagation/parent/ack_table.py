@@ -1,9 +1,11 @@
-"""The acks of an IC's servers, reported to MIC as state, not as events.
+"""Collects the acks of a site relay's servers and reports them to the coordinator in batches (roll-ups).
 
-`Table` has a row per server that is or was linked to the IC, with its greatest ack by (boot, seq). It is in memory
-only: after a restart the children's hellos fill it again, and a new parent gets the whole table. Law: the parent's
-copy, built from any prefix of the roll-ups since the last full one, never contains an ack that the table did not
-contain; once `flush` returns nothing, the copy equals the table.
+`Table` has one row for each server that is or was connected to the relay, with the server's latest ack by (boot,
+seq). The rows are state, not events. The table is kept only in memory: after a restart the children's hellos
+refill it, and a new parent receives the whole table.
+
+Invariants: the parent's copy, built from any prefix of the roll-ups since the last full one, never contains an
+ack that the table did not contain. When no change is waiting to be flushed, the copy equals the table.
 """
 
 from collections.abc import Iterable, Mapping
@@ -13,17 +15,17 @@ import msgspec
 from coordinator import limits, names
 from coordinator.propagation.protocol import messages, split_acks
 
-_ROW_BYTES = 4 * limits.DETAIL_CHARACTERS + 256  # UTF-8 takes up to four bytes a character
+_ROW_BYTES = 4 * limits.DETAIL_CHARACTERS + 256  # UTF-8 needs up to four bytes per character
 _FULL_ROW_BYTES = (limits.ACK_ROLES + 1) * _ROW_BYTES
-_OWN_ROW_BYTES = 256  # of a whole row, beyond the shared part of its ack
+_OWN_ROW_BYTES = 256  # the size of an expanded row, excluding the shared part of its ack
 _READY, _OK = messages.Level.READY, messages.Outcome.OK
 _Piece = tuple[tuple[messages.Row, ...], tuple[messages.Group, ...]]
 _Entry = messages.Row | messages.SplitAck
-"""A split ack stands for the row of a linked server without a remark."""
+"""A row, or a split ack that represents the row of a connected server without a warning."""
 
 
 class Table:
-    """The rows, and those that are not reported yet."""
+    """The row of each server, and the changes that have not been reported yet."""
 
     def __init__(self) -> None:
         self._entries: dict[names.ServerId, _Entry] = {}
@@ -46,58 +48,60 @@ class Table:
         return None if entry is None else _whole(server, entry)
 
     def note(self, remark: str, now: float) -> None:
-        """Set the relay's own problem, which is reported with each of its servers; empty where there is none."""
+        """Set the relay's own problem, which is reported with each of its servers. An empty string clears it."""
         if remark != self._remark:
             self._remark = remark
             self.tell_all(now)
 
     def refused(self, server: names.ServerId, reason: str, now: float) -> None:
-        """The server tried to connect and was refused."""
-        held = self._row(server)
-        if held is None or not held.linked:
-            self._put(messages.Row(server, False, None if held is None else held.ack, reason), now)
+        """Record that the server's connection attempt was denied."""
+        previous = self._row(server)
+        if previous is None or not previous.linked:
+            self._put(messages.Row(server, False, None if previous is None else previous.ack, reason), now)
 
     def linked(
         self, server: names.ServerId, ack: messages.AckState | None, now: float, remark: str = ""
     ) -> None:
-        """The server has connected; the `ack` of its hello replaces the former one."""
+        """Record that the server has connected. The `ack` from its hello replaces the previous one."""
         self._put(messages.Row(server, True, ack, remark), now)
 
     def remarked(self, server: names.ServerId, remark: str, now: float) -> None:
-        """The remark about its link has changed."""
-        held = self._row(server)
-        if held is not None and held.linked:
-            self._put(messages.Row(server, True, held.ack, remark), now)
+        """Update the warning about the server's connection."""
+        previous = self._row(server)
+        if previous is not None and previous.linked:
+            self._put(messages.Row(server, True, previous.ack, remark), now)
 
     def unlinked(self, server: names.ServerId, now: float) -> None:
-        """The server has disconnected; its last ack stays."""
-        held = self._row(server)
-        if held is not None:
-            self._put(messages.Row(server, False, held.ack), now)
+        """Record that the server has disconnected. Its last ack is kept."""
+        previous = self._row(server)
+        if previous is not None:
+            self._put(messages.Row(server, False, previous.ack), now)
 
     def take_acks(
         self, acks: Iterable[tuple[names.ServerId, messages.AckState]], since: float, awaited: int = 0
     ) -> None:
-        """Servers have sent newer acks; the first has waited since then. With many others `awaited`, progress waits longer
-        for them; trouble never does.
+        """Record newer acks and schedule a flush. `since` is when the first of them arrived.
+
+        If many servers are still `awaited`, acks that only report progress are batched for longer. Problems never
+        are.
         """
         rows, changed, row, any_changed = self._entries, self._changed, messages.Row, False
-        calm = awaited >= limits.ROLLUP_MANY
+        progress_only = awaited >= limits.ROLLUP_MANY
         for server, ack in acks:
-            held = self._row(server)
-            calm = calm and _is_progress(held, ack)
-            if held is None:
+            previous = self._row(server)
+            progress_only = progress_only and _is_progress(previous, ack)
+            if previous is None:
                 new = row(server, True, ack)
-            elif held.ack is None or ack.epoch > held.ack.epoch:
-                new = row(server, True, ack, held.remark)
-            elif not held.linked:
-                new = row(server, True, held.ack, held.remark)
+            elif previous.ack is None or ack.epoch > previous.ack.epoch:
+                new = row(server, True, ack, previous.remark)
+            elif not previous.linked:
+                new = row(server, True, previous.ack, previous.remark)
             else:
                 continue
             rows[server] = changed[server] = new
             any_changed = True
         if any_changed:
-            self._flush_by(since + (limits.ROLLUP_PROGRESS_S if calm else limits.ROLLUP_FLUSH_S))
+            self._flush_by(since + (limits.ROLLUP_PROGRESS_S if progress_only else limits.ROLLUP_FLUSH_S))
 
     def take_group(
         self,
@@ -106,8 +110,10 @@ class Table:
         since: float,
         awaited: int = 0,
     ) -> None:
-        """As `take_acks`, of healthy acks with this shared part. The caller has checked that each is newer."""
-        calm = awaited >= limits.ROLLUP_MANY and (
+        """Like `take_acks`, for healthy acks that have the same shared part. The caller has checked that each is
+        newer.
+        """
+        progress_only = awaited >= limits.ROLLUP_MANY and (
             shared.level >= _READY or all(_is_progress(self._entries.get(server), shared) for server in acks)
         )
         if remarked := sorted(acks.keys() & self._with_remark):
@@ -117,7 +123,7 @@ class Table:
             )
         self._entries.update(acks)
         self._changed.update(acks)
-        self._flush_by(since + (limits.ROLLUP_PROGRESS_S if calm else limits.ROLLUP_FLUSH_S))
+        self._flush_by(since + (limits.ROLLUP_PROGRESS_S if progress_only else limits.ROLLUP_FLUSH_S))
 
     def _put(self, row: messages.Row, now: float) -> None:
         if self._row(row.server) != row:
@@ -141,11 +147,13 @@ class Table:
         self.deadline = now
 
     def wait(self) -> None:
-        """Without a parent, nothing is due; the next one gets the whole table."""
+        """Cancel the pending flush while there is no parent. The next parent receives the whole table."""
         self.deadline = None
 
     def is_due(self, now: float, *, answered: bool) -> bool:
-        """Whether `flush` returns something; at once where every live child has answered."""
+        """Return whether a flush is due. Pending changes are due immediately if every connected child has
+        `answered`.
+        """
         return self.deadline is not None and (answered or now >= self.deadline)
 
     def flush(self, now: float, *, answered: bool) -> tuple[messages.Rollup, ...]:
@@ -174,31 +182,31 @@ def _whole(server: names.ServerId, entry: _Entry) -> messages.Row:
     return entry if isinstance(entry, messages.Row) else messages.Row(server, True, split_acks.joined(entry))
 
 
-def _is_progress(held: _Entry | None, ack: messages.AckState) -> bool:
-    """Whether the server is ready, or has come further than before, and not back."""
+def _is_progress(previous: _Entry | None, ack: messages.AckState) -> bool:
+    """Return whether the ack is healthy and shows that the server is ready or has advanced."""
     if ack.outcome is not _OK or ack.code:
         return False
-    if held is None or ack.level >= _READY:
+    if previous is None or ack.level >= _READY:
         return True
-    before = held.shared if isinstance(held, messages.SplitAck) else held.ack
+    before = previous.shared if isinstance(previous, messages.SplitAck) else previous.ack
     return before is None or ack.version != before.version or ack.level > before.level
 
 
 def _pieces(entries: Mapping[names.ServerId, _Entry]) -> list[_Piece]:
-    """Entries in pieces that fit a frame even as whole rows with the longest details; at least one piece."""
+    """Split the entries into one or more batches. Each fits in a frame even if every row has the longest detail."""
     rows, groups = _grouped(entries.items())
-    long, room = (
+    long, budget_bytes = (
         {row.server for row in rows if row.ack is not None and row.ack.roles},
         limits.FRAME_BYTES // 2,
     )
     short = sum(len(group.servers) * (_OWN_ROW_BYTES + _size(group.shared)) for group in groups)
-    if short + len(rows) * _ROW_BYTES + len(long) * _FULL_ROW_BYTES <= room:
+    if short + len(rows) * _ROW_BYTES + len(long) * _FULL_ROW_BYTES <= budget_bytes:
         return [(rows, groups)]
     pieces: list[list[tuple[names.ServerId, _Entry]]] = [[]]
     size = 0
     for server, entry in entries.items():
         size += _FULL_ROW_BYTES if server in long else _ROW_BYTES
-        if pieces[-1] and size > room:
+        if pieces[-1] and size > budget_bytes:
             pieces.append([])
             size = 0
         pieces[-1].append((server, entry))
@@ -210,7 +218,9 @@ def _size(ack: messages.AckState) -> int:
 
 
 def _grouped(entries: Iterable[tuple[names.ServerId, _Entry]]) -> _Piece:
-    """The rows and groups of a roll-up. Ready servers come last, so that MIC knows of those that fell back by then."""
+    """Return the rows and groups of a roll-up. Ready servers come last, so that the coordinator learns about
+    regressions before it can conclude that the rollout is complete.
+    """
     rows: list[messages.Row] = []
     groups: dict[messages.AckState, dict[names.ServerId, bytes]] = {}
     shared, split = None, messages.SplitAck
@@ -222,6 +232,8 @@ def _grouped(entries: Iterable[tuple[names.ServerId, _Entry]]) -> _Piece:
         if entry.shared is not shared:
             shared, parts = entry.shared, groups.setdefault(entry.shared, {})
         parts[server] = entry.own
-    made = [messages.Group(tuple(some), ack, b"".join(some.values())) for ack, some in groups.items()]
-    made.sort(key=lambda group: group.shared.level)
-    return tuple(rows), tuple(made)
+    sorted_groups = [
+        messages.Group(tuple(members), ack, b"".join(members.values())) for ack, members in groups.items()
+    ]
+    sorted_groups.sort(key=lambda group: group.shared.level)
+    return tuple(rows), tuple(sorted_groups)

@@ -1,7 +1,8 @@
-"""Authorization of children: the table of parent kinds and child kinds, deny by default.
+"""Decides which kinds of child may connect to which kinds of parent. Anything that is not in the tables is
+denied.
 
-An authorization is a pure function of the mirrored content, the active document and the hello; TLS has authenticated the server
-id. Every kind of child at every kind of parent has its row here and nowhere else.
+TLS has already authenticated the server id. The decision is a pure function of the mirrored content, the active
+document and the hello. All authorization rules for children are in this module.
 """
 
 from collections import OrderedDict
@@ -29,14 +30,16 @@ _expanded: OrderedDict[names.Digest, expansion.Expanded] = OrderedDict()
 
 
 class Reader:
-    """Caches expanded documents by digest, for the whole process: all roles of a node read the same two.
+    """A process-wide cache of expanded documents by digest. All roles in a worker process read the same two
+    documents.
 
-    Thread-safe without a lock; at worst a document is expanded twice.
+    The cache is thread-safe without a lock; at worst, a document is expanded twice.
     """
 
     def read(self, digest: names.Digest, body: bytes | None) -> expansion.Expanded | None:
-        """The expanded document; None without a body. Raises what `config.model.decode` raises. `digest` is that of
-        `body`.
+        """Return the expanded document, or None if `body` is None. `digest` must be the digest of `body`.
+
+        Raises the same exceptions as `config.model.decode`.
         """
         if body is None:
             return None
@@ -52,7 +55,7 @@ class Reader:
 
 
 def unreadable(body: bytes) -> events.Refusal | None:
-    """Why this program cannot read a document; None where it can."""
+    """Return why this version of Tiercast cannot read the document, or None if it can."""
     try:
         Reader().read(encoding.digest_of(body), body)
     except (msgspec.MsgspecError, ValueError) as problem:
@@ -61,15 +64,17 @@ def unreadable(body: bytes) -> events.Refusal | None:
 
 
 class Situation(msgspec.Struct, frozen=True):
-    """The input of an authorization."""
+    """The information on which an authorization decision is based."""
 
     content: mirror.Content
     keyring: signing.Keyring
     expanded: expansion.Expanded | None
     site: names.SiteName | None = None
-    """For an IC, the site that it serves."""
+    """If the parent is a site relay, the site that it serves."""
     replaced: Container[tuple[names.ServerName, str]] = ()
-    """For MIC, ICs of the documents before, by server and name, whose servers have not taken the active one yet."""
+    """If the parent is the coordinator, the (server, role name) of each relay from an earlier document whose
+    server has not applied the active document yet.
+    """
 
 
 Verdict = publisher.Admit | publisher.Refuse
@@ -79,7 +84,7 @@ Table = dict[messages.ChildKind, Callable[[Situation, objects.Admission, message
 def admission_of(
     situation: Situation, peer: names.ServerId, hello: messages.Hello
 ) -> objects.Admission | None:
-    """The newest admission of `peer`, known here or shown in its hello, verified; None if there is none."""
+    """Return the newest verified membership record of `peer`, from the mirror or from its hello, or None."""
     held = situation.content.admissions.get(peer)
     best = None if held is None else held.content
     if hello.admission and (held is None or hello.admission != held.raw):
@@ -103,7 +108,7 @@ def judge(
     hello: messages.Hello,
     proof: events.Proof = events.NO_PROOF,
 ) -> Verdict:
-    """The verdict by the table of this kind of parent."""
+    """Decide whether to admit a child, using the table for this kind of parent."""
     if peer in situation.keyring.revoked:
         return publisher.Refuse(REVOKED, 30.0)
     admission = admission_of(situation, peer, hello)
@@ -112,10 +117,10 @@ def judge(
     if admission.state is objects.AdmissionState.EXPELLED:
         return publisher.Refuse(EXPELLED, 30.0)
     if not admission.names_key(proof.key):
-        return publisher.Refuse("it holds another key than its admission names", 5.0)
+        return publisher.Refuse("the server's key does not match its membership record", 5.0)
     row = table.get(hello.kind)
     if row is None:
-        return publisher.Refuse(f"no {hello.kind} is served here", 5.0)
+        return publisher.Refuse(f"this parent does not accept children of kind {hello.kind}", 5.0)
     verdict = row(situation, admission, hello)
     if isinstance(verdict, publisher.Admit) and proof.expired:
         return msgspec.structs.replace(verdict, expired=True)
@@ -124,7 +129,10 @@ def judge(
 
 def _shell(_situation: Situation, admission: objects.Admission, hello: messages.Hello) -> Verdict:
     if hello.name:  # otherwise one server could open any number of links under different names
-        return publisher.Refuse("a ServerShell is called as its admission says", limits.BACKOFF_CLAMP_MAX_S)
+        return publisher.Refuse(
+            "a server agent must not send a name, because its membership record defines the name",
+            limits.BACKOFF_CLAMP_MAX_S,
+        )
     placed = admission.state is objects.AdmissionState.PLACED
     scope = publisher.Scope.SERVER if placed else publisher.Scope.PARKED
     return publisher.Admit(scope, admission.name)
@@ -132,15 +140,17 @@ def _shell(_situation: Situation, admission: objects.Admission, hello: messages.
 
 def _shell_elsewhere(situation: Situation, admission: objects.Admission, hello: messages.Hello) -> Verdict:
     if situation.content.target is None:
-        return publisher.Refuse("no configuration here yet", NOT_READY_S)
+        return publisher.Refuse("this parent has no configuration yet", NOT_READY_S)
     return _shell(situation, admission, hello)
 
 
 def _shell_of_site(situation: Situation, admission: objects.Admission, hello: messages.Hello) -> Verdict:
-    """An IC serves the servers of its site, and parked servers whose admission names it."""
+    """Admit a server to a site relay if the server belongs to the relay's site or is unassigned."""
     placed = admission.state is objects.AdmissionState.PLACED
     if situation.content.target is not None and placed and admission.site != situation.site:
-        return publisher.Refuse(f"another site's IC (got {admission.site}, have {situation.site})")
+        return publisher.Refuse(
+            f"this relay serves site {situation.site}, but the server belongs to site {admission.site}"
+        )
     return _shell_elsewhere(situation, admission, hello)
 
 
@@ -160,7 +170,9 @@ def _role(situation: Situation, admission: objects.Admission, hello: messages.He
     )
     if not (right or serves_still):
         return publisher.Refuse(
-            f"the document places no {hello.kind} {hello.name[:64]} on {admission.name}", 2.0
+            f"the configuration has no running {hello.kind} role {hello.name[:64]} on server "
+            f"{admission.name}",
+            2.0,
         )
     scope = publisher.Scope.EVERYTHING if hello.kind is messages.ChildKind.IC else publisher.Scope.NOTHING
     return publisher.Admit(scope, admission.name)

@@ -1,6 +1,6 @@
-"""Decides which acks of a child count, and keeps the greatest one in its `Child`. Pure.
+"""Decides which of a child's acks count, and stores the latest one in its `Child`. This module does no I/O.
 
-Law: a split ack leaves the same `Child.ack` and `Child.holds` as the whole one.
+Invariant: a split ack results in the same `Child.ack` and `Child.holds` as the equivalent whole ack.
 """
 
 from collections.abc import Mapping, Sequence
@@ -10,21 +10,23 @@ from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import ack_bounds, messages, permissions, split_acks
 
 Parts = Sequence[tuple[names.LinkId, bytes, float]]
-"""The own parts of split acks with one shared part, each with the second at which it arrived."""
+"""The per-server parts of split acks that have the same shared part, each with its connection and arrival time."""
 Counted = dict[names.ServerId, messages.SplitAck]
 # Members of enumerations under names of their own: every ack needs them, and Python 3.11 looks up a member by a call.
 _ACCEPTED, _REFUSED = messages.Level.ACCEPTED, messages.Outcome.REFUSED
 
 
 def claimed(scope: permissions.Scope, ack: messages.AckState) -> messages.AckState | None:
-    """The part of an ack that counts for this scope; None where none does."""
+    """Return the ack truncated to the limits of this scope, or None if the scope may not ack or the ack is
+    invalid.
+    """
     if scope not in permissions.ACKS:
         return None
     return ack_bounds.fitting_of_node(ack) if scope is permissions.Scope.NODE else ack_bounds.fitting(ack)
 
 
 def take(child: children.Child, ack: messages.AckState, now: float) -> messages.AckState | None:
-    """Take a child's ack; returns what counts of it, None where nothing does or it is known already."""
+    """Record a child's ack and return the accepted form of it, or None if it is not allowed or not newer."""
     child.heard = now
     known = child.epoch
     state = ack_bounds.fitting(ack) if child.placed else claimed(child.admit.scope, ack)
@@ -42,9 +44,9 @@ def take_group(
     shared: messages.AckState,
     parts: Parts,
 ) -> tuple[Counted, Parts]:
-    """Take split acks of servers that have accepted the body `digest`.
+    """Record the split acks of servers that have accepted the body `digest`.
 
-    Returns by server what counts, and the parts that are left for `take`.
+    Return the accepted acks by server, and the remaining parts, which the caller must pass to `take`.
     """
     usual = split_acks.is_healthy(shared) and shared.level >= _ACCEPTED and shared.digest == digest
     if not usual or ack_bounds.fitting(shared) is not shared:

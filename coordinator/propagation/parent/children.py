@@ -1,6 +1,7 @@
-"""The linked children of a parent, and the outputs about them. Pure values; `publisher` creates and updates them.
+"""Values that describe a parent's connected children, and the outputs about them. `publisher` creates and updates
+them.
 
-Law: a child's rights are those of its `Admit`, never what the child itself claims.
+Invariant: a child's permissions come from its `Admit`, never from what the child claims.
 """
 
 import dataclasses
@@ -11,22 +12,25 @@ import msgspec
 from coordinator import limits, names
 from coordinator.propagation.protocol import events, messages, objects, permissions, split_acks
 
-EXPIRED = "certificate expired: it may only receive, ack and renew"
+EXPIRED = (
+    "certificate expired: the server can only receive the configuration, acknowledge it "
+    "and renew its certificate"
+)
 TWINS = "two machines with one identity"
 
 
 class Admit(msgspec.Struct, frozen=True):
-    """The authorization accepts the child."""
+    """The decision to admit a child."""
 
     scope: permissions.Scope
     server: names.ServerName
     """Name of the child's server."""
     expired: bool = False
-    """Its certificate has expired: within its scope it may only receive, ack and renew."""
+    """Whether the child's certificate has expired. If so, it may only receive objects, ack them and renew."""
 
 
 class Refuse(msgspec.Struct, frozen=True):
-    """The authorization refuses the child."""
+    """The decision to deny a child's connection."""
 
     reason: str
     retry_after_s: float = limits.BACKOFF_CLAMP_MIN_S
@@ -37,7 +41,9 @@ Authorize = Callable[[names.ServerId, messages.Hello, events.Proof], Admit | Ref
 
 @dataclasses.dataclass(slots=True)
 class Child:
-    """One linked child. Every offer and ack changes it, which takes a `Struct` four times as long."""
+    """A connected child. This is a dataclass because every offer and ack updates it, and a `Struct` is four times
+    slower to update.
+    """
 
     link: names.LinkId
     peer: names.ServerId
@@ -46,41 +52,43 @@ class Child:
     sent: objects.Numbers
     heard: float
     told: messages.AckState | messages.SplitAck | None
-    """Its greatest ack, in the form in which it came."""
+    """The child's latest ack, in the form in which it arrived."""
     rollup_seq: int = 0
     missing: int = 0
-    """Successive heartbeats that showed missing objects."""
+    """The number of consecutive heartbeats that showed missing objects."""
     holds: str = ""
-    """Digest of the body that it has accepted."""
+    """The digest of the body that the child has accepted."""
     pulled: str = ""
-    """Digest of the body that it requested last: a prepared body is there before it is active, and need not be part
-    of the offer.
+    """The digest of the body that the child last requested. A prefetched body need not be included in a later
+    offer.
     """
     proof: events.Proof = events.NO_PROOF
     doubled: bool = False
-    """Another machine with the same identity has recently replaced this link, or was replaced by it."""
+    """Whether this connection has recently been competing with one from another machine with the same identity."""
     placed: bool = dataclasses.field(init=False)
-    """Whether the scope of `admit` is that of a placed server."""
+    """Whether `admit` has the scope of an assigned server."""
     local: bool = dataclasses.field(init=False)
-    """As in `proof`. With these two copies, a pass over all children reads one object of each in place of three."""
+    """A copy of `proof.local`. With this field and `placed`, a pass over all children reads one object per child
+    instead of three.
+    """
 
     def __post_init__(self) -> None:
         self.local = self.proof.local
         self.admit_as(self.admit)
 
     def admit_as(self, admit: Admit) -> None:
-        """Replace its rights."""
+        """Replace the child's permissions."""
         self.admit, self.placed = admit, admit.scope is permissions.Scope.SERVER
 
     @property
     def ack(self) -> messages.AckState | None:
-        """Its greatest ack; a split one is joined anew for every call."""
+        """Return the child's latest ack. A split ack is reassembled on every call."""
         told = self.told
         return split_acks.joined(told) if isinstance(told, messages.SplitAck) else told
 
     @property
     def epoch(self) -> names.Epoch | None:
-        """Of `ack`."""
+        """Return the epoch of the child's latest ack."""
         told = self.told
         if isinstance(told, messages.SplitAck):
             return split_acks.epoch_of(told.own)
@@ -88,7 +96,7 @@ class Child:
 
     @property
     def remark(self) -> str:
-        """The remark about this link that is reported upwards."""
+        """Return the warning about this connection that is reported to the coordinator."""
         result = [EXPIRED] if self.admit.expired else []
         return "; ".join([*result, TWINS] if self.doubled else result)
 
@@ -100,20 +108,20 @@ class ChildUp(msgspec.Struct, frozen=True):
 
 
 class ChildRemarked(msgspec.Struct, frozen=True):
-    """Output: the remark about a linked child has changed."""
+    """Output: the warning about a connected child has changed."""
 
     link: names.LinkId
 
 
 class ChildDown(msgspec.Struct, frozen=True):
-    """Output: a child has disconnected; with its last known state."""
+    """Output: a child has disconnected. `child` is its last known state."""
 
     child: Child
     reason: str
 
 
 class ChildRefused(msgspec.Struct, frozen=True):
-    """Output: a child tried to connect and was refused."""
+    """Output: a child's connection attempt was denied."""
 
     peer: names.ServerId
     kind: messages.ChildKind
@@ -128,14 +136,14 @@ class ChildAck(msgspec.Struct, frozen=True):
 
 
 class ChildRollup(msgspec.Struct, frozen=True):
-    """Output: an IC has reported its servers."""
+    """Output: a site relay has reported the state of its servers."""
 
     link: names.LinkId
     rollup: messages.Rollup
 
 
 class ChildSign(msgspec.Struct, frozen=True):
-    """Output: a child shows a sign of life of MIC that it has seen."""
+    """Output: a child has reported a freshness object that it received from the coordinator."""
 
     raw: bytes
 

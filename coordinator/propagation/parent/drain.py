@@ -8,7 +8,7 @@ from coordinator.propagation.protocol import messages
 
 
 class Drain:
-    """The state of one drain. Law: it ends at the latest `limits.DRAIN_S` after `start`."""
+    """The state of one drain, which ends no later than `limits.DRAIN_S` after `start`."""
 
     def __init__(self) -> None:
         self.deadline: float | None = None
@@ -19,7 +19,7 @@ class Drain:
             self.deadline = now + limits.DRAIN_S
 
     def over(self, children: Iterable[publisher.Child], version: names.Version, now: float) -> bool:
-        """Whether the parent may stop now; returns True once."""
+        """Return whether the parent may stop now. This returns True only once per drain."""
         if self.deadline is None:
             return False
         if now < self.deadline and not all(_taken(child, version) for child in children):

@@ -1,7 +1,10 @@
-"""Detects two machines with one identity: their links keep replacing each other. Pure.
+"""Detects two machines that share one identity, because their connections keep replacing each other. This module
+does no I/O.
 
-A child that reconnects after its link died is not counted: its former link had been silent by then. Law: each child
-is reported at most once per `WINDOW_S`, and forgotten after that time.
+A child that reconnects after a network failure is not counted, because its previous connection was already
+silent.
+
+Invariant: each child is reported at most once per `WINDOW_S` and is forgotten after that time.
 """
 
 from coordinator import limits, names
@@ -15,15 +18,15 @@ Key = tuple[names.ServerId, messages.ChildKind, str]
 
 
 class Twins:
-    """The recently replaced links."""
+    """The connections that were recently replaced."""
 
     def __init__(self) -> None:
         self._taken: dict[Key, tuple[float, ...]] = {}
         self._reported: dict[Key, float] = {}
 
     def taken_over(self, key: Key, heard: float, now: float) -> bool:
-        """A link of this child, last heard at `heard`, is replaced by another one; returns whether to report two
-        machines.
+        """Record that a new connection replaced this child's previous one, and return whether to report a
+        duplicate identity. `heard` is the time of the last message on the previous connection.
         """
         if now - heard > LIVELY_S:
             return False
@@ -38,7 +41,7 @@ class Twins:
         return True
 
     def doubled(self, key: Key, now: float) -> bool:
-        """Whether this child's links have replaced each other too often recently."""
+        """Return whether this child's connections have replaced each other too often recently."""
         self._forget(now)
         return len(self._taken.get(key, ())) > TAKEN_OVER
 

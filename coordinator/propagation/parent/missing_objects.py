@@ -1,7 +1,7 @@
-"""Computes the objects that a child lacks, and the frames that send them: an offer has only objects newer than the
-child's numbers. Pure.
+"""Computes which objects a child lacks, and builds the frames that send them. This module does no I/O.
 
-Law: the frames for a child, applied in order, bring it from its numbers to `due`; no admission is skipped.
+Invariants: an offer contains only objects that are newer than the child's serial numbers. Applied in order, the
+frames bring the child up to `due`, and no membership record is skipped.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -22,7 +22,9 @@ _NOTHING = names.Digest("")
 
 
 def sent_at_first(content: mirror.Content, hello: messages.Hello) -> objects.Numbers:
-    """The numbers in a child's hello, and the target that it refused, if that is still the present one."""
+    """Return the serial numbers that count as already sent to a new child: those in its hello, and the current
+    target if the child has rejected it.
+    """
     numbers, ack, target = hello.numbers, hello.ack, content.target
     refused = (
         ack is not None
@@ -37,11 +39,11 @@ _Kind = tuple[names.Serial, names.Serial, str, bool, bool]
 
 
 class Lack(msgspec.Struct, frozen=True):
-    """The contents of one frame."""
+    """The objects that a child lacks, which are sent in one offer."""
 
     raws: tuple[bytes, ...]
     wants: names.Digest
-    """Digest of the body, where the child needs it."""
+    """The digest of the body that the child needs, or an empty digest if it needs none."""
     base: str
     after: names.Serial
     local: bool = False
@@ -51,9 +53,10 @@ class Lack(msgspec.Struct, frozen=True):
 def grouped(
     content: mirror.Content, below: Iterable[children.Child], *, same_admissions: bool = False
 ) -> Mapping[Lack, Sequence[names.LinkId]]:
-    """Group the children by what they lack, and mark it as sent. Most servers differ only in their own admission.
+    """Group the children by the objects that they lack, and mark those objects as sent.
 
-    `same_admissions`: none has changed since these children were offered what they lacked.
+    Most servers differ only in their own membership record. `same_admissions` means that no membership record has
+    changed since the last offer to these children.
     """
     groups: dict[Lack, list[names.LinkId]] = {}
     alike: dict[_Kind, tuple[objects.Numbers, Lack | None]] = {}
@@ -88,7 +91,9 @@ def _has_admission(content: mirror.Content, child: children.Child) -> bool:
 
 
 def _lack(content: mirror.Content, child: children.Child) -> tuple[objects.Numbers, Lack | None]:
-    """The numbers that the child will have, and what it lacks until then; None where nothing is missing."""
+    """Return the child's serial numbers after the offer, and the objects that it lacks (None if it lacks
+    nothing).
+    """
     wanted, sent = due(content, child), child.sent
     raws = lacking(content, child, wanted)
     if not raws:
@@ -101,12 +106,14 @@ def _lack(content: mirror.Content, child: children.Child) -> tuple[objects.Numbe
 
 
 def is_local(child: children.Child) -> bool:
-    """Whether the child is on this machine; a relay gets the body as for a network, because it passes it on."""
+    """Return whether the child is on this machine. A relay always counts as remote, because it forwards the
+    encoded body.
+    """
     return child.local and child.admit.scope is not Scope.EVERYTHING
 
 
 def due(content: mirror.Content, child: children.Child) -> objects.Numbers:
-    """The numbers that this child should have, by its scope."""
+    """Return the serial numbers that this child should have, given its scope."""
     scope = child.admit.scope
     if scope is _EVERYTHING:
         return content.numbers
@@ -120,10 +127,10 @@ def due(content: mirror.Content, child: children.Child) -> objects.Numbers:
 def announced(
     content: mirror.Content, below: Iterable[children.Child]
 ) -> Mapping[objects.Numbers, Sequence[names.LinkId]]:
-    """Group the children by the numbers of their heartbeat.
+    """Group the children by the serial numbers to announce in their heartbeat.
 
-    Placed servers whose own last heartbeat showed nothing missing share one frame, which names no admission: the loss of
-    one shows in their next heartbeat.
+    Assigned servers that lacked nothing at their last heartbeat share one frame, which omits the membership
+    number. If such a server loses its membership record, its own next heartbeat reveals the loss.
     """
     groups: dict[objects.Numbers, list[names.LinkId]] = {}
     most: list[names.LinkId] = []
@@ -162,7 +169,7 @@ def _admissions(content: mirror.Content, child: children.Child) -> list[bytes]:
 def frames(
     content: mirror.Content, raws: tuple[bytes, ...], body: messages.Chunk | None, after: names.Serial
 ) -> list[messages.Offer]:
-    """One offer, or several where one frame is too small; the body comes with the last."""
+    """Build one offer, or several if the objects do not fit in one frame. The last offer carries the body."""
     *before, last = chunks.parts(raws)
     made = []
     serials = {a.raw: a.content.serial for a in content.admissions.values()} if before else {}

@@ -1,8 +1,11 @@
-"""Parked servers as ICs report them: the link over which they can be reached, and their acks. Pure.
+"""Tracks the unassigned (`parked`) servers that site relays report: how to reach each one, and its ack. This
+module does no I/O.
 
-A parked server belongs to no site, so an IC's report about it counts less than one about its own servers: it never
-enters the view of a rollout, is kept in this process only, and is never compared with what MIC received from the
-server itself. Law: a server is shown as linked only while its IC is linked and reports it.
+An unassigned server belongs to no site, so a relay's report about it is trusted less than a report about the
+relay's own servers. The report never affects a rollout, is kept only in this process, and is never compared with
+what the coordinator received from the server itself.
+
+Invariant: a server is shown as connected only while its relay is connected and reports it.
 """
 
 from collections.abc import Iterable
@@ -12,14 +15,16 @@ from coordinator.propagation.protocol import messages
 
 
 class Sightings:
-    """The reports about parked servers."""
+    """The relays' reports about unassigned servers."""
 
     def __init__(self) -> None:
         self._rows: dict[names.ServerId, dict[names.LinkId, messages.Row]] = {}
         self._acks: dict[names.ServerId, messages.AckState] = {}
 
     def rows(self, link: names.LinkId, rows: Iterable[messages.Row], *, full: bool) -> None:
-        """Take the report of the IC behind `link`, parked servers only; a full table replaces its former report."""
+        """Record the rows about unassigned servers from the relay on `link`. A full report replaces the relay's
+        previous one.
+        """
         if full:
             self.link_down(link)
         for row in rows:
@@ -31,25 +36,27 @@ class Sightings:
                 self._acks[row.server] = row.ack
 
     def link_down(self, link: names.LinkId) -> None:
-        """An IC has disconnected; the last acks of its servers are kept."""
+        """Record that a relay has disconnected. The last acks of its servers are kept."""
         for row in self._rows.values():
             row.pop(link, None)
 
     def way(self, server: names.ServerId) -> names.LinkId | None:
-        """The link of the IC to which the server is linked."""
+        """Return the connection to the relay through which the server is connected, if any."""
         return next(reversed(self._rows.get(server, {})), None)
 
     def ack(self, server: names.ServerId) -> messages.AckState | None:
-        """Its last ack, to any IC."""
+        """Return the last ack that the server sent to any relay."""
         return self._acks.get(server)
 
     def remark(self, server: names.ServerId) -> str:
-        """What its IC reports about its link, while there is one."""
+        """Return the relay's warning about the server's connection, or an empty string if the server is
+        disconnected.
+        """
         way = self.way(server)
         return "" if way is None else self._rows[server][way].remark
 
     def keep(self, parked: Iterable[names.ServerId]) -> None:
-        """Forget servers that are not parked any more."""
+        """Forget the servers that are no longer unassigned."""
         wanted = set(parked)
         for server in [*self._rows, *self._acks]:
             if server not in wanted:

@@ -1,11 +1,15 @@
-"""The parent's side of a hop: the linked children, what each has been offered, and what each has reported.
+"""The parent's side of a hop: tracks the connected children, what each has been offered, and what each has
+reported.
 
-One `Child` per link. `Authorize` decides what each child may see, and decides again whenever the content changes, so
-that a server that a revision places or removes is told over its present link.
+There is one `Child` per connection. `Authorize` decides what each child may see. The decision is repeated
+whenever the content changes, so a server that a revision adds or removes is notified without reconnecting.
 
-Rules: an offer has only objects newer than the child's numbers, and is encoded once for all children that need the
-same; a target that a child refused is not sent to it again; at most `limits.SENDS_UNDER_WAY` chunks of bodies are
-pending; a child that is silent for `limits.SILENT_S` is disconnected; a slow child affects no other.
+The publisher follows these rules:
+
+- An offer contains only objects that are newer than the child's. It is encoded once for all children that need it.
+- A target that a child has rejected is not sent to that child again.
+- At most `limits.SENDS_UNDER_WAY` chunks are in flight, and a slow child does not affect the others.
+- A child that is silent for `limits.SILENT_S` is disconnected.
 """
 
 from collections.abc import Sequence
@@ -57,17 +61,17 @@ Output = (
 )
 
 Acks = Sequence[tuple[names.LinkId, messages.AckState, float]]
-"""Acks of children, each with the second at which it arrived."""
+"""Acks from children, each with its connection and arrival time."""
 Parts = child_acks.Parts
 Beats = Sequence[tuple[names.LinkId, messages.Heartbeat, float]]
-"""As `Acks`."""
+"""Heartbeats from children, each with its connection and arrival time."""
 
 SILENT = "silent"
-"""Why a link is given up whose child sends nothing any more."""
+"""The reason for closing the connection of a child that has stopped sending."""
 
 
 class Publisher:
-    """The state machine. `content` is changed by `publish` only."""
+    """The parent's state machine. Only `publish` changes `content`."""
 
     def __init__(
         self,
@@ -78,19 +82,19 @@ class Publisher:
         authorize: Authorize,
     ) -> None:
         self.children: dict[names.LinkId, Child] = {}
-        self._same: dict[duplicate_identity.Key, Child] = {}
+        self._by_identity: dict[duplicate_identity.Key, Child] = {}
         """The children by `_identity`."""
         self.content = content
         self._cluster = cluster
         self._server_id = server_id
-        self._shelf = shelf
+        self._body_cache = shelf
         self._authorize = authorize
         self._epochs: dict[names.ServerId, names.Epoch] = {}
-        """The greatest epoch of each server, except of the acks over a present link."""
+        """The highest known epoch of each server. Later acks on an open connection are added when it closes."""
         self._waiting: dict[names.LinkId, float] = {}
         self._peers: dict[names.LinkId, events.Arrived] = {}
         self._bodies = chunks.Pieces(shelf)
-        self._twins = duplicate_identity.Twins()
+        self._duplicates = duplicate_identity.Twins()
         self.deadline = 0.0
         """When `Tick` is due."""
         self._beat_at = 0.0
@@ -100,21 +104,23 @@ class Publisher:
     # --- called by the owner ---------------------------------------------------------------------------------------
 
     def publish(self, content: mirror.Content, *, same_rights: bool = False) -> tuple[Output, ...]:
-        """Publish changed content: check every child's rights again, then offer what it lacks.
+        """Publish changed content: authorize every child again, then offer each child what it lacks.
 
-        `same_rights`: nothing that the authorization reads has changed, so the check is skipped.
+        `same_rights` skips the authorization. Set it if nothing that the authorization depends on has changed.
         """
-        chosen, self.content = content.runs != self.content.runs, content
-        if chosen:
+        runs_changed, self.content = content.runs != self.content.runs, content
+        if runs_changed:
             for child in self.children.values():
-                self._correct(child)
+                self._resend_target(child)
         outputs: list[Output] = []
         for child in () if same_rights else list(self.children.values()):
             outputs += self._authorize_again(child)
         return (*outputs, *self._offer(tuple(self.children.values()), same_admissions=same_rights))
 
-    def _correct(self, child: Child) -> bool:
-        """A node that runs another revision of the same target than its server gets the target once more."""
+    def _resend_target(self, child: Child) -> bool:
+        """Mark the target as unsent if a worker runs a different revision than its server, and return whether it
+        did so.
+        """
         if child.admit.scope is not Scope.NODE or self.content.target is None:
             return False
         if child.ack is not None and child.ack.digest == self.content.digest:
@@ -129,38 +135,42 @@ class Publisher:
             self._epochs[server] = epoch
 
     def _known_boot(self, peer: names.ServerId, hello: messages.Hello) -> int:
-        """The boot counter for the welcome: greater than the child's own if the child repeats numbers that it has
-        used before.
+        """Return the boot counter for the welcome. It exceeds the child's own counter if the child is reusing ack
+        numbers.
 
-        That happens after its disk was lost or restored; acks with such numbers would be ignored.
+        A child reuses numbers after its disk was lost or restored, and its acks would then be ignored.
         """
         known = self._epochs.get(peer)
         if known is None:
             return 0
-        shown = names.Epoch(hello.boot, 0) if hello.ack is None else hello.ack.epoch
-        return known.boot + 1 if shown < known and hello.boot == known.boot else known.boot
+        claimed = names.Epoch(hello.boot, 0) if hello.ack is None else hello.ack.epoch
+        return known.boot + 1 if claimed < known and hello.boot == known.boot else known.boot
 
     def freshen(self, raw: bytes) -> None:
-        """A newer freshness object of MIC; the next heartbeat sends it."""
+        """Set the coordinator's newer freshness object, which the next heartbeat sends."""
         self.fresh = raw
 
     def refer(self, addresses: tuple[objects.ParentAddress, ...]) -> tuple[Output, ...]:
-        """Set the referrals for the welcome. Parked children get changed ones in a `Bye`, since no offer carries them."""
+        """Set the referrals to send in each welcome. If they have changed, unassigned children are disconnected
+        with a `Bye` that carries them, because an offer cannot.
+        """
         if addresses == self._referrals:
             return ()
         self._referrals = addresses
         parked = tuple(link for link, child in self.children.items() if child.admit.scope is Scope.PARKED)
-        return self._dismiss(parked, messages.Bye("MIC or an IC has another address", 0.0, addresses))
+        return self._dismiss(
+            parked, messages.Bye("the address of the coordinator or a site relay has changed", 0.0, addresses)
+        )
 
     def by_peer(self, peer: names.ServerId, kind: messages.ChildKind) -> Child | None:
-        """The newest link of that server and kind."""
-        if kind is messages.ChildKind.SHELL:  # it has no name, and thus one link
-            return self._same.get((peer, kind, ""))
+        """Return the most recently connected child of this server and kind, if any."""
+        if kind is messages.ChildKind.SHELL:  # a server agent has no name, so it has only one connection
+            return self._by_identity.get((peer, kind, ""))
         result = [c for c in self.children.values() if c.peer == peer and c.hello.kind is kind]
         return result[-1] if result else None
 
     def say_bye(self, reason: str, retry_after_s: float) -> tuple[Output, ...]:
-        """Close every link with a `Bye`."""
+        """Send a `Bye` on every connection and close it."""
         return self._dismiss(tuple(self.children), messages.Bye(reason, retry_after_s))
 
     def _dismiss(self, links: tuple[names.LinkId, ...], bye: messages.Bye) -> tuple[Output, ...]:
@@ -193,12 +203,14 @@ class Publisher:
                 return ()
 
     def may_ask(self, link: names.LinkId, verb: str) -> bool:
-        """Whether that child may send requests of this kind at all; the owner checks the verb itself."""
+        """Return whether the child may send this request. A child with an expired certificate may only renew it.
+        The caller checks any further permissions.
+        """
         child = self.children.get(link)
         return child is not None and (not child.admit.expired or verb in requests.OF_EXPIRED)
 
     def owns(self, link: names.LinkId) -> bool:
-        """Whether that link belongs to a child."""
+        """Return whether this connection belongs to a child."""
         return link in self.children or link in self._waiting
 
     def _tick(self, now: float) -> tuple[Output, ...]:
@@ -212,7 +224,7 @@ class Publisher:
         for child in list(self.children.values()):
             if now - child.heard > limits.SILENT_S:
                 outputs += self._drop(child.link, SILENT)
-            elif child.doubled and not self._twins.doubled(_key(child), now):
+            elif child.doubled and not self._duplicates.doubled(_key(child), now):
                 child.doubled = False
                 outputs.append(ChildRemarked(child.link))
         if now >= self._beat_at:
@@ -231,25 +243,25 @@ class Publisher:
 
     def _greet(self, link: names.LinkId, frame: messages.AnyFrame, now: float) -> tuple[Output, ...]:
         if not isinstance(frame, messages.Hello):
-            return self._drop(link, f"{type(frame).__name__.lower()} before hello")
+            return self._drop(link, f"received a {type(frame).__name__.lower()} frame before the hello")
         peer, proof = self._peers[link].peer, self._peers[link].proof
-        verdict = self._judge(peer, frame, proof)
+        verdict = self._decide(peer, frame, proof)
         if isinstance(verdict, Refuse):
             bye = messages.Bye(verdict.reason, verdict.retry_after_s)
-            facts = {"peer": peer, "kind": frame.kind.value, "reason": verdict.reason}
-            note = events.Note(events.Severity.INFO, "child refused", facts)
+            fields = {"peer": peer, "kind": frame.kind.value, "reason": verdict.reason}
+            note = events.Note(events.Severity.INFO, "denied a connection from a child", fields)
             child_refused = ChildRefused(peer, frame.kind, verdict.reason)
             return (note, child_refused, events.Send((link,), bye), *self._drop(link, verdict.reason))
         outputs: list[Output] = []
-        if (older := self._same.get(_identity(peer, frame))) is not None:
+        if (older := self._by_identity.get(_identity(peer, frame))) is not None:
             outputs += self._displaced(older, frame, now)
         del self._waiting[link]
         ack = None if frame.ack is None else child_acks.claimed(verdict.scope, frame.ack)
         child = Child(link, peer, frame, verdict, frame.numbers, now, ack, holds=frame.base, proof=proof)
-        child.doubled = self._twins.doubled(_key(child), now)
+        child.doubled = self._duplicates.doubled(_key(child), now)
         child.sent = missing_objects.sent_at_first(self.content, frame)
-        self.children[link] = self._same[_identity(peer, frame)] = child
-        self._correct(child)
+        self.children[link] = self._by_identity[_identity(peer, frame)] = child
+        self._resend_target(child)
         own = self.content.admissions.get(self._server_id)
         admission = b"" if own is None or verdict.scope is Scope.NODE else own.raw
         known = 0 if verdict.scope is Scope.NODE else self._known_boot(peer, frame)
@@ -257,30 +269,30 @@ class Publisher:
             self.remember(peer, ack.epoch)
         due, trust = missing_objects.due(self.content, child), self.content.trust
         newer = verdict.scope is not Scope.NODE and frame.numbers.trust < trust.content.serial
-        shown = trust.raw if newer else b""
-        items = (self._cluster, known, due, admission, shown, messages.PROTOCOL, program.VERSION)
+        newer_trust = trust.raw if newer else b""
+        items = (self._cluster, known, due, admission, newer_trust, messages.PROTOCOL, program.VERSION)
         welcome = messages.Welcome(messages.GREETING, *items, self._referrals)
         documents, protocol = frame.kind in messages.PEOPLE, versions.agreed(frame.speaks)
-        known_as = events.Authenticated(link, documents, protocol)
-        outputs += [known_as, events.Send((link,), welcome), ChildUp(link)]
+        authenticated = events.Authenticated(link, documents, protocol)
+        outputs += [authenticated, events.Send((link,), welcome), ChildUp(link)]
         return (*outputs, *self._offer((child,)))
 
     def _displaced(self, older: Child, hello: messages.Hello, now: float) -> tuple[Output, ...]:
-        dropped = self._drop(older.link, "the same child came again")
-        if not self._twins.taken_over(_key(older), older.heard, now):
+        dropped = self._drop(older.link, "replaced by a new connection from the same child")
+        if not self._duplicates.taken_over(_key(older), older.heard, now):
             return dropped
-        facts: dict[str, str | int] = {
+        fields: dict[str, str | int] = {
             "peer": older.peer,
             "server": older.admit.server,
             "kind": hello.kind.value,
         }
-        facts |= {"name": hello.name, "boots": f"{older.hello.boot} and {hello.boot}"}
-        return (events.Note(events.Severity.WARNING, "two machines with one identity", facts), *dropped)
+        fields |= {"name": hello.name, "boots": f"{older.hello.boot} and {hello.boot}"}
+        return (events.Note(events.Severity.WARNING, "two machines with one identity", fields), *dropped)
 
-    def _judge(self, peer: names.ServerId, hello: messages.Hello, proof: events.Proof) -> Admit | Refuse:
+    def _decide(self, peer: names.ServerId, hello: messages.Hello, proof: events.Proof) -> Admit | Refuse:
         if hello.cluster != self._cluster:
             return Refuse(
-                f"another cluster (got {hello.cluster[:32]}, have {self._cluster})",
+                f"the server belongs to another cluster: {hello.cluster[:32]} (expected {self._cluster})",
                 limits.BACKOFF_CLAMP_MAX_S,
             )
         if too_far := versions.refusal(hello):
@@ -288,7 +300,7 @@ class Publisher:
         return self._authorize(peer, hello, proof)
 
     def _authorize_again(self, child: Child) -> tuple[Output, ...]:
-        verdict = self._judge(child.peer, child.hello, child.proof)
+        verdict = self._decide(child.peer, child.hello, child.proof)
         if isinstance(verdict, Admit):
             child.admit_as(verdict)
             return ()
@@ -297,12 +309,12 @@ class Publisher:
 
     # --- offers ----------------------------------------------------------------------------------------------------
 
-    def _offer(self, below: tuple[Child, ...], *, same_admissions: bool = False) -> tuple[Output, ...]:
-        """Offer each child what it lacks; each different frame is made and encoded once."""
+    def _offer(self, recipients: tuple[Child, ...], *, same_admissions: bool = False) -> tuple[Output, ...]:
+        """Offer each child what it lacks. Each distinct frame is built and encoded only once."""
         outputs: list[Output] = []
-        groups = missing_objects.grouped(self.content, below, same_admissions=same_admissions)
+        groups = missing_objects.grouped(self.content, recipients, same_admissions=same_admissions)
         for lack, links in groups.items():
-            body = self._shelf.inline(lack.wants, lack.base, local=lack.local) if lack.wants else None
+            body = self._body_cache.inline(lack.wants, lack.base, local=lack.local) if lack.wants else None
             offers = missing_objects.frames(self.content, lack.raws, body, lack.after)
             outputs += [events.Send(tuple(links), offer) for offer in offers]
         return tuple(outputs)
@@ -310,7 +322,7 @@ class Publisher:
     # --- frames ----------------------------------------------------------------------------------------------------
 
     def _heard(self, child: Child, frame: messages.AnyFrame, now: float) -> tuple[Output, ...]:
-        match frame:  # the most frequent ones first
+        match frame:  # acks are the most frequent frames, so test for them first
             case messages.Ack():
                 state = child_acks.take(child, frame.state, now)
                 return () if state is None else (ChildAck(child.link, state),)
@@ -318,42 +330,45 @@ class Publisher:
                 child.heard = now
         match frame:
             case messages.Heartbeat(fresh) if fresh and child.admit.scope in permissions.OFFERS:
-                return (ChildSign(fresh), *self._beaten(child, frame))
+                return (ChildSign(fresh), *self._on_heartbeat(child, frame))
             case messages.Heartbeat():
-                return self._beaten(child, frame)
+                return self._on_heartbeat(child, frame)
             case messages.Pull():
                 child.pulled = frame.digest
-                may = child.admit.scope in permissions.PULLS
+                allowed = child.admit.scope in permissions.PULLS
                 local = missing_objects.is_local(child)
-                return self._bodies.pulled(child.link, frame, now, local=local) if may else ()
+                return self._bodies.pulled(child.link, frame, now, local=local) if allowed else ()
             case messages.Rollup():
-                return self._rolled(child, frame)
+                return self._on_rollup(child, frame)
             case messages.Newest():
                 child.sent = frame.numbers
                 return self._offer((child,))
             case messages.Offer() | messages.Chunk():
-                return self._given(child, frame)
+                return self._on_upward_data(child, frame)
             case messages.Bye():
                 return self._drop(child.link, f"bye: {frame.reason}")
             case _:
                 return ()
 
-    def _given(self, child: Child, frame: messages.Offer | messages.Chunk) -> tuple[Output, ...]:
-        """Objects or chunks from a child with newer ones."""
+    def _on_upward_data(self, child: Child, frame: messages.Offer | messages.Chunk) -> tuple[Output, ...]:
+        """Handle an offer or a chunk from a child that has newer objects than this parent."""
         if child.admit.scope not in permissions.OFFERS or child.admit.expired:
             return ()
         if isinstance(frame, messages.Chunk):
             return (UpwardChunk(child.link, frame),)
         if len(frame.objects) > limits.OBJECTS_UPWARD:
-            return self._drop(child.link, f"offers too much (got {len(frame.objects)} objects)")
+            return self._drop(
+                child.link,
+                f"the offer has too many objects: {len(frame.objects)} (limit {limits.OBJECTS_UPWARD})",
+            )
         return (UpwardOffer(child.link, frame),)
 
     def drained(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
-        """Everything written to that link has been sent: another chunk may follow."""
+        """Note that the connection's write buffer is empty, so that another chunk can be sent."""
         return self._bodies.drained(link, now)
 
     def take_acks(self, acks: Acks) -> list[tuple[names.ServerId, messages.AckState]]:
-        """Take acks of many children; returns by server what counts."""
+        """Record the acks of many children, and return the accepted ones with their servers."""
         counted: list[tuple[names.ServerId, messages.AckState]] = []
         for link, ack, now in acks:
             child = self.children.get(link)
@@ -362,11 +377,11 @@ class Publisher:
         return counted
 
     def take_group(self, shared: messages.AckState, parts: Parts) -> tuple[child_acks.Counted, Parts]:
-        """As `child_acks.take_group`; the parts that are left are for `take_acks`."""
+        """Record split acks as `child_acks.take_group` does. Pass the remaining parts to `take_acks`."""
         return child_acks.take_group(self.children, self.content.digest, shared, parts)
 
     def take_beats(self, beats: Beats) -> list[Output]:
-        """Take heartbeats without a freshness object."""
+        """Handle a batch of heartbeats that carry no freshness object."""
         outputs: list[Output] = []
         digest = self.content.digest
         for link, beat, now in beats:
@@ -374,7 +389,7 @@ class Publisher:
             if child is None:
                 continue
             child.heard, epoch = now, child.epoch
-            if (  # a server that lacks nothing, with the result that `_beaten` has
+            if (  # fast path for a server that lacks nothing; the result equals that of `_on_heartbeat`
                 epoch is not None
                 and beat.told == epoch.seq
                 and beat.numbers == child.sent
@@ -383,47 +398,49 @@ class Publisher:
             ):
                 child.missing = 0
             else:
-                outputs += self._beaten(child, beat)
+                outputs += self._on_heartbeat(child, beat)
         return outputs
 
-    def _rolled(self, child: Child, rollup: messages.Rollup) -> tuple[Output, ...]:
+    def _on_rollup(self, child: Child, rollup: messages.Rollup) -> tuple[Output, ...]:
         if child.admit.scope not in permissions.ROLLS_UP or rollup.seq <= child.rollup_seq:
             return ()
         if child.admit.expired:
             return ()  # a relay with an expired certificate may not report other servers
         if not rollup.full and rollup.seq != child.rollup_seq + 1:
-            return ()  # a gap: the next heartbeats show it, and the whole table is requested
+            return ()  # a roll-up was lost; the next heartbeats reveal the gap, and the whole table is then requested
         child.rollup_seq = rollup.seq
         rollup, digest = ack_bounds.fitting_rollup(rollup), self.content.digest
         acks = [group.shared for group in rollup.groups] + [row.ack for row in rollup.rows if row.ack]
         if child.holds != digest and any(ack.digest == digest for ack in acks):
-            child.holds = digest  # its servers got it from this IC only; a wrong assumption costs a full pull
+            child.holds = digest  # its servers got the body through it; a wrong guess costs one full pull
         return (ChildRollup(child.link, rollup),)
 
-    def _beaten(self, child: Child, beat: messages.Heartbeat) -> tuple[Output, ...]:
-        """After two successive heartbeats that show something missing, offer or request it again."""
+    def _on_heartbeat(self, child: Child, beat: messages.Heartbeat) -> tuple[Output, ...]:
+        """Handle a heartbeat. If two in a row show that something was lost, offer the objects or request the ack
+        again.
+        """
         if beat.numbers.target == self.content.numbers.target:
             child.holds = (
                 self.content.digest
-            )  # an IC reports this in no ack; without it every delta would fail
+            )  # a relay sends no ack of its own, and without this digest every delta would fail
         reported = child.rollup_seq
         if child.admit.scope is not Scope.EVERYTHING:
             reported = 0 if (epoch := child.epoch) is None else epoch.seq
         lost = beat.numbers.trust < child.sent.trust or beat.numbers.admission < child.sent.admission
         behind = lost or (beat.numbers.target < child.sent.target and not _refuses(child, self.content))
-        behind = behind or (child.admit.scope is Scope.NODE and _strays(child, self.content))
-        heeded = child.admit.scope is not Scope.EVERYTHING or not child.admit.expired
-        deaf = heeded and beat.told != reported
-        child.missing = child.missing + 1 if behind or deaf else 0
+        behind = behind or (child.admit.scope is Scope.NODE and _runs_other_revision(child, self.content))
+        reports_count = child.admit.scope is not Scope.EVERYTHING or not child.admit.expired
+        report_lost = reports_count and beat.told != reported
+        child.missing = child.missing + 1 if behind or report_lost else 0
         if child.missing < 2:
             return ()
         child.missing = 0
         outputs: list[Output] = []
-        if deaf:
+        if report_lost:
             outputs.append(events.Send((child.link,), messages.Newest(objects.Numbers())))
         if behind:
             child.sent = beat.numbers
-            self._correct(child)
+            self._resend_target(child)
             outputs += self._offer((child,))
         return tuple(outputs)
 
@@ -439,7 +456,7 @@ class Publisher:
         child = self.children.pop(link, None)
         if child is None:
             return ()
-        del self._same[_identity(child.peer, child.hello)]
+        del self._by_identity[_identity(child.peer, child.hello)]
         if (epoch := child.epoch) is not None and child.admit.scope is not Scope.NODE:
             self.remember(child.peer, epoch)
         return (ChildDown(child, reason),)
@@ -450,12 +467,14 @@ def _key(child: Child) -> duplicate_identity.Key:
 
 
 def _identity(peer: names.ServerId, hello: messages.Hello) -> duplicate_identity.Key:
-    """A worker node is identified by its name: its peer is a local process, and two nodes cannot have one name."""
+    """Return the key that identifies a child. A worker is a local process and is identified by its unique name
+    alone.
+    """
     return names.ServerId("") if hello.kind is messages.ChildKind.NODE else peer, hello.kind, hello.name
 
 
-def _strays(child: Child, content: mirror.Content) -> bool:
-    """Whether a node runs another revision than its server."""
+def _runs_other_revision(child: Child, content: mirror.Content) -> bool:
+    """Return whether a worker process runs a different revision than its server."""
     return content.target is not None and child.ack is not None and child.ack.digest != content.digest
 
 

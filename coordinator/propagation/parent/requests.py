@@ -1,8 +1,10 @@
-"""Requests over an open link, in both directions: split, reassembled, relayed, answered, timed out.
+"""Carries requests and responses over an open connection in both directions: splits, reassembles, relays and
+times them out.
 
-Laws: every request that `ask` sends ends in exactly one `Answered` for its owner, at worst with code `unreachable`,
-`lost` or `timed_out`; pending requests are bounded per link and direction, large ones by `limits.ASKS_UNDER_WAY`; the size
-of incomplete requests is bounded per link by what the owner allows that link, and that of answers by the request.
+Invariants: every request sent by `ask` produces exactly one `Answered` for its owner, if necessary with the code
+`unreachable`, `lost` or `timed_out`. The number of pending requests is limited per connection and direction, and
+that of large ones by `limits.ASKS_UNDER_WAY`. The caller limits the total size of incomplete requests per
+connection, and each request limits the size of its response.
 """
 
 import msgspec
@@ -15,55 +17,69 @@ DOWNWARD_BYTES = 1024 * 1024  # only uploads are larger than this
 WORD_CHARACTERS = 64  # of a verb, a code or a server id; longer ones are invalid
 
 RAISE_BOOT = "boot"
-"""Sent to a server that repeats numbers it has used before: the greatest known boot counter, decimal."""
+"""Tells a server that reuses ack numbers to raise its boot counter. The data is the highest known counter in
+decimal.
+"""
 RETRY = "retry"
-"""Sent to a ServerShell by its own machine, and by it to its nodes: retry what was refused or has failed."""
+"""Retries whatever was rejected or has failed. A local command sends it to the server agent, which forwards it to
+its workers.
+"""
 
 CHECK = "check"
-"""Sent to a ServerShell: the progress of the prepared revision there, and its problems on that machine. Sent to an
-IC: its progress, and why it cannot hold the body, on which all its servers depend.
+"""Asks for the status of the prepared revision. A server agent also reports problems on its machine. A site relay
+reports why it cannot store the body, which all its servers depend on.
 """
 
 LOG = "log"
-"""Asked of a ServerShell: a page of what a role's program printed; ends with one of the three codes where there is none."""
+"""Asks a server agent for a page of a role's output. It fails with `NO_LOG`, `NO_RUN` or `BAD_CURSOR` if there is
+none.
+"""
 NO_LOG, NO_RUN, BAD_CURSOR = "no_log", "no_run", "bad_cursor"
 EXITS = "exits"
-"""Asked of a ServerShell: how the programs of its roles ended the last times."""
+"""Asks a server agent for the recent exits of its roles' programs."""
 PORTS = "ports"
-"""Asked of a ServerShell: at which of these addresses and ports nothing can listen, and what holds them."""
+"""Asks a server agent which of the given addresses and ports are unavailable, and what is using them."""
 METRICS = "metrics"
-"""Asked of a ServerShell: its own metrics."""
+"""Asks a server agent for its metrics."""
 COUNTS = "counts"
-"""Asked of a ServerShell: the part of them that MIC adds up."""
+"""Asks a server agent for the subset of its metrics that the coordinator aggregates."""
 TRACE = "trace"
-"""Asked of an IC or a ServerShell: how long a revision took there (`stopwatch.Asked`)."""
+"""Asks a site relay or a server agent how long a revision took there (`stopwatch.Asked`)."""
 RESTART = "restart"
-"""Asked of a ServerShell by a signed order of MIC, and by it of the role's node: stop that role and start it again."""
+"""Restarts a role. The coordinator sends a signed order to the server agent, which forwards the request to the
+role's worker.
+"""
 ACTIVITY = "activity"
-"""Asked of a ServerShell: signed decisions of MIC which of its instances are active; it answers with what they do."""
+"""Sends a server agent the coordinator's signed decisions about which instances are active. The response reports
+their state.
+"""
 STORE = "store"
-"""Asked of a ServerShell by a signed order of MIC: copy the store, or drop what is there of MIC."""
+"""Sends a server agent a signed order to copy the coordinator's store, or to delete its local coordinator data."""
 NO_NODE = "no_node"
-"""Code where the node of that role does not run."""
+"""The error code for a role whose worker process is not running."""
 
 RENEW = "servers.renew"
-"""Sent by a ServerShell and relayed to MIC: renew the certificate; the request is signed by the present key."""
+"""Renews a server's certificate. The server agent signs the request with its current key, and relays forward it
+to the coordinator.
+"""
 OF_EXPIRED = frozenset({RENEW})
-"""The verbs that are accepted over a link whose certificate has expired."""
+"""The operations that are allowed on a connection whose certificate has expired."""
 
 UPWARD_VERBS = frozenset({"servers.enroll", join_messages.JOIN, join_messages.LEAVE, RENEW})
-"""The verbs that a relay forwards from a child to MIC, which decides by their content; all others end at the relay."""
+"""The operations that a relay forwards from a child to the coordinator, which authorizes them by their content.
+The relay denies all others.
+"""
 UNREACHABLE = "unreachable"
 LOST = "lost"
-"""The link ended after the request had been sent: it may or may not have been carried out (I13)."""
+"""The connection closed after the request was sent, so the request may or may not have been carried out (I13)."""
 TIMED_OUT = "timed_out"
 TOO_LARGE = "too_large"
 BUSY = "busy"
 
 
 class Owner(msgspec.Struct, frozen=True):
-    """The origin of a request: this process under a number of its own (`link` None), or the ask `id` of `link`, which
-    is being relayed.
+    """The origin of a request. If `link` is None, this process sent it as number `id`. Otherwise it is being
+    relayed for request `id` of that connection.
     """
 
     link: names.LinkId | None
@@ -71,7 +87,9 @@ class Owner(msgspec.Struct, frozen=True):
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """Output: a complete request has arrived; `answer` it, or forward it by `ask` under `Owner(link, id)`."""
+    """Output: a complete request has arrived. Respond with `answer`, or forward it with `ask` as `Owner(link,
+    id)`.
+    """
 
     link: names.LinkId
     id: int
@@ -81,7 +99,7 @@ class Asked(msgspec.Struct, frozen=True):
 
 
 class Answered(msgspec.Struct, frozen=True):
-    """Output: a request of this process has ended; `code` is empty on success."""
+    """Output: a request from this process has finished. `code` is empty on success."""
 
     id: int
     code: str
@@ -106,13 +124,13 @@ class _Incoming(msgspec.Struct):
 
 
 class _UnderWay:
-    """The pending requests of each link in one direction, and which of them are large."""
+    """The pending requests of each connection in one direction, and which of them are large."""
 
     def __init__(self) -> None:
         self._of: dict[names.LinkId, dict[int, bool]] = {}
 
     def begins(self, link: names.LinkId, number: int, most: int, *, large: bool) -> bool:
-        """Count another request; false where there are too many."""
+        """Register a request. Return False if its number is in use or too many requests are pending."""
         known = self._of.setdefault(link, {})
         if number in known or len(known) >= most:
             return False
@@ -129,7 +147,7 @@ class _UnderWay:
 
 
 class Asks:
-    """The pending requests over all links."""
+    """The pending requests on all connections."""
 
     def __init__(self) -> None:
         self._pending: dict[int, _Pending] = {}
@@ -137,17 +155,19 @@ class Asks:
         self._sent, self._open = _UnderWay(), _UnderWay()
         self._ids = 0
         self.accepted = limits.ASKS_UNDER_WAY
-        """How many requests at once the peer accepts."""
+        """The number of concurrent requests that the peer accepts."""
 
     @property
     def deadline(self) -> float | None:
-        """When the first pending request expires; the oldest does, for all have the same time."""
+        """Return when the oldest pending request expires. All requests have the same timeout, so it expires
+        first.
+        """
         return next(iter(self._pending.values())).expires if self._pending else None
 
     def ask(
         self, owner: Owner, link: names.LinkId | None, verb: str, server: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
-        """Send a request; `link` is None where the server has no link."""
+        """Send a request. If `link` is None, the request fails immediately as `unreachable`."""
         if link is None:
             return self._finish(owner, UNREACHABLE, b"")
         if len(data) > limits.ASK_BYTES:
@@ -163,7 +183,7 @@ class Asks:
         )
 
     def answer(self, link: names.LinkId, ask_id: int, code: str, data: bytes) -> tuple[Output, ...]:
-        """Answer the request of an `Asked`."""
+        """Send the response to an `Asked` request."""
         self._open.ended(link, ask_id)
         if len(data) > limits.ASK_BYTES:
             code, data = TOO_LARGE, b""
@@ -179,7 +199,9 @@ class Asks:
         most_bytes: int = DOWNWARD_BYTES,
         most: int = limits.ASKS_UNDER_WAY,
     ) -> tuple[Output, ...]:
-        """Handle a part of a request; `most` may be pending, and incomplete ones may take `most_bytes`."""
+        """Handle part of a request. At most `most` requests may be pending, and incomplete ones may total
+        `most_bytes`.
+        """
         of_link = self._incoming.setdefault(link, {})
         incoming = of_link.get(frame.id)
         if incoming is None:
@@ -198,7 +220,9 @@ class Asks:
         return (Asked(link, frame.id, incoming.verb, incoming.server, bytes(incoming.data)),)
 
     def answered(self, link: names.LinkId, frame: messages.Answer) -> tuple[Output, ...]:
-        """Handle a part of an answer; ignored where it comes from another link than the request went to."""
+        """Handle part of a response. It is ignored unless it arrives on the connection on which the request was
+        sent.
+        """
         pending = self._pending.get(frame.id)
         if pending is None or pending.link != link:
             return ()
@@ -210,7 +234,7 @@ class Asks:
         return self._finish(self._ended(frame.id), frame.code[:WORD_CHARACTERS], bytes(pending.data))
 
     def gone(self, link: names.LinkId) -> tuple[Output, ...]:
-        """A link has ended: requests sent over it get no answer, and those received over it need none."""
+        """Fail the requests that were sent on a closed connection, and discard those that were received on it."""
         self._incoming.pop(link, None)
         self._open.gone(link)
         outputs: list[Output] = []
@@ -220,7 +244,7 @@ class Asks:
         return tuple(outputs)
 
     def tick(self, now: float) -> tuple[Output, ...]:
-        """End expired requests."""
+        """Fail the requests that have timed out."""
         outputs: list[Output] = []
         for number in [n for n, p in self._pending.items() if p.expires <= now]:
             outputs += self._finish(self._ended(number), TIMED_OUT, b"")
@@ -238,12 +262,12 @@ class Asks:
 
 
 def refusal(link: names.LinkId, ask: messages.Ask) -> events.Send:
-    """The answer to a child that may not send such requests; nothing of the request is kept."""
+    """Return the `not_allowed` response for a child that may not send this request. The request is not kept."""
     return events.Send((link,), messages.Answer(ask.id, "not_allowed", True, b""))
 
 
 def _parts(data: bytes) -> list[tuple[bytes, bool]]:
-    """Data in parts, each with whether it is the last; empty data is one empty part."""
+    """Split data into (part, is_last) pairs. Empty data gives one empty part."""
     size = limits.ASK_PART_BYTES
     starts = range(0, max(len(data), 1), size)
     return [(data[position : position + size], position + size >= len(data)) for position in starts]

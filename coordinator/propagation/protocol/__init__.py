@@ -1,1 +1,1 @@
-"""The protocol of a hop: frames, signed objects, their encoding and bounds."""
+"""The protocol between a parent and a child: its frames and signed objects, their encoding, and their limits."""

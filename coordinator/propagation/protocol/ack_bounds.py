@@ -1,7 +1,9 @@
-"""Cuts the acks that a child reports, about itself or others, to the bounds of this system when they arrive. Pure.
+"""Truncates incoming acks to the system's size limits. This module does no I/O.
 
-Later steps that relay, roll up or commit an ack can then rely on its size: one server with excessive acks affects no
-other. Law: an ack within the bounds is unchanged; `fitting(fitting(x)) == fitting(x)`.
+Later steps that relay, roll up or commit an ack can then rely on its size, so a server that sends oversized acks
+cannot affect other servers.
+
+Invariants: an ack within the limits is unchanged, and `fitting(fitting(x)) == fitting(x)`.
 """
 
 import msgspec
@@ -15,7 +17,7 @@ LARGEST = 2**63 - 1  # the largest number that every machine can increment and e
 
 
 def fitting(state: messages.AckState) -> messages.AckState | None:
-    """The ack of a server; None where its number is larger than a server can reach (`limits.BOOTS`)."""
+    """Return a server's ack truncated to the limits, or None if its epoch is out of range (see `limits.BOOTS`)."""
     epoch = state.epoch
     if not 0 <= epoch.boot <= limits.BOOTS or not 0 <= epoch.seq <= LARGEST:
         return None
@@ -30,17 +32,17 @@ def fitting(state: messages.AckState) -> messages.AckState | None:
 
 
 def fitting_of_node(state: messages.AckState) -> messages.AckState:
-    """The ack of a node, which lists all its roles."""
+    """Return a worker's ack truncated to the limits. Unlike a server's ack, it may list all roles."""
     return _cut(state, limits.ROLES)
 
 
 def fitting_rows(rows: tuple[messages.Row, ...]) -> tuple[messages.Row, ...]:
-    """The rows of a roll-up; an invalid ack counts as missing."""
+    """Return the rows of a roll-up truncated to the limits. An invalid ack is treated as missing."""
     return tuple([_fitting_row(row) for row in rows[: limits.SERVERS]])
 
 
 def fitting_rollup(rollup: messages.Rollup) -> messages.Rollup:
-    """A roll-up of at most `limits.SERVERS` servers, without empty groups."""
+    """Return the roll-up truncated to `limits.SERVERS` servers, without empty groups."""
     rows, groups = fitting_rows(rollup.rows), []
     room = limits.SERVERS - len(rows)
     for group in rollup.groups:
@@ -81,7 +83,7 @@ def _cut(state: messages.AckState, roles: int) -> messages.AckState:
 
 
 def _is_signed_shortly(state: messages.AckState) -> bool:
-    """Whether the names of CA and program are within their bounds."""
+    """Return whether the ack's CA id and version string are within their length limits."""
     return len(state.issuer) <= CODE_CHARACTERS and len(state.program) <= program.VERSION_CHARACTERS
 
 

@@ -1,9 +1,13 @@
-"""Which of the revisions that a target names a server runs. Pure; MIC, ServerShells and worker nodes use the same function.
+"""Decides which of a target's revisions a server runs. The coordinator, server agents and workers all use this
+pure logic.
 
-The active revision runs everywhere, with two exceptions. During a staged rollout the servers of `Target.early` run the
-prepared revision. A revision with `Target.unconfirmed` is replaced by the previous one on each server where its time has
-expired. Laws: with a greater `Early.below`, no server goes back to the active revision; `share` gives the number with
-which exactly the wanted count of servers runs the prepared one; a target without the two fields means its active revision.
+Every server runs the active revision, with two exceptions. During a staged rollout, the servers in `Target.early`
+run the prepared revision. With `Target.unconfirmed`, each server reverts to the previous revision when its
+confirmation timeout expires.
+
+Invariants: raising `Early.below` never moves a server back to the active revision. `share` returns the threshold
+that selects exactly the requested number of servers. If a target has neither field, every server runs its active
+revision.
 """
 
 import hashlib
@@ -15,17 +19,19 @@ from coordinator import names
 from coordinator.propagation.protocol import objects
 
 SINCE = 2
-"""The first protocol (`AckState.speaks`) whose programs know the two fields; older ones run the active revision."""
+"""The first protocol (`AckState.speaks`) that supports `Target.early` and `Target.unconfirmed`. Older versions
+always run the active revision.
+"""
 POSITIONS = 1 << 32
-"""Positions are below this number, so it stands for all servers."""
+"""The exclusive upper limit of `position`. As a threshold, it selects all servers."""
 
 
 class Began(msgspec.Struct, frozen=True, array_like=True):
-    """When a server took an unconfirmed revision; durable there."""
+    """When a server accepted an unconfirmed revision. The server stores this durably."""
 
     version: names.Version
     machine: str
-    """The run of the machine (`boot_id` of the kernel), to which `at` belongs."""
+    """The kernel's `boot_id`, which identifies the boot during which `at` was measured."""
     at: float
     """Second on the monotonic clock."""
 
@@ -33,7 +39,9 @@ class Began(msgspec.Struct, frozen=True, array_like=True):
 def running(
     target: objects.Target, server: names.ServerId, site: names.SiteName, *, expired: bool = False
 ) -> objects.Pointer:
-    """The revision that `server` runs; `expired`: the time of an unconfirmed revision is over there."""
+    """Return the revision that `server` runs. `expired` means that the confirmation timeout has expired on that
+    server.
+    """
     if target.unconfirmed is not None and expired:
         return target.unconfirmed.previous
     if target.early is not None and target.prepared is not None and is_early(target, server, site):
@@ -52,31 +60,34 @@ def is_early(target: objects.Target, server: names.ServerId, site: names.SiteNam
 
 
 def others(target: objects.Target) -> tuple[objects.Pointer, ...]:
-    """The revisions beside the active one that a server may have to run."""
+    """Return the revisions other than the active one that a server may have to run."""
     previous = None if target.unconfirmed is None else target.unconfirmed.previous
     return tuple(pointer for pointer in (target.prepared, previous) if pointer is not None)
 
 
 def named(target: objects.Target, digest: str) -> objects.Pointer | None:
-    """The one of `others` with this digest."""
+    """Return the revision among `others(target)` that has this digest, if any."""
     return next((pointer for pointer in others(target) if pointer.digest == digest), None)
 
 
 def version(target: objects.Target, pointer: objects.Pointer) -> names.Version:
-    """The version of one of the revisions that the target names."""
+    """Return the version of one of the target's revisions."""
     return names.Version(target.generation, pointer.revision)
 
 
 def position(generation: int, revision: int, server: names.ServerId) -> int:
-    """The place of a server among all, from 0 to 2^32 - 1; another order for each prepared revision."""
+    """Return a server's rank in a staged rollout, from 0 to 2^32 - 1. Each prepared revision orders the servers
+    differently.
+    """
     digest = hashlib.sha256(f"{generation}.{revision}/{server}".encode()).digest()
     return int.from_bytes(digest[:4], "big")
 
 
 def share(generation: int, revision: int, servers: Collection[names.ServerId], count: int) -> int:
-    """The value of `Early.below` with which exactly `count` of `servers` run the prepared revision.
+    """Return the value of `Early.below` with which exactly `count` of `servers` run the prepared revision.
 
-    It may be one more where the last of them shares its position: once in 400,000 times with 10,000 servers.
+    One extra server is selected if it has the same position as the last one. With 10,000 servers, that happens
+    about once in 400,000 times.
     """
     if count <= 0:
         return 0

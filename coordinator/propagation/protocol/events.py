@@ -32,12 +32,12 @@ class Tick(msgspec.Struct, frozen=True):
 
 
 class Proof(msgspec.Struct, frozen=True):
-    """What the connection has shown of the peer besides its id."""
+    """What the connection has established about the peer, apart from its id."""
 
     key: str = ""
-    """Digest of its public key, as an admission names it; empty without TLS."""
+    """The digest of the peer's public key, in the form that membership records use. It is empty without TLS."""
     expired: bool = False
-    """Its certificate had expired: it may only receive, ack and renew."""
+    """Whether the peer's certificate had expired. If so, the peer may only receive objects, ack them and renew."""
     local: bool = False
     """Both ends are on this machine, so sending costs less than compressing."""
 
@@ -46,7 +46,7 @@ NO_PROOF = Proof()
 
 
 class Opened(msgspec.Struct, frozen=True):
-    """The dial numbered `dial` succeeded; TLS says the parent is `peer`."""
+    """The dial with the number `dial` succeeded, and TLS authenticated the parent as `peer`."""
 
     dial: int
     link: names.LinkId
@@ -62,7 +62,7 @@ class DialFailed(msgspec.Struct, frozen=True):
 
 
 class Arrived(msgspec.Struct, frozen=True):
-    """A child connected; TLS (or the Unix socket) says it is `peer`."""
+    """A child connected, and TLS or the Unix socket authenticated it as `peer`."""
 
     link: names.LinkId
     peer: names.ServerId
@@ -77,23 +77,25 @@ class Heard(msgspec.Struct, frozen=True):
 
 
 class Gone(msgspec.Struct, frozen=True):
-    """The link is closed, by whichever side."""
+    """The connection was closed by either side."""
 
     link: names.LinkId
     reason: str
 
 
 class Stored(msgspec.Struct, frozen=True):
-    """The batch of `Store` is durable; or, where it was `spare` and there is a `problem`, nothing of it is."""
+    """The result of `Store`: the batch is durable. If `problem` is set, which requires `Store.spare`, none of it
+    was stored.
+    """
 
     ticket: int
     problem: str = ""
     lacks: str = "disk_full"
-    """What the machine lacks then."""
+    """If `problem` is set, the code of the resource that ran out."""
 
 
 class Judged(msgspec.Struct, frozen=True):
-    """The result of `Judge`: the reason to refuse the body, if there is one."""
+    """The result of `Judge`: the reason to reject the body, or None if it is valid."""
 
     digest: names.Digest
     refusal: Refusal | None
@@ -111,12 +113,12 @@ class Dial(msgspec.Struct, frozen=True):
 
 
 class Send(msgspec.Struct, frozen=True):
-    """One frame to one or many links; encode it once."""
+    """Send one frame on one or more connections, encoding it only once."""
 
     links: tuple[names.LinkId, ...]
     frame: messages.AnyFrame
     encoded: bytes = b""
-    """The frame as `wire.encode` returns it, where that is at hand already."""
+    """The result of `wire.encode` for the frame, if it is already available."""
 
 
 class Authenticated(msgspec.Struct, frozen=True):
@@ -124,20 +126,20 @@ class Authenticated(msgspec.Struct, frozen=True):
 
     link: names.LinkId
     documents: bool = False
-    """Whole documents are sent over it: the child is a WS or DC of MIC."""
+    """Whether the connection carries whole documents, as it does between the coordinator and a WS or DC role."""
     protocol: int = messages.PROTOCOL
-    """The protocol of the link; until the peer's hello or welcome, only greetings are sent."""
+    """The negotiated protocol version. Only greetings are sent before the peer's hello or welcome arrives."""
 
 
 class Close(msgspec.Struct, frozen=True):
-    """Close the link; no `Gone` follows, and a late one is harmless."""
+    """Close the connection. No `Gone` is expected afterwards, but a late one is harmless."""
 
     link: names.LinkId
     reason: str
 
 
 class Store(msgspec.Struct, frozen=True):
-    """Make this durable atomically: `objects` by ledger key replace the stored ones, `body` is added. Then `Stored`."""
+    """Atomically replace the cached `objects` by key and add `body`. Respond with `Stored` once both are durable."""
 
     ticket: int
     objects: Mapping[str, bytes]
@@ -145,15 +147,17 @@ class Store(msgspec.Struct, frozen=True):
     keep: tuple[names.Digest, ...]
     """Bodies that must not be removed."""
     frame: bytes = b""
-    """`body` as one zstd frame, where it came as one, so that it need not be compressed again."""
+    """`body` as a zstd frame, if it arrived as one, so that it need not be compressed again."""
     base: str = ""
-    """Digest of the body against which `frame` is a delta; empty where it is complete."""
+    """The digest of the body against which `frame` is a delta. It is empty if `frame` is complete."""
     spare: bool = False
-    """A full disk, or another thing that the machine lacks, is reported as `problem` instead of ending the program."""
+    """If true, running out of disk space or another resource is reported in `Stored.problem` instead of being
+    fatal.
+    """
 
 
 class Judge(msgspec.Struct, frozen=True):
-    """Check `body` in the background: it is large and does not run yet. Then `Judged`."""
+    """Validate a large prepared `body` in the background, and respond with `Judged`."""
 
     digest: names.Digest
     body: bytes
@@ -176,7 +180,7 @@ class Severity(enum.StrEnum):
 
 
 class Note(msgspec.Struct, frozen=True):
-    """For the log: a constant phrase and its facts."""
+    """A log entry: a constant message and its structured fields."""
 
     severity: Severity
     phrase: str

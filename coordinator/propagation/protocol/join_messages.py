@@ -1,8 +1,8 @@
-"""Messages for machines that join without an identity: values, their encoding, and their bounds. Pure.
+"""Defines the messages with which a machine that has no identity yet joins the cluster. This module does no I/O.
 
-The machine sends `PREFACE`, then starts TLS, in which only the server has a certificate; the server sends its
-greeting, the machine one request, the server one answer, and the connection ends. Unauthenticated peers can do
-nothing else.
+The machine sends `PREFACE` and then starts TLS, in which only the server has a certificate. The server sends a
+greeting, the machine sends one request, the server sends one response, and the connection closes. An
+unauthenticated peer can do nothing else.
 """
 
 from typing import TypeVar
@@ -15,8 +15,8 @@ from coordinator.support import redaction
 _Word = TypeVar("_Word", bound=msgspec.Struct)
 
 PREFACE = b"tiercast-join/1\n"
-"""Sent before TLS, which begins with another byte: a machine without an identity never reaches the TLS listener of
-the hop.
+"""The bytes that a joining machine sends before TLS. A TLS handshake starts with a different byte, so a machine
+without an identity never reaches the mutual-TLS listener.
 """
 PROTOCOL = 1
 JOIN = "servers.join"
@@ -31,41 +31,41 @@ class Greeting(msgspec.Struct, frozen=True, array_like=True):
 
     protocol: int
     roots: tuple[bytes, ...]
-    """CA certificates, PEM; the one that issued its own certificate first."""
+    """The CA certificates in PEM format, starting with the CA that issued the server's own certificate."""
     wall: float
-    """Its wall clock."""
+    """The server's wall-clock time."""
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """The machine's only message."""
+    """The only message that the joining machine sends."""
 
     line: str
-    """Id of the join line."""
+    """The id of the join token."""
     csr: bytes
     """PKCS #10, DER."""
     wall: float
-    """Its wall clock; 0 skips the comparison."""
+    """The joining machine's wall-clock time, or 0 to skip the clock check."""
     proof: bytes
 
 
 class Carried(msgspec.Struct, frozen=True, array_like=True):
-    """A request as it is relayed to MIC."""
+    """A join request in the form in which it is relayed to the coordinator."""
 
     source: str
-    """Address of the machine, as the listener saw it; for the audit only."""
+    """The machine's address as the listener saw it. It is used only for the audit log."""
     body: bytes
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
-    """The answer of MIC, or of a relay that cannot reach it; `code` is empty on success."""
+    """The response from the coordinator, or from a relay that cannot reach it. `code` is empty on success."""
 
     code: str
     data: bytes
-    """JSON: `Sealed`, or a problem; empty where a relay answers."""
+    """A `Sealed` or a `Problem` in JSON. It is empty if the response comes from a relay."""
 
 
 class Sealed(msgspec.Struct, frozen=True):
-    """A grant as it is sent, with the proof that its sender can derive the line's secret."""
+    """An encoded `Grant`, with proof that the sender can derive the join token's secret."""
 
     grant: bytes
     proof: bytes
@@ -82,7 +82,7 @@ class Grant(msgspec.Struct, frozen=True):
     trust: bytes
     admission: bytes
     parents: tuple[tuple[str, int], ...]
-    """Address and port of MIC."""
+    """The address and port of each coordinator."""
 
 
 class Leave(msgspec.Struct, frozen=True, array_like=True):
@@ -96,16 +96,16 @@ class Leave(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Left(msgspec.Struct, frozen=True):
-    """What MIC knows of the leaving server."""
+    """What the coordinator knows about the server that is leaving."""
 
     name: str
     placed: bool
-    """The active revision names it."""
+    """Whether the active revision lists the server."""
     version: names.Version
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """A refusal by MIC."""
+    """The reason why the coordinator rejected a request."""
 
     code: str = ""
     detail: str = ""
@@ -122,7 +122,7 @@ _UNREADABLE = (msgspec.DecodeError, ValueError, RecursionError)
 
 
 def framed(word: msgspec.Struct) -> bytes:
-    """Length, four bytes big endian, and the value."""
+    """Encode a message, prefixed with its length as four big-endian bytes."""
     payload = msgspec.msgpack.encode(word)
     return len(payload).to_bytes(HEADER_BYTES, "big") + payload
 
@@ -132,7 +132,7 @@ def encode(word: msgspec.Struct) -> bytes:
 
 
 def greeting(payload: bytes) -> Greeting:
-    """Raises `ProtocolError`, as the other decoders do."""
+    """Decode a greeting. Like the other decoders, this raises `ProtocolError` if the payload is malformed."""
     return _decoded(_GREETING, payload)
 
 

@@ -1,7 +1,9 @@
-"""The frames of a hop, as values. Every frame is one msgpack array whose first item is its tag.
+"""Defines the frames that a parent and a child exchange. Every frame is a msgpack array whose first item is its
+tag.
 
-Downwards: `Welcome Offer Chunk Heartbeat Ask Answer Bye`. Upwards: `Hello Pull Ack SplitAck Rollup Heartbeat Ask Answer
-Newest Bye`, and `Offer`/`Chunk` where a child has newer objects than its parent.
+A parent sends `Welcome`, `Offer`, `Chunk`, `Heartbeat`, `Ask`, `Answer` and `Bye`. A child sends `Hello`, `Pull`,
+`Ack`, `SplitAck`, `Rollup`, `Heartbeat`, `Ask`, `Answer`, `Newest` and `Bye`. A child that has newer objects than
+its parent also sends `Offer` and `Chunk`.
 """
 
 import enum
@@ -13,15 +15,19 @@ from coordinator import names
 from coordinator.propagation.protocol import objects
 
 PROTOCOL = 4
-"""The newest protocol of this program. A link uses the lower one of its two ends; `versions` describes the
-differences.
+"""The newest protocol that this version supports. A connection uses the lower protocol of its two ends, and
+`versions` describes the differences.
 """
 GREETING = 1
-"""Value of the field `protocol` in every greeting: a program of protocol 1 refuses a peer that shows more than 2."""
+"""The value of the `protocol` field in every greeting. It stays fixed, because a peer with protocol 1 rejects
+values above 2.
+"""
 
 
 class Level(enum.IntEnum):
-    """The progress of one server (or node, or role) with one revision; it is lowered as soon as it is no longer true."""
+    """How far a server, worker or role has come with one revision. The level is lowered as soon as it stops being
+    true.
+    """
 
     NONE = 0
     HELD = 1
@@ -32,7 +38,7 @@ class Level(enum.IntEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> "Level | None":
-        """An unknown level of a newer program counts as no progress."""
+        """Treat an unknown level from a newer version as no progress."""
         return cls.NONE if isinstance(value, int) else None
 
     @property
@@ -41,7 +47,9 @@ class Level(enum.IntEnum):
 
 
 class Outcome(enum.StrEnum):
-    """`refused`: the revision was not accepted; `failed`: it was accepted and did not run."""
+    """The result of applying a revision. `refused` means that it was not accepted; `failed` means that it was
+    accepted but did not run.
+    """
 
     OK = "ok"
     REFUSED = "refused"
@@ -49,22 +57,28 @@ class Outcome(enum.StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> "Outcome | None":
-        """An unknown word of a newer program reads as `ok`; the level shows the progress."""
+        """Treat an unknown outcome from a newer version as `ok`. The level still shows the progress."""
         return cls.OK if isinstance(value, str) else None
 
 
 STALE = "stale"
-"""Code of the ack of a linked server that has received no fresh state of MIC for too long, or not the objects that it
-names.
+"""The ack code of a connected server that has gone too long without a freshness object, or without the objects
+announced in one.
 """
 REFUSES = "objects_refused"
-"""Code of the ack of a server whose parent sends objects that do not verify; it keeps running the last good ones."""
+"""The ack code of a server whose parent sends objects that fail verification. The server keeps running the last
+valid configuration.
+"""
 CLOCK = "clock_skew"
-"""Code of the ack of a server whose clock is minutes away from MIC's, so that its logs and ages are misleading."""
+"""The ack code of a server whose clock differs from the coordinator's by minutes, which makes its timestamps
+misleading.
+"""
 REVERTED = "reverted"
-"""Code of the ack of a server that runs the previous revision again, because the active one was not confirmed in time."""
+"""The ack code of a server that reverted to the previous revision because the active one was not confirmed in
+time.
+"""
 EXPIRED = "certificate_expired"
-"""Code of the ack of a server whose certificate has expired and is not renewed yet."""
+"""The ack code of a server whose certificate has expired and has not been renewed yet."""
 
 
 class ChildKind(enum.StrEnum):
@@ -78,7 +92,7 @@ class ChildKind(enum.StrEnum):
     LOCAL = "local"
     """A program on the same server, over the Unix socket."""
     UNKNOWN = "unknown"
-    """The kind of a child that only newer programs know; no parent serves it."""
+    """A kind of child that only newer versions know. No parent accepts it."""
 
     @classmethod
     def _missing_(cls, value: object) -> "ChildKind | None":
@@ -86,7 +100,7 @@ class ChildKind(enum.StrEnum):
 
 
 PEOPLE = frozenset({ChildKind.WS, ChildKind.DC})
-"""The kinds that forward people's requests: only theirs contain whole documents."""
+"""The kinds of child that forward user requests. Only their requests may contain whole documents."""
 
 
 class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -98,11 +112,13 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     code: str = ""
     detail: str = ""
     health: str = ""
-    """Health of a role that runs the wanted parameters (`role.Health`); empty where it does not run them."""
+    """The role's health (`role.Health`). It is empty unless the role runs with the desired parameters."""
 
 
 class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The complete state of one server, not an event: it replaces every ack with a lower `epoch`."""
+    """The complete state of one server. An ack is state, not an event: it replaces every ack with a lower
+    `epoch`.
+    """
 
     # MIC keeps one per server. They contain no cycles, so the garbage collector can skip them (`gc=False`).
 
@@ -114,42 +130,42 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     code: str = ""
     detail: str = ""
     roles: tuple[RoleAck, ...] = ()
-    """Of a server: the unhealthy ones, at most `limits.ACK_ROLES`; of a node: all of them."""
+    """A server lists only its unhealthy roles, at most `limits.ACK_ROLES`. A worker lists all its roles."""
     holds: objects.Numbers = objects.Numbers()
-    """Of a server: the signed objects that it has stored; old keys are retired by it."""
+    """The serial numbers of the objects that the server has stored. They determine when old keys can be retired."""
     issuer: str = ""
-    """Of a server: the CA of its certificate (`signing.root_id`)."""
+    """The CA that issued the server's certificate (`signing.root_id`)."""
     program: str = ""
-    """Program version; empty from a program of protocol 1."""
+    """The sender's Tiercast version. It is empty if the sender uses protocol 1."""
     speaks: int = 1
-    """Its newest protocol, which determines the document keys that it can read."""
+    """The newest protocol that the sender supports, which determines the document keys that it can read."""
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a relay knows of one server: whether it is linked, and its greatest ack."""
+    """What a relay knows about one server: whether it is connected, and its latest ack."""
 
     server: names.ServerId
     linked: bool
     ack: AckState | None
     remark: str = ""
-    """The relay's own remark about this link; empty where there is none."""
+    """The relay's warning about this server's connection, or an empty string."""
 
 
 OWN_BYTES = 16
-"""Of a server's own part of an ack; see `split_acks`."""
+"""The size of the per-server part of a split ack; see `split_acks`."""
 
 
 class Group(msgspec.Struct, frozen=True, array_like=True):
-    """Linked servers without a remark, whose acks differ only in their own parts."""
+    """Connected servers that have no warning and whose acks differ only in their per-server parts."""
 
     servers: tuple[names.ServerId, ...]
     shared: AckState
     own: bytes
-    """The own parts, in the order of `servers`."""
+    """The concatenated per-server parts, in the order of `servers`."""
 
     def __post_init__(self) -> None:
         if len(self.own) != len(self.servers) * OWN_BYTES:
-            raise ValueError("not one part for each server")
+            raise ValueError("a group of acks must have exactly one part for each server")
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True):
@@ -163,13 +179,15 @@ class Hello(Frame, frozen=True, tag=1):
     cluster: names.ClusterId
     kind: ChildKind
     name: str
-    """Name of a node, or role name of an IC, WS or DC; empty for a ServerShell, whose admission has the name."""
+    """The name of a worker, or the role name of an IC, WS or DC. A server agent sends none, because its
+    membership record has the name.
+    """
     boot: int
     numbers: objects.Numbers
     base: str
-    """Digest of the body that it can use as base of a delta; empty if none."""
+    """The digest of a body that the child can use as the base of a delta, or an empty string."""
     admission: bytes
-    """Its own signed admission; empty from a node."""
+    """The child's signed membership record. It is empty if the child is a worker."""
     ack: AckState | None
     speaks: int = 1
     """The newest protocol of the child."""
@@ -177,25 +195,31 @@ class Hello(Frame, frozen=True, tag=1):
 
 
 class Welcome(Frame, frozen=True, tag=2):
-    """The parent's answer: the link is open."""
+    """The parent's response to a hello, which accepts the connection."""
 
     protocol: int
     cluster: names.ClusterId
     boot: int
-    """Greatest known boot counter of that server; 0 if none."""
+    """The highest boot counter that the parent knows for the child's server, or 0."""
     numbers: objects.Numbers
     admission: bytes
     trust: bytes = b""
-    """The signed `trust`, for a child with an older one, which may lack the keys that signed the rest."""
+    """The signed `trust` object, if the child has an older one and may lack the keys that signed the other
+    objects.
+    """
     speaks: int = 1
     """The newest protocol of the parent."""
     program: str = ""
     referrals: tuple[objects.ParentAddress, ...] = ()
-    """From a ServerShell, which holds no admission but its own: addresses of MIC, and of the ICs of its site."""
+    """The addresses of the coordinators and of the site's relays. A server agent sends them because it has no
+    membership records but its own.
+    """
 
 
 class Chunk(Frame, frozen=True, tag=3):
-    """A chunk of an encoded body: zstd, with the body `base` as prefix where `base` is not empty."""
+    """A chunk of a zstd-encoded body. If `base` is set, the encoding is a delta against the body with that
+    digest.
+    """
 
     digest: names.Digest
     base: str
@@ -212,11 +236,13 @@ class Offer(Frame, frozen=True, tag=4):
     objects: tuple[bytes, ...]
     body: Chunk | None
     after: names.Serial = names.NO_SERIAL
-    """These admissions follow the one with this number. A child without that one accepts none of them, and its next
-    heartbeats show its number.
+    """The serial number that precedes the membership records in this offer. A child that has not reached it
+    accepts none of them, and its next heartbeats reveal the gap.
     """
     runs: str = ""
-    """From a ServerShell to its nodes: digest of the revision to run, where that is not the target's active one."""
+    """The digest of the revision that a server agent's workers must run, if that is not the target's active
+    revision.
+    """
 
 
 class Pull(Frame, frozen=True, tag=5):
@@ -228,35 +254,43 @@ class Pull(Frame, frozen=True, tag=5):
 
 
 class Ack(Frame, frozen=True, tag=6):
-    """The ack of a ServerShell or node."""
+    """The ack of a server agent or a worker process."""
 
     state: AckState
 
 
 class Rollup(Frame, frozen=True, tag=7):
-    """An IC's rows of the servers that are or were linked to it; `full` replaces all former ones."""
+    """A site relay's report on the servers that are or were connected to it. If `full` is set, it replaces all
+    earlier reports.
+    """
 
     seq: int
-    """Rises by one with every roll-up of a link; after a gap the parent requests the whole table (`Newest`)."""
+    """Increases by one with every roll-up on a connection. After a gap, the parent requests the whole table with
+    `Newest`.
+    """
     full: bool
     rows: tuple[Row, ...]
     groups: tuple[Group, ...] = ()
-    """More rows, from protocol 3 on."""
+    """Further rows in a compact form, available from protocol 3."""
 
 
 class Heartbeat(Frame, frozen=True, tag=8):
-    """Shows that the link is alive, and which numbers the peer should have by now, so that lost frames are noticed."""
+    """Shows that the connection is alive. It also carries serial numbers, so that the peer notices lost frames."""
 
     fresh: bytes
-    """MIC's signed freshness object, relayed unchanged; empty if none is known, and upwards."""
+    """The coordinator's signed freshness object, relayed unchanged, or empty if none is known. A child sets it
+    only to report a store position (see `store_signs`).
+    """
     numbers: objects.Numbers
-    """Downwards: the numbers that the child should have. Upwards: those that it has."""
+    """From a parent, the serial numbers that the child should have. From a child, the numbers that it has."""
     told: int
-    """Upwards: `epoch.seq` of the last ack, or `seq` of the last roll-up. Downwards 0."""
+    """From a child, the `epoch.seq` of its last ack or the `seq` of its last roll-up. From a parent, 0."""
 
 
 class Ask(Frame, frozen=True, tag=9):
-    """A part of a request; with `server` it is relayed to that server, else the peer itself answers."""
+    """Part of a request. If `server` is set, the request is relayed to that server; otherwise the peer itself
+    responds.
+    """
 
     id: int
     verb: str
@@ -266,7 +300,7 @@ class Ask(Frame, frozen=True, tag=9):
 
 
 class Answer(Frame, frozen=True, tag=10):
-    """A part of an answer; `code` is empty on success."""
+    """Part of a response. `code` is empty on success."""
 
     id: int
     code: str
@@ -275,24 +309,28 @@ class Answer(Frame, frozen=True, tag=10):
 
 
 class Newest(Frame, frozen=True, tag=11):
-    """Request the complete state. Upwards: offer everything newer than `numbers`; downwards: send the ack or a full
-    roll-up.
+    """Requests a resynchronisation. A parent responds by offering everything newer than `numbers`. A child
+    responds with its ack or a full roll-up.
     """
 
     numbers: objects.Numbers
 
 
 class Bye(Frame, frozen=True, tag=12):
-    """The link ends, with the reason; reconnect after so many seconds."""
+    """Announces that the connection is closing, with the reason and the number of seconds to wait before
+    reconnecting.
+    """
 
     reason: str
     retry_after_s: float
     referrals: tuple[objects.ParentAddress, ...] = ()
-    """From a standby MIC: the addresses of all MICs. From a ServerShell: as in `Welcome`."""
+    """A standby coordinator sends the addresses of all coordinators. A server agent sends the same referrals as
+    in `Welcome`.
+    """
 
 
 class SplitAck(Frame, frozen=True, gc=False, tag=13):
-    """An `Ack` whose bytes are those of other servers, except for the last ones; see `split_acks`."""
+    """An ack encoded so that only its last bytes differ between servers; see `split_acks`."""
 
     shared: AckState
     own: Annotated[bytes, msgspec.Meta(min_length=OWN_BYTES, max_length=OWN_BYTES)]

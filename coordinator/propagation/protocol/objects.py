@@ -1,7 +1,10 @@
-"""The signed objects that cross a hop, as content. The envelope around each is `trust.signing.Envelope`.
+"""Defines the payloads of the signed objects that are sent from tier to tier.
 
-Law: every kind is ordered by its `Serial` (generation, seq) alone; the same serial with other bytes is a conflict.
-Of `trust` the content is `trust.signing.TrustBody`.
+Each payload is wrapped in a `trust.signing.Envelope`. The payload of the `trust` object is
+`trust.signing.TrustBody`.
+
+Invariant: objects of one kind are ordered only by their `Serial` (generation, seq). Two different objects with
+the same serial are a conflict.
 """
 
 import enum
@@ -28,7 +31,7 @@ class Pointer(msgspec.Struct, frozen=True, array_like=True):
     revision: int
     digest: names.Digest
     size_bytes: int = 0
-    """Size of the body, where it is prepared: there is no record yet that has it."""
+    """The size of the body. It is needed for a prepared revision, which has no record yet."""
 
 
 class Early(msgspec.Struct, frozen=True, array_like=True):
@@ -38,20 +41,24 @@ class Early(msgspec.Struct, frozen=True, array_like=True):
     servers: tuple[names.ServerId, ...] = ()
     """At most `limits.EARLY_SERVERS`."""
     below: int = 0
-    """Also the servers whose `effective.position` is below this number."""
+    """Servers whose `effective.position` is below this threshold are selected too."""
 
 
 class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
-    """The active revision runs on trial: a server that gets no confirmation goes back to `previous` by itself."""
+    """Marks the active revision as unconfirmed. A server that receives no confirmation automatically reverts to
+    `previous`.
+    """
 
     previous: Pointer
-    """With `size_bytes`, because a server without that body fetches it."""
+    """The revision to revert to. It includes `size_bytes`, because a server that lacks the body has to fetch it."""
     seconds: float
-    """Running time of each server, from the moment when it takes the revision."""
+    """The confirmation timeout. Each server counts its own running time from the moment when it accepts the
+    revision.
+    """
 
 
 class Target(msgspec.Struct, frozen=True, array_like=True):
-    """The active revision, and the prepared one; signed by the active MIC."""
+    """Identifies the active revision and the prepared one. The active coordinator signs it."""
 
     generation: int
     seq: int
@@ -80,7 +87,9 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
         return names.Version(self.generation, self.active.revision)
 
     def follows(self, other: "Target") -> bool:
-        """Whether it is newer in every respect, as nearly all are; otherwise compare `serial` and `version`."""
+        """Return whether both the serial and the revision are newer than in `other`, within one generation. If
+        not, the caller must compare `serial` and `version` separately.
+        """
         return (
             self.generation == other.generation
             and self.seq > other.seq
@@ -89,7 +98,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
-    """One per revision, signed once, when the revision gets its number."""
+    """The metadata of one revision. It is signed once, when the revision receives its number."""
 
     generation: int
     revision: int
@@ -100,7 +109,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     author: str
     message: str
     issued: float
-    """Wall-clock seconds, for people; not used for ordering."""
+    """The wall-clock time of issue. It is only displayed and is never used for ordering."""
 
     @property
     def serial(self) -> names.Serial:
@@ -120,7 +129,7 @@ class AdmissionState(enum.StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> "AdmissionState | None":
-        """An unknown state of a newer program reads as parked."""
+        """Treat an unknown state from a newer version as `parked`."""
         return cls.PARKED if isinstance(value, str) else None
 
 
@@ -133,17 +142,19 @@ class ParentAddress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Admission(msgspec.Struct, frozen=True, array_like=True):
-    """The identity of one server. All admissions share one counter `seq`, so that one number is a cursor over them."""
+    """A server's membership record. All records share one `seq` counter, so a single number serves as a cursor
+    over them.
+    """
 
     generation: int
     seq: int
     server_id: names.ServerId
     key_digest: str
-    """sha256 of its certificate's public key, hexadecimal; empty where only the id is pinned."""
+    """The hexadecimal sha256 of the public key in the server's certificate. It is empty if only the id is pinned."""
     state: AdmissionState
     name: names.ServerName
     site: names.SiteName
-    """Empty while parked."""
+    """The server's site. It is empty while the server is unassigned."""
     parents: tuple[ParentAddress, ...]
     former: str = ""
     """Digest of the former key, which stays valid until the server reports that it uses the new one."""
@@ -158,16 +169,18 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StorePoint(msgspec.Struct, frozen=True, array_like=True):
-    """How far the store of the MIC that signs was committed."""
+    """The commit position of the store at the time when the coordinator signed a freshness object."""
 
     group: str
-    """Of one history of a store; points of others cannot be compared."""
+    """Identifies one history of the store. Positions from different histories cannot be compared."""
     index: int
     term: int
 
 
 class Fresh(msgspec.Struct, frozen=True, array_like=True):
-    """MIC's freshness object, relayed unchanged; only a rising (generation, term, count) counts."""
+    """The freshness object that the coordinator signs periodically. It counts only if (generation, term, count)
+    has increased.
+    """
 
     generation: int
     term: int
@@ -175,9 +188,11 @@ class Fresh(msgspec.Struct, frozen=True, array_like=True):
     target: names.Serial
     trust: names.Serial
     wall: float = 0.0
-    """MIC's wall clock, so that a wrong clock can be reported; not used for ordering."""
+    """The coordinator's wall-clock time. It is used to report clock skew, never for ordering."""
     store: StorePoint | None = None
-    """By which a store that went back in time is noticed; None where the engine cannot say it."""
+    """The store's commit position, which reveals a store that was restored to an older state. It is None if the
+    backend cannot provide one.
+    """
 
     @property
     def order(self) -> tuple[int, int, int]:
@@ -185,7 +200,7 @@ class Fresh(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Numbers(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A cursor per kind of object: the greatest serial held."""
+    """The highest serial number held for each kind of object."""
 
     target: names.Serial = names.NO_SERIAL
     trust: names.Serial = names.NO_SERIAL
@@ -206,7 +221,9 @@ _FRESH = msgspec.msgpack.Decoder(Fresh)
 decode_target: Callable[[bytes], Target] = _TARGET.decode
 """Raises `msgspec.ValidationError` or `DecodeError`."""
 decode_record: Callable[[bytes], Record] = _RECORD.decode
-"""As `decode_target`. Every child decodes both with every revision, so there is no wrapper around them."""
+"""Raises the same exceptions as `decode_target`. Neither has a wrapper, because every child calls both for every
+revision.
+"""
 
 
 def decode_admission(payload: bytes) -> Admission:

@@ -1,7 +1,8 @@
-"""What MIC tells one server to do to what runs there, signed, so that no relay can do it in MIC's name.
+"""Defines the commands (orders) that the coordinator sends to a single server. They are signed, so a relay cannot
+forge one.
 
-Pure. Law: an order is for one server and one run of its ServerShell, and counts once: its number must be greater than that of
-every order before.
+Invariants: an order is valid for one server and one run of its server agent. It cannot be replayed, because its
+number must be higher than that of every earlier order.
 """
 
 from typing import TypeVar
@@ -15,11 +16,11 @@ from coordinator.trust import signing
 _Kind = TypeVar("_Kind")
 
 KIND = "order"
-"""Under the signature; no signed object of `objects.Kind` is called so."""
+"""The kind that the signature of an `Order` covers. It differs from every `objects.Kind`."""
 
 
 class Number(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """Rises over all MICs of a system."""
+    """The number of an order, which keeps increasing across leader changes."""
 
     generation: int = 0
     term: int = 0
@@ -27,29 +28,31 @@ class Number(msgspec.Struct, frozen=True, array_like=True, order=True):
 
 
 class Order(msgspec.Struct, frozen=True, array_like=True):
-    """Restart this role."""
+    """An order to restart a role."""
 
     server_id: names.ServerId
     boot: int
-    """Of its ServerShell, as MIC knows it."""
+    """The boot counter of the server agent, as known to the coordinator."""
     number: Number
     role: names.RoleName
 
 
 STORE_KIND = "store-order"
-"""Under the signature of a `StoreOrder`."""
+"""The kind that the signature of a `StoreOrder` covers."""
 
 
 class StoreOrder(msgspec.Struct, frozen=True, array_like=True):
-    """Copy MIC's store, or drop what is here of MIC."""
+    """An order to copy the coordinator's store, or to delete the coordinator data on this server."""
 
     server_id: names.ServerId
     boot: int
     number: Number
     address: str = ""
-    """Of this server in the next group of the store; empty: drop."""
+    """This server's address in the store's next Raft group. An empty address means that the data is to be
+    deleted.
+    """
     parents: tuple[tuple[str, int], ...] = ()
-    """Where each MIC listens, the active one first."""
+    """The address and port of each coordinator, starting with the active one."""
 
 
 def signed(signer: signing.Signer, order: Order | StoreOrder) -> bytes:
@@ -58,7 +61,7 @@ def signed(signer: signing.Signer, order: Order | StoreOrder) -> bytes:
 
 
 class Orders:
-    """Those that one server has followed since its ServerShell began."""
+    """Verifies orders, and remembers the last one that this server agent has accepted since it started."""
 
     def __init__(self) -> None:
         self._last = Number()
@@ -66,20 +69,22 @@ class Orders:
     def taken(
         self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int
     ) -> names.RoleName:
-        """The role that is to be restarted. Raises `SignatureError`, `ConflictError`."""
+        """Verify a restart order and return the role to restart. Raises `SignatureError` or `ConflictError`."""
         order = _decoded(keyring.verify(raw, KIND), Order)
         self._follow(order, server_id, boot)
         return order.role
 
     def store(self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int) -> StoreOrder:
-        """The order about MIC's store. Raises as `taken`."""
+        """Verify and return a store order. Raises `SignatureError` or `ConflictError`."""
         order = _decoded(keyring.verify(raw, STORE_KIND), StoreOrder)
         self._follow(order, server_id, boot)
         return order
 
     def _follow(self, order: Order | StoreOrder, server_id: names.ServerId, boot: int) -> None:
         if (order.server_id, order.boot) != (server_id, boot) or order.number <= self._last:
-            raise errors.ConflictError("the order is for another server, or has come too late")
+            raise errors.ConflictError(
+                "the coordinator's command is out of date or was meant for another server"
+            )
         self._last = order.number
 
 
@@ -87,4 +92,6 @@ def _decoded(payload: bytes, kind: type[_Kind]) -> _Kind:
     try:
         return msgspec.msgpack.decode(payload, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        raise errors.SignatureError(f"an order cannot be read: {redaction.reason(wrong)}") from wrong
+        raise errors.SignatureError(
+            f"the coordinator's command cannot be read: {redaction.reason(wrong)}"
+        ) from wrong

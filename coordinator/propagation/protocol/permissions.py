@@ -1,6 +1,7 @@
-"""The objects that a child may read, and the frames that it may send: deny by default.
+"""Defines which objects a child may read and which frames it may send. Anything that is not listed is denied.
 
-Every child may send hello, heartbeats, requests and `Newest`; each parent has its own table of verbs.
+Every child may send a hello, heartbeats, requests and `Newest`. Each parent has its own table of allowed
+operations.
 """
 
 import enum
@@ -11,20 +12,20 @@ class Scope(enum.StrEnum):
 
     EVERYTHING = "everything"
     SERVER = "server"
-    """target, record, trust, its own admission"""
+    """The target, the revision record, the trust bundle and the server's own membership record."""
     PARKED = "parked"
-    """trust and its own admission"""
+    """The trust bundle and the server's own membership record."""
     NODE = "node"
-    """target, record, trust; no admission"""
+    """The target, the revision record and the trust bundle."""
     NOTHING = "nothing"
-    """nothing; may only send requests"""
+    """No objects. The child may only send requests."""
 
 
 PULLS = frozenset({Scope.EVERYTHING, Scope.SERVER, Scope.NODE})
-"""May read bodies."""
+"""The scopes that may read document bodies."""
 ACKS = frozenset({Scope.SERVER, Scope.PARKED, Scope.NODE})
-"""May send acks."""
+"""The scopes that may send acks."""
 OFFERS = frozenset({Scope.EVERYTHING, Scope.SERVER, Scope.PARKED})
-"""May offer newer signed objects; a parked server may have been placed before."""
+"""The scopes that may offer newer signed objects. An unassigned server may have some from an earlier assignment."""
 ROLLS_UP = frozenset({Scope.EVERYTHING})
-"""May report other servers; the parent decides which of them it accepts."""
+"""The scopes that may report on other servers. The parent decides which of the reports it accepts."""

@@ -1,27 +1,27 @@
-"""The question which ports of a server are held, and its answer."""
+"""Defines the request that asks a server which ports are unavailable, and its response."""
 
 import msgspec
 
 PLACES = 100
-"""Of one question; what follows is not looked at."""
+"""The maximum number of addresses in one request. Any further addresses are ignored."""
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """Addresses and ports where a role shall listen."""
+    """The addresses and ports on which roles are going to listen."""
 
     places: tuple[tuple[str, int], ...]
 
 
 class Place(msgspec.Struct, frozen=True):
-    """Where nothing can listen."""
+    """An address and port on which a role cannot listen."""
 
     address: str
     port: int
     why: str
-    """`nginx (pid 812) listens there`."""
+    """The reason, for example `nginx (pid 812) listens there`."""
 
 
 class Held(msgspec.Struct, frozen=True):
-    """Those of the places where nothing can listen."""
+    """The requested addresses and ports that are unavailable."""
 
     places: tuple[Place, ...]

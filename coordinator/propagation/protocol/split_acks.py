@@ -1,8 +1,11 @@
-"""Splits the ack of a healthy server into the part that it shares with others and its own numbers. Pure.
+"""Splits a healthy server's ack into a part that all servers share and a per-server part. This module has no
+state.
 
-The acks of a revision differ only in their epoch and in the number of the server's admission. An IC decodes, checks and
-reports the shared part once. No state is involved. Laws: `joined(split(ack)) == ack`; the bytes of two epochs compare
-as the epochs do; every epoch that the bytes can hold is within `ack_bounds`.
+The acks for one revision differ only in their epoch and in the serial number of the server's membership record. A
+site relay therefore decodes, checks and reports the shared part only once.
+
+Invariants: `joined(split(ack)) == ack`. Encoded epochs sort in the same order as the epochs. Every epoch that can
+be encoded is within the limits of `ack_bounds`.
 """
 
 import struct
@@ -14,19 +17,19 @@ from coordinator import names
 from coordinator.propagation.protocol import messages, objects
 
 OWN = struct.Struct(">4I")
-"""Boot and seq of the epoch, generation and seq of the admission."""
+"""The per-server part: the boot and seq of the epoch, then the generation and seq of the membership record."""
 EPOCH_BYTES = 8
 _NO_EPOCH = names.Epoch(0, 0)
 _OK = messages.Outcome.OK
 
 
 def is_healthy(ack: messages.AckState) -> bool:
-    """Whether it reports nothing but its progress."""
+    """Return whether the ack reports only progress and no problem."""
     return ack.outcome is _OK and not (ack.code or ack.detail or ack.roles)
 
 
 def split(ack: messages.AckState) -> messages.SplitAck | messages.Ack:
-    """The frame for an ack; a whole one where it reports a problem, or a number exceeds 32 bits."""
+    """Return the frame for an ack. The ack is not split if it reports a problem or if a number exceeds 32 bits."""
     if not is_healthy(ack):
         return messages.Ack(ack)
     epoch, holds = ack.epoch, ack.holds
@@ -39,7 +42,7 @@ def split(ack: messages.AckState) -> messages.SplitAck | messages.Ack:
 
 
 def joined(ack: messages.SplitAck) -> messages.AckState:
-    """The whole ack."""
+    """Reassemble a split ack."""
     return states(ack.shared, ack.own)[0]
 
 
@@ -59,7 +62,7 @@ def rows(groups: Iterable[messages.Group]) -> list[messages.Row]:
 
 
 def whole(frame: messages.AnyFrame) -> messages.AnyFrame:
-    """The same frame without split acks."""
+    """Return the same frame with its split acks reassembled."""
     if isinstance(frame, messages.SplitAck):
         return messages.Ack(joined(frame))
     if isinstance(frame, messages.Rollup) and frame.groups:
@@ -68,7 +71,7 @@ def whole(frame: messages.AnyFrame) -> messages.AnyFrame:
 
 
 def states(shared: messages.AckState, own: bytes) -> list[messages.AckState]:
-    """The whole acks of one or more own parts."""
+    """Reassemble one ack for each per-server part in `own`."""
     state, epoch, numbers, serial = messages.AckState, names.Epoch, objects.Numbers, names.Serial
     version, digest, level, outcome, _, code, detail, roles, holds, issuer, program, speaks = (
         msgspec.structs.astuple(shared)

@@ -1,9 +1,11 @@
-"""The protocol version that introduced each frame, word and kind of object, and the translation for older peers.
-Pure.
+"""Records which protocol version introduced each frame, enum value and kind of object, and translates frames for
+older peers.
 
-A link uses the lower protocol of its two ends. Everything outside the table belongs to the newest protocol, so that
-it is never sent to an older peer. Laws: `spoken(frame, n)` contains nothing newer than protocol n; a frame without
-newer parts is returned unchanged.
+A connection uses the lower protocol of its two ends. Anything that is missing from the table counts as part of
+the newest protocol, so it is never sent to an older peer.
+
+Invariants: `spoken(frame, n)` contains nothing newer than protocol n. A frame without newer parts is returned
+unchanged.
 """
 
 import enum
@@ -17,7 +19,7 @@ from coordinator.propagation.protocol import messages, objects, split_acks
 from coordinator.trust import signing
 
 OLDEST: Final = 1
-"""The oldest protocol that this program speaks."""
+"""The oldest protocol that this version supports."""
 
 SINCE: Final[Mapping[int, Mapping[str, tuple[str, ...]]]] = {
     1: {
@@ -34,38 +36,42 @@ SINCE: Final[Mapping[int, Mapping[str, tuple[str, ...]]]] = {
     2: {"ChildKind": ("unknown",)},
     3: {"frame": ("SplitAck",)},
 }
-"""Protocol 1 reads strictly: one unknown frame or word ends its link. From protocol 2 on, unknown frames are skipped,
-and `_missing_` of the enumeration replaces an unknown word.
+"""What each protocol introduced. A peer with protocol 1 closes the connection on any unknown frame or enum value.
+From protocol 2 on, unknown frames are skipped, and the enum's `_missing_` replaces an unknown value.
 """
 
 _Word = TypeVar("_Word", messages.Level, messages.Outcome)
 
 
 def since(group: str, name: str) -> int:
-    """The first protocol with this frame, or with this word of an enumeration, by names of classes and members."""
+    """Return the first protocol that has this frame or enum value. `group` is `frame` or the name of the enum
+    class.
+    """
     return next((n for n, table in SINCE.items() if name in table.get(group, ())), messages.PROTOCOL)
 
 
 def agreed(speaks: int) -> int:
-    """The protocol of a link to a peer whose newest one is `speaks`; 0 where there is none."""
+    """Return the protocol to use with a peer whose newest protocol is `speaks`, or 0 if there is no common
+    protocol.
+    """
     return min(speaks, messages.PROTOCOL) if speaks >= OLDEST else 0
 
 
 def requests_accepted(protocol: int) -> int:
-    """How many requests at once a MIC of this protocol accepts from a WS or DC."""
+    """Return how many concurrent requests a coordinator with this protocol accepts from a WS or DC role."""
     return limits.ASKS_UNDER_WAY + (limits.ASKS_WAITING if protocol > 1 else 0)
 
 
 def refusal(greeting: messages.Hello | messages.Welcome) -> str:
-    """Why a link is impossible with a peer that sends this greeting; empty where it is possible."""
+    """Return why the peer that sent this greeting is incompatible, or an empty string if it is compatible."""
     if abs(greeting.protocol - messages.GREETING) > 1 or not agreed(greeting.speaks):
         got = max(greeting.protocol, greeting.speaks)
-        return f"protocol too far away (got {got}, have {OLDEST} to {messages.PROTOCOL})"
+        return f"incompatible protocol version {got} (supported: {OLDEST} to {messages.PROTOCOL})"
     return ""
 
 
 def spoken(frame: messages.AnyFrame, protocol: int) -> messages.AnyFrame | None:
-    """The frame for a peer of `protocol`; None where it must not be sent."""
+    """Translate a frame for a peer that uses `protocol`. Return None if the frame must not be sent to that peer."""
     if protocol >= messages.PROTOCOL:
         return frame
     if protocol < since("frame", "SplitAck"):
@@ -90,7 +96,7 @@ def spoken(frame: messages.AnyFrame, protocol: int) -> messages.AnyFrame | None:
 
 
 def stated(state: messages.AckState, protocol: int) -> messages.AckState:
-    """The ack for a protocol, to send or to store."""
+    """Translate an ack to the given protocol, for sending or storing."""
     return _ack(state, protocol) if restates(protocol) else state
 
 
@@ -102,7 +108,9 @@ def restates(protocol: int) -> bool:
 def addressed(
     links: tuple[names.LinkId, ...], frame: messages.AnyFrame, older: Mapping[names.LinkId, int]
 ) -> Iterator[tuple[tuple[names.LinkId, ...], messages.AnyFrame]]:
-    """The frame in each form that these links need, with the links that get it; `older`: links of an older protocol."""
+    """Yield each translation of the frame, with the connections that need it. `older` maps the connections that
+    use an older protocol to that protocol.
+    """
     if isinstance(frame, messages.Ack):
         frame = split_acks.split(frame.state)
     behind = [link for link in links if link in older] if older else []
@@ -119,10 +127,10 @@ def addressed(
 
 
 class _Newer(msgspec.Struct, frozen=True):
-    """What is newer than one protocol."""
+    """Which parts of the current protocol a given older protocol lacks."""
 
     words: bool
-    """In acks."""
+    """Whether acks can contain enum values that the older protocol lacks."""
     kinds: bool
 
 
@@ -156,7 +164,9 @@ def _ack(state: messages.AckState, protocol: int) -> messages.AckState:
 
 
 def _word(word: _Word, otherwise: _Word, protocol: int) -> _Word:
-    """`otherwise` is the replacement by `_missing_` of the enumeration."""
+    """Return `word` if the protocol knows that value. If not, return `otherwise`, the value that the enum's
+    `_missing_` would substitute.
+    """
     return word if since(type(word).__name__, word.name.lower()) <= protocol else otherwise
 
 

@@ -1,8 +1,8 @@
-"""Encodes and decodes frames: four bytes of length, big endian, then msgpack.
+"""Encodes and decodes frames. A frame is a four-byte big-endian length followed by msgpack.
 
-Laws: `decode(encode(frame)[4:]) == frame`. All other input raises `errors.ProtocolError`; an unknown frame of a newer
-program raises its subclass `UnknownFrameError`, and the link stays open. An unreadable row or group of a roll-up
-affects only its servers.
+Invariants: `decode(encode(frame)[4:]) == frame`, and any other input raises `errors.ProtocolError`. An unknown
+frame from a newer version raises the subclass `UnknownFrameError`, and the connection stays open. An unreadable
+row or group in a roll-up affects only its own servers.
 """
 
 import struct
@@ -16,8 +16,10 @@ from coordinator.propagation.protocol import messages, split_acks
 from coordinator.support import redaction
 
 HEADER_BYTES = 4
-UNREADABLE: Final = "what this server reports cannot be read; its program may be newer"
-"""Remark of a row with an unreadable ack."""
+UNREADABLE: Final = (
+    "this server's status report cannot be read; the server may run a newer version of Tiercast"
+)
+"""The warning for a row whose ack cannot be decoded."""
 _COPIED_BYTES = 1024  # copying fewer bytes is cheaper than a view of them
 _LENGTH = struct.Struct(">I")
 _ROLLUP_PARTS = 4  # tag, seq, full, rows
@@ -37,11 +39,13 @@ _SPLIT_TAG: Final = _ENCODER.encode((messages.SplitAck.__struct_config__.tag, No
 _SPLIT = msgspec.msgpack.Decoder(messages.SplitAck)
 ACK_START_BYTES = HEADER_BYTES + len(_ACK_TAG)
 SMALL_BYTES = 1024
-"""No ack of a healthy server is longer."""
+"""The maximum size of a healthy server's ack."""
 
 
 def _starts(payload: bytes) -> tuple[bytes, ...]:
-    """By the number of bytes received: how they start if they are one frame whose payload starts like this."""
+    """Return a table that gives, for each frame size, the first bytes of a frame whose payload starts with
+    `payload`.
+    """
     return tuple(
         max(0, size - HEADER_BYTES).to_bytes(HEADER_BYTES, "big") + payload for size in range(SMALL_BYTES)
     )
@@ -50,19 +54,21 @@ def _starts(payload: bytes) -> tuple[bytes, ...]:
 ACK_STARTS: Final = _starts(_ACK_TAG)
 SPLIT_STARTS: Final = _starts(_SPLIT_TAG)
 BEAT_STARTS: Final = _starts(_ENCODER.encode((messages.Heartbeat.__struct_config__.tag, b"", None, 0))[:4])
-"""Of heartbeats without a freshness object, which are those of children."""
+"""The first bytes of a heartbeat without a freshness object, as children send it, indexed by frame size."""
 decode_ack: Callable[[bytes], messages.AckState] = _ACK.decode
-"""The state in an ack, from the bytes after its start. Raises `msgspec.DecodeError`, `ValueError`, `RecursionError`."""
+"""Decode an ack from the bytes after `ACK_START_BYTES`. Raises `msgspec.DecodeError`, `ValueError` or
+`RecursionError`.
+"""
 decode_beat: Callable[[bytes], messages.Heartbeat] = msgspec.msgpack.Decoder(messages.Heartbeat).decode
-"""A heartbeat, from the bytes after its length. Raises as `decode_ack`."""
+"""Decode a heartbeat from the bytes after its length prefix. Raises the same exceptions as `decode_ack`."""
 
 
 class UnknownFrameError(errors.ProtocolError):
-    """An unknown kind of frame from a newer program; the caller skips it."""
+    """The frame is of a kind that only newer versions know. The caller skips the frame."""
 
 
 def encode(frame: messages.AnyFrame) -> bytes:
-    """Length and payload; asserts the size limit of a frame."""
+    """Encode a frame with its length prefix. The payload must not exceed `limits.FRAME_BYTES`."""
     if type(frame) is messages.Bye and not frame.referrals:  # keeps the bytes of 0.1.0
         payload = _ENCODER.encode((frame.__struct_config__.tag, frame.reason, frame.retry_after_s))
     else:
@@ -72,7 +78,9 @@ def encode(frame: messages.AnyFrame) -> bytes:
 
 
 def alone(data: bytes, limit_bytes: int) -> bytes | memoryview:
-    """The payload where `data` is exactly one frame within the limit, which is the usual case; else nothing."""
+    """Return the payload if `data` is exactly one frame within the limit, as it usually is. Otherwise return
+    empty bytes.
+    """
     size = len(data) - HEADER_BYTES
     if not 0 < size <= limit_bytes or _LENGTH.unpack_from(data)[0] != size:
         return b""
@@ -80,7 +88,7 @@ def alone(data: bytes, limit_bytes: int) -> bytes | memoryview:
 
 
 def acks_in(data: bytes) -> list[bytes]:
-    """The frames, where `data` is several whole ones that all start like an ack; else none."""
+    """Split `data` into frames if it consists of several complete acks. Otherwise return an empty list."""
     frames, start = [], 0
     while start < len(data):
         end = start + HEADER_BYTES + int.from_bytes(data[start : start + HEADER_BYTES], "big")
@@ -92,15 +100,17 @@ def acks_in(data: bytes) -> list[bytes]:
 
 
 def ack_of(data: bytes) -> messages.AckState:
-    """The state in a frame that starts like an ack of either form. Raises as `decode_ack`."""
+    """Decode a whole or split ack from a complete frame. Raises the same exceptions as `decode_ack`."""
     if data.startswith(_ACK_TAG, HEADER_BYTES):
         return decode_ack(data[ACK_START_BYTES:])
     return split_acks.joined(_SPLIT.decode(data[HEADER_BYTES:]))
 
 
 def shared_of(start: bytes) -> messages.AckState | None:
-    """The shared part of all frames that consist of `start` and `messages.OWN_BYTES` more; None unless these last bytes
-    are the own part of a `SplitAck`.
+    """Return the shared part of the split acks that start with `start`.
+
+    Return None unless `start` is an encoded `SplitAck` without its last `messages.OWN_BYTES`, the per-server
+    part.
     """
     data = start + bytes(messages.OWN_BYTES)
     try:
@@ -123,11 +133,11 @@ def decode(payload: bytes | memoryview) -> messages.AnyFrame:
 
 
 def _newer(payload: bytes, wrong: errors.ProtocolError) -> messages.AnyFrame:
-    """The readable part of a frame from a newer program."""
+    """Decode the readable part of a frame from a newer version."""
     parts = _PARTS.decode(payload)
     tag = msgspec.msgpack.decode(parts[0], type=int) if parts else 0
     if tag > _NEWEST_TAG:
-        raise UnknownFrameError(f"unknown frame (got {tag}, have up to {_NEWEST_TAG})")
+        raise UnknownFrameError(f"unknown frame type {tag} (highest known type: {_NEWEST_TAG})")
     if tag != messages.Rollup.__struct_config__.tag or len(parts) < _ROLLUP_PARTS:
         raise wrong
     seq = msgspec.msgpack.decode(parts[1], type=int)
@@ -142,7 +152,9 @@ def _newer(payload: bytes, wrong: errors.ProtocolError) -> messages.AnyFrame:
 
 
 def _unreadable(group: msgspec.Raw, most: int) -> list[messages.Row]:
-    """The servers of a group whose acks are unreadable; none where even they are."""
+    """Return placeholder rows for a group whose acks are unreadable, or no rows if its server ids are unreadable
+    too.
+    """
     try:
         first, *_ = _PARTS.decode(group)
         servers = msgspec.msgpack.decode(first, type=list[names.ServerId])
@@ -152,7 +164,7 @@ def _unreadable(group: msgspec.Raw, most: int) -> list[messages.Row]:
 
 
 def _row(raw: msgspec.Raw) -> messages.Row | None:
-    """The row, or only its server where the rest is unreadable; None where even that is."""
+    """Decode a row. If only the server id and connection state are readable, return those; otherwise return None."""
     try:
         return _ROW.decode(raw)
     except (msgspec.DecodeError, ValueError, RecursionError):

@@ -1,7 +1,7 @@
-"""Sends bodies and offers that are too large for one frame: chooses which child gets the next chunk.
+"""Sends bodies and offers that are too large for one frame, and chooses which child gets the next chunk.
 
-Law: at most `limits.SENDS_UNDER_WAY` chunks are being sent, at most one to any link, and at most one pull of a link
-waits; so a child that pulls endlessly or does not read affects no other.
+Invariants: at most `limits.SENDS_UNDER_WAY` chunks are in flight. Each connection has at most one chunk in flight
+and one pull waiting. A child that pulls endlessly or stops reading therefore cannot affect the others.
 """
 
 from collections import OrderedDict, deque
@@ -37,25 +37,29 @@ class Pieces:
     def pulled(
         self, link: names.LinkId, pull: messages.Pull, now: float, *, local: bool = False
     ) -> tuple[events.Send, ...]:
-        """A child requests a chunk; this replaces its former request. `local`: the child is on this machine."""
+        """Queue a child's request for a chunk, replacing its previous request. `local` means that the child is on
+        this machine.
+        """
         if self._queue:
             self._queue = deque(entry for entry in self._queue if entry[0] != link)
         self._queue.append((link, _Pull(pull.digest, pull.base, pull.offset, local)))
         return self.serve(now)
 
     def drained(self, link: names.LinkId, now: float) -> tuple[events.Send, ...]:
-        """Everything written to that link has been sent."""
+        """Note that the connection's write buffer is empty, so that another chunk can be sent."""
         if self._sending.pop(link, None) is None:
             return ()
         return self.serve(now)
 
     def gone(self, link: names.LinkId) -> None:
-        """The link has ended."""
+        """Drop the requests of a connection that has closed."""
         self._sending.pop(link, None)
         self._queue = deque(entry for entry in self._queue if entry[0] != link)
 
     def tick(self, now: float) -> tuple[events.Send, ...]:
-        """Stop waiting for chunks that a slow link has not sent in time, so that others can be served."""
+        """Stop waiting for chunks that a slow connection has not sent in time, so that other children can be
+        served.
+        """
         for link, since in list(self._sending.items()):
             if now - since > limits.SILENT_S:
                 self._sending.pop(link, None)
@@ -92,7 +96,9 @@ class Pieces:
 
 
 def parts(raws: tuple[bytes, ...]) -> list[tuple[bytes, ...]]:
-    """Objects in order, in groups that fit a frame; filled from the end, so that a target stays with its record."""
+    """Split objects into ordered groups that each fit in a frame. Groups are filled from the end, so that a
+    target stays with its record.
+    """
     parts: list[list[bytes]] = [[]]
     size = 0
     for raw in reversed(raws):

@@ -1,11 +1,14 @@
-"""Encodes bodies for children in chunks, and reassembles them.
+"""Encodes document bodies in chunks for children, and reassembles them.
 
-An encoding is one zstd frame, with the child's present body as prefix where the parent has that too (a change of one
-server of a thousand then takes about 130 bytes). `window_log` covers prefix and body, and long-distance matching is
-on, because otherwise the gain disappears without notice above 2 MiB. Where the encoding is as long as the body, the
-body itself is sent, which is cheaper to read; over a link within this machine already where the encoding is more than
-half as long. Law: `Assembly` fed with every chunk of `encoding(body, base)` gives
-`body`, or `errors.ProtocolError`; it never holds more than the bound of the signed record.
+An encoding is one zstd frame. If the parent also has the child's current body, it uses that body as a prefix, so
+that a change to one server out of a thousand takes about 130 bytes. `window_log` covers both prefix and body, and
+long-distance matching is enabled; otherwise the gain silently disappears above 2 MiB.
+
+If compression saves nothing, the plain body is sent, because it is cheaper to read. Between processes on one
+machine, the plain body is sent unless compression at least halves it.
+
+Invariants: an `Assembly` that receives every chunk of `encode(body, base)` returns `body` or raises
+`errors.ProtocolError`. Its memory use is limited by the size in the signed record.
 """
 
 import hashlib
@@ -63,16 +66,20 @@ def decode(data: bytes, base: bytes | None, size_bytes: int) -> bytes:
     )  # so that a small body cannot request 128 MiB
     options: dict[int, int] = {zstd.DecompressionParameter.window_log_max: window_log}
     if base is not None and len(base) < _BASE_BYTES_MIN:
-        raise errors.ProtocolError(f"a delta against next to nothing (got {len(base)} bytes)")
+        raise errors.ProtocolError(
+            f"the base of the delta is too short: {len(base)} bytes (minimum {_BASE_BYTES_MIN})"
+        )
     prefix = None if base is None else zstd.ZstdDict(base, is_raw=True).as_prefix
     try:
         decompressor = zstd.ZstdDecompressor(zstd_dict=prefix, options=options)
         body = decompressor.decompress(data, max_length=size_bytes + 1)
     except zstd.ZstdError as problem:
-        raise errors.ProtocolError(f"body does not decompress ({redaction.reason(problem)})") from None
+        raise errors.ProtocolError(
+            f"the document cannot be decompressed ({redaction.reason(problem)})"
+        ) from None
     if len(body) != size_bytes:
         raise errors.ProtocolError(
-            f"body has another size than its record (got {len(body)}, have {size_bytes})"
+            f"the document has {len(body)} bytes, but its signed record specifies {size_bytes}"
         )
     return body
 
@@ -84,9 +91,11 @@ class BodyCache:
         self._bodies: dict[str, bytes] = {}
         self._encodings: OrderedDict[tuple[str, str], bytes] = OrderedDict()
         self._chosen: dict[tuple[names.Digest, names.Digest], str] = {}
-        """By body and available base: the base that is used."""
+        """For each pair of body and available base, the base that is used. It is empty if a delta is not
+        worthwhile.
+        """
         self._trails: dict[str, prefix_digest.Trail] = {}
-        """Of large received bodies, because the next one is usually similar."""
+        """The hash states of large received bodies, which are kept because the next body is usually similar."""
 
     def __contains__(self, digest: object) -> bool:
         return digest in self._bodies
@@ -131,8 +140,9 @@ class BodyCache:
     def chunk(
         self, digest: names.Digest, base: str, offset: int, *, local: bool = False
     ) -> messages.Chunk | None:
-        """The chunk at `offset`, as a delta if `base` is here too; None if there is no such body or chunk. `local`:
-        the child is on this machine.
+        """Return the chunk at `offset`, or None if there is no such body or chunk.
+
+        The chunk is part of a delta if `base` is cached too. `local` means that the child is on this machine.
         """
         if digest not in self._bodies:
             return None
@@ -146,7 +156,7 @@ class BodyCache:
         return messages.Chunk(digest, used, offset, len(encoding), len(body), data)
 
     def _used(self, digest: names.Digest, base: str) -> str:
-        """`base`, where a delta against it is possible and worth it; else empty."""
+        """Return `base` if a delta against it is possible and worthwhile, and otherwise an empty string."""
         if len(self._bodies.get(base, b"")) < _BASE_BYTES_MIN:
             return ""
         pair = (digest, names.Digest(base))
@@ -159,7 +169,7 @@ class BodyCache:
         return len(self._encoding(digest, base)) * _WORTH_IT <= len(self._bodies[digest])
 
     def put_together(self, assembly: "Assembly", chunk: messages.Chunk) -> bytes | None:
-        """As `Assembly.add`, with the base from this shelf."""
+        """Call `Assembly.add` with the base body from this cache."""
         if not chunk.base:
             body = assembly.add(chunk, None)
         else:
@@ -169,16 +179,17 @@ class BodyCache:
         return body
 
     def learn(self, came: "Assembly", own: names.Digest) -> None:
-        """Keep a received encoding, so that it need not be made again for the children.
+        """Cache a received encoding, so that it need not be computed again for the children.
 
-        `own` is the body that was here: where the whole body came anyway, a delta against it was not worth it.
+        `own` is the digest of the previous body. If the parent sent the full body, a delta against `own` is
+        assumed not to be worthwhile.
         """
         self._keep_encoding((came.digest, came.base), came.encoding)
         if came.base in ("", own):
             self._chosen[came.digest, own] = came.base
 
     def inline(self, digest: names.Digest, base: str, *, local: bool = False) -> messages.Chunk | None:
-        """The whole encoding in one chunk, where it is small enough for an offer."""
+        """Return the whole encoding as one chunk if it is small enough to include in an offer."""
         local = local and len(self._bodies.get(digest, b"")) <= limits.INLINE_BYTES
         chunk = self.chunk(digest, base, 0, local=local)
         return chunk if chunk is not None and chunk.total <= limits.INLINE_BYTES else None
@@ -194,7 +205,7 @@ class Assembly:
         self.encoding = b""
         """The complete encoding."""
         self.trail: prefix_digest.Trail = ()
-        """Hash states of the complete body, where it is large."""
+        """The intermediate hash states of the complete body. They are kept only for large bodies."""
         self._pieces: list[bytes] = []
         self.offset = 0
 
@@ -205,27 +216,30 @@ class Assembly:
 
     @property
     def came(self) -> tuple[names.Digest, str, bytes]:
-        """The body's digest and the form in which it came: a frame with the digest of its base, a complete frame, or
-        neither.
+        """Return the body's digest, the digest of its delta base, and the zstd frame in which it arrived. The
+        last two are empty if they do not apply.
         """
         return (self.digest, self.base, self.encoding if self.base else self.frame)
 
     def add(self, chunk: messages.Chunk, base: bytes | None, trail: prefix_digest.Trail = ()) -> bytes | None:
-        """Add a chunk; returns the body once it is complete and its digest right, else None. `base` are the bytes of
-        `chunk.base`, `trail` their hash states.
+        """Add a chunk. Return the body once it is complete and its digest matches, and None until then.
 
-        Raises `errors.ProtocolError` on anything that does not fit: the caller then pulls the full body once.
+        `base` is the body that `chunk.base` identifies, and `trail` has its hash states. Raises
+        `errors.ProtocolError` if the data is inconsistent, in which case the caller pulls the full body once.
         """
         if chunk.digest != self.digest or chunk.offset != self.offset:
             return None  # repeated or out of order: the missing chunk is requested again
         if not chunk.data:
-            raise errors.ProtocolError("empty piece")
+            raise errors.ProtocolError("received an empty chunk")
         if chunk.size != self._size or chunk.total > self._size + limits.CHUNK_BYTES:
-            raise errors.ProtocolError(f"size differs from the record (got {chunk.size}, have {self._size})")
+            raise errors.ProtocolError(
+                f"the announced document size does not match the signed record: {chunk.size} bytes "
+                f"(expected {self._size})"
+            )
         if self._pieces and chunk.base != self.base:
-            raise errors.ProtocolError("the base changed between pieces")
+            raise errors.ProtocolError("the base of the delta changed during the transfer")
         if chunk.base and base is None:
-            raise errors.ProtocolError("delta against a body that is not here")
+            raise errors.ProtocolError("received a delta against a document that this server does not have")
         self.base = chunk.base
         self._pieces.append(chunk.data)
         self.offset += len(chunk.data)
@@ -239,7 +253,7 @@ class Assembly:
             digest, self.trail = prefix_digest.walk(body, base, trail)
         if digest != self.digest:
             self.trail = ()
-            raise errors.ProtocolError("body has another digest than its record")
+            raise errors.ProtocolError("the document's digest does not match its signed record")
         return body
 
 

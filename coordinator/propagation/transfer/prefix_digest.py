@@ -1,8 +1,10 @@
-"""Hashes a body that starts like another one whose hash states are known, from the first difference on.
+"""Hashes a body faster by reusing the hash states of a similar body up to their first difference.
 
-sha256 is sequential, so the common beginning need not be hashed again, and finding the difference costs a twentieth
-of hashing up to it. Law: the digest is that of the whole body, whatever base and trail are given; a trail was made
-here, of exactly the bytes of that base.
+sha256 is sequential, so a common prefix need not be hashed again. Finding the first difference costs a twentieth
+of hashing up to it.
+
+Invariant: the result is the digest of the whole body, whichever base is given. The trail must have been computed
+by this module from exactly the bytes of that base.
 """
 
 import hashlib
@@ -22,13 +24,13 @@ class State(Protocol):
 
 
 Trail = tuple[State, ...]
-"""The state after each whole step of a body."""
+"""The hash state after each complete block of `STEP_BYTES` in a body."""
 
 
 def walk(
     body: bytes, base: bytes | None = None, trail: Trail = (), *, step: int = STEP_BYTES
 ) -> tuple[names.Digest, Trail]:
-    """The digest of `body` and its trail; `trail` is that of `base`."""
+    """Return the digest of `body` and its hash states. `trail` has the hash states of `base`."""
     same = _same_steps(body, base, trail, step) if base is not None else 0
     states = list(trail[:same])
     state: State = states[-1].copy() if states else hashlib.sha256()
@@ -41,7 +43,7 @@ def walk(
 
 
 def _same_steps(body: bytes, base: bytes, trail: Trail, step: int) -> int:
-    """The number of equal whole steps at the start of both."""
+    """Return the number of complete blocks at the start of `body` that equal those of `base`."""
     for number in range(min(len(trail), len(body) // step)):
         start = number * step
         if not body.startswith(base[start : start + step], start):

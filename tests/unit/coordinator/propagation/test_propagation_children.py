@@ -117,7 +117,7 @@ def test_a_dial_that_is_never_answered_is_not_the_last_one() -> None:
     assert isinstance(second, events.Dial)
     assert second.dial != first.dial
     late = one.handle(events.Opened(first.dial, names.LinkId(1), names.ServerId("s1")), 11.0)
-    assert late == (events.Close(names.LinkId(1), "not wanted any more"),)
+    assert late == (events.Close(names.LinkId(1), "the connection is no longer needed"),)
 
 
 def test_a_parent_that_closes_without_a_greeting_is_told_as_one_that_refuses() -> None:

@@ -109,7 +109,7 @@ def test_a_greeting_is_one_that_protocol_1_takes() -> None:
     assert said.protocol <= 2, "what a program of protocol 1 accepts"
     assert (said.speaks, bool(said.program)) == (messages.PROTOCOL, True)
     assert versions.refusal(said) == ""
-    assert "have 1 to" in versions.refusal(msgspec.structs.replace(said, speaks=0))
+    assert "supported: 1 to" in versions.refusal(msgspec.structs.replace(said, speaks=0))
     assert versions.agreed(messages.PROTOCOL + 5) == messages.PROTOCOL
 
 
