@@ -1,8 +1,7 @@
-"""References to programs that take turns: `{address:redis1}` is the address of the instance that is active, whatever its
-role is called. Pure.
+"""Resolve references to programs with standbys: `{address:redis1}` is the address of the active instance. Pure.
 
-Laws: the instances of one set refer to each other by their own addresses; a reference keeps the value of the document where
-the active instance is not known, or is none of this document.
+The instances of one set refer to each other by their own addresses. If the active instance is unknown or is not in the
+document, a reference keeps the value that the document gives it.
 """
 
 import types
@@ -19,12 +18,12 @@ NOT_KNOWN: Active = types.MappingProxyType({})
 
 
 def followed(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> frozenset[str]:
-    """The sets to whose active instance a program refers."""
+    """Return the sets whose active instance the program refers to."""
     return frozenset(name for _reference, name in _to_sets(expanded, placed))
 
 
 def by_server(expanded: expansion.Expanded) -> Mapping[names.ServerName, frozenset[str]]:
-    """The sets to which the programs of each server refer; without servers that have no such program."""
+    """Return the sets that the programs of each server refer to, omitting servers without such programs."""
     result: dict[names.ServerName, frozenset[str]] = {}
     for placed in (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds):
         if placed.references and (sets := followed(expanded, placed)):
@@ -36,7 +35,7 @@ def by_server(expanded: expansion.Expanded) -> Mapping[names.ServerName, frozens
 def following(
     expanded: expansion.Expanded, placed: expansion.PlacedRole, active: Active
 ) -> expansion.PlacedRole:
-    """The role with the values of its references at this moment."""
+    """Return the role with its references resolved to the instances that are active now."""
     values = dict(placed.references)
     contests = standby.contests(expanded) if active and values else {}
     for reference, name in _to_sets(expanded, placed):
@@ -48,7 +47,7 @@ def following(
 
 
 def _to_sets(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Iterator[tuple[str, str]]:
-    """The references to roles of other sets, each with the name of the set."""
+    """Yield the references to roles of other sets, each with the name of the set."""
     own = standby.name_of(placed) if placed.lease else ""
     for reference in placed.references:
         meant = expanded.roles[references.role_of(reference)]

@@ -18,6 +18,8 @@ from coordinator.config import leases, model, references
 
 ALIAS = re.compile(r"alias://paths/([A-Za-z0-9_-]+)")
 ALIAS_MARK = "alias://"
+GROUP = "group:"
+"""Precedes the name of a group in the name of its set of instances."""
 
 Params = Mapping[str, Any]
 
@@ -45,6 +47,8 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
     """Of a program that other instances can stand in for: how long it stays active without MIC, as a duration."""
     second: bool = False
     """This is the instance on the server of `standby_on`."""
+    contest: str = ""
+    """The set of instances in which a role with a `lease` takes turns; see `standby`."""
 
     @property
     def running(self) -> bool:
@@ -110,18 +114,23 @@ def expand(document: model.Document, *, aliased: bool = True, referring: bool = 
 
 
 def _rivals(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[PlacedRole]:
-    """Programs that run on a second server too, or have others with a standby in their group, with their lease."""
+    """Yield the programs that take turns with other instances, each with its set and its lease.
+
+    A role with `standby_on` stays in its group. Only if all roles of a group have `standby_on`, each is a set of its own.
+    """
     groups: dict[str, list[PlacedRole]] = {}
     for placed in roles.values():
-        if "standby" not in placed.params or placed.type != references.PROCESS or not placed.running:
-            continue
-        if placed.params.get("standby_on"):
-            yield msgspec.structs.replace(placed, lease=leases.FOR_EVER)
-        elif placed.group:
-            groups.setdefault(placed.group, []).append(placed)
-    for some in groups.values():
-        if len(some) > 1:
-            yield from (msgspec.structs.replace(one, lease=leases.of_group(one.params)) for one in some)
+        if "standby" in placed.params and placed.type == references.PROCESS and placed.running:
+            groups.setdefault(f"{GROUP}{placed.group}" if placed.group else placed.name, []).append(placed)
+    for name, members in groups.items():
+        pairs = [one for one in members if one.params.get("standby_on")]
+        if len(pairs) == len(members):
+            yield from (
+                msgspec.structs.replace(one, lease=leases.FOR_EVER, contest=one.name) for one in pairs
+            )
+        elif len(members) > 1:
+            for one in members:
+                yield msgspec.structs.replace(one, lease=leases.of_group(one.params), contest=name)
 
 
 def _seconds(roles: Mapping[names.RoleName, PlacedRole], document: model.Document) -> Iterator[PlacedRole]:

@@ -1,7 +1,7 @@
-"""Which instances of a program take turns: of each set, one is active, and the others stand by. Pure.
+"""Find the sets of program instances in which one instance is active and the others are standbys. Pure.
 
-A set is either one role with `standby_on`, which runs on two servers under its name, or the roles of a `group` that have
-a `standby` command. Law: a role belongs to at most one set.
+A set is either the roles of a `group` that have a `standby` command, or one role with `standby_on`, which runs on two
+servers under one name. A role belongs to at most one set, and it stays in that set while it moves to another server.
 """
 
 from collections.abc import Mapping
@@ -11,71 +11,86 @@ import msgspec
 from coordinator import names
 from coordinator.config import expansion, leases, references
 
-GROUP = "group:"
+GROUP = expansion.GROUP
 _LAST = 2**63
 
 
 class Instance(msgspec.Struct, frozen=True, order=True):
-    """One of the instances."""
+    """One role on one server."""
 
     server: names.ServerName
     role: names.RoleName
+
+    def __str__(self) -> str:
+        return f"{self.role} on {self.server}"
 
 
 class Contest(msgspec.Struct, frozen=True):
     """A set of instances of which one is active."""
 
     name: str
-    """The role, or `group:` and the group."""
+    """The name of the role, or `group:` followed by the name of the group."""
     instances: tuple[Instance, ...]
-    """Best first: by the document's structure, or by `order`."""
+    """The preferred instance comes first: by `order`, with the instances of `standby_on` last."""
     addresses: Mapping[Instance, str]
     lease_s: float
-    """How long an active one that MIC does not reach stays active; 0 for ever."""
+    """How long the active instance may run without a renewal of its lease; 0 means indefinitely."""
+    homes: Mapping[names.RoleName, names.ServerName] = {}
+    """The server on which the document's structure places each role."""
+    site: names.SiteName | None = None
+    """The site of all instances, or None if they are on several sites."""
 
     @property
     def grouped(self) -> bool:
-        """Whether any of them may be active; otherwise the first one is meant to be."""
+        """Whether the set is a group, in which any role may be the active one."""
         return self.name.startswith(GROUP)
 
 
 def contests(expanded: expansion.Expanded) -> Mapping[str, Contest]:
-    """All sets of two or more instances."""
+    """Return all sets of two or more instances, by name."""
     found: dict[str, list[expansion.PlacedRole]] = {}
-    for placed in expanded.by_type.get(references.PROCESS, ()):
+    for placed in (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds):
         if placed.lease:
             found.setdefault(name_of(placed), []).append(placed)
-    for placed in expanded.seconds:
-        found.setdefault(name_of(placed), []).append(placed)
     return {name: _contest(name, roles) for name, roles in sorted(found.items())}
 
 
 def contest_of(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Contest | None:
-    """The set of one role; None where it has no other instance."""
+    """Return the set of a role, or None if the role has no other instance."""
     return contests(expanded).get(name_of(placed)) if placed.lease else None
 
 
 def remaining(expanded: expansion.Expanded, name: str, holder: names.RoleName) -> Contest | None:
-    """What is left of a set that has one instance or none in this document; None where no program is left.
+    """Return the single instance that is left of a former set, or None if no instance is left.
 
-    `holder` is the role that was active: it is left also where it has no group any more.
+    `holder` is the role that was active. It counts as left even if it no longer has a group.
     """
     every = [one for one in expanded.by_type.get(references.PROCESS, ()) if "standby" in one.params]
     grouped = [one for one in every if f"{GROUP}{one.group}" == name]
-    roles = grouped or [one for one in every if one.name == holder and not one.lease]
+    alone = [one for one in every if one.name == holder and not one.lease]
+    roles = [one for one in grouped if one.name == holder] or alone or grouped
     return _contest(name, roles[:1]) if roles else None
 
 
 def name_of(placed: expansion.PlacedRole) -> str:
-    """The set to which an instance belongs."""
-    return placed.name if placed.params.get("standby_on") else f"{GROUP}{placed.group}"
+    """Return the name of the set to which an instance belongs."""
+    return placed.contest or f"{GROUP}{placed.group}"
+
+
+def title(name: str) -> str:
+    """Return the name by which users know a set: that of its group or of its role."""
+    return name.removeprefix(GROUP)
 
 
 def _contest(name: str, roles: list[expansion.PlacedRole]) -> Contest:
     ordered = sorted(roles, key=_preference)
     addresses = {_instance(placed): placed.address for placed in ordered}
     lease_s = max(leases.seconds(placed.lease or leases.FOR_EVER, leases.LEASE_S) for placed in ordered)
-    return Contest(name, tuple(addresses), addresses, lease_s)
+    homes = {placed.name: _instance(placed).server for placed in ordered if not placed.second}
+    sites = {placed.site for placed in ordered}
+    return Contest(
+        name, tuple(addresses), addresses, lease_s, homes, sites.pop() if len(sites) == 1 else None
+    )
 
 
 def _instance(placed: expansion.PlacedRole) -> Instance:

@@ -13,7 +13,7 @@ import msgspec
 
 from coordinator import limits, names, role
 from coordinator.config import core_params, document_pair, expansion, model, topology
-from coordinator.config.changes import diff, removal_guard
+from coordinator.config.changes import diff, removal_guard, standby_changes
 from coordinator.config.rules import change_rules
 from coordinator.support import endpoints
 
@@ -132,6 +132,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     result = _obstacles(world, catalogue, members) + _stranded(fates) + unreadable
     refusals, warnings = _judged(result, target.overrides, today)
     warnings += lost
+    warnings += tuple(Warned("standby", text) for text in standby_changes.warnings(before, expanded))
     gone = removal_guard.removals(before.document, target, difference)
     return Plan("refused" if refusals else "direct", difference, refusals, warnings, told, gone)
 

@@ -13,7 +13,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import model, references, topology
 
-_REFERS = (b"{address:", b"{port:", b'"start_after"', b'"standby_on"')
+_REFERS = (b"{address:", b"{port:", b'"start_after"', b'"standby_on"', b'"standby"')
 
 
 class _Named(msgspec.Struct):

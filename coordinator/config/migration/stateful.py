@@ -1,5 +1,7 @@
-"""The kind of rule D4 for programs with a `standby` command: the role runs on its new server as standby, takes over once
-it has everything, and leaves the old server last.
+"""Plan the move of a program with a `standby` command (rule D4).
+
+The role first runs on its new server as a standby, takes over once it is synced, and leaves the old server last. A role that
+is a standby in its group moves in the same steps, and the active instance of the group is not touched.
 """
 
 from typing import Any
@@ -7,24 +9,24 @@ from typing import Any
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, model, topology
+from coordinator.config import expansion, model, standby, topology
 from coordinator.config.migration import edits, kinds
 
-ACTIVE, SYNCED, STANDBY = "active", "synced", "standby"
+ACTIVE, SYNCED = "active", "synced"
 
 
 def fact(role: names.RoleName, server: names.ServerName) -> str:
-    """The name of the fact that says what an instance does."""
+    """Return the name of the fact that holds the state of an instance."""
     return f"stateful.{role}@{server}"
 
 
-def reason(role: names.RoleName) -> str:
-    """The name of the fact that says why another instance is not active yet."""
-    return f"stateful.{role}"
+def reason(contest: str) -> str:
+    """Return the name of the fact that explains why another instance of a set is not active yet."""
+    return f"stateful.{contest}"
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Let each role with a standby move in three steps."""
+    """Move each role with a standby in three steps."""
     notes: list[str] = []
     gates: list[kinds.Gate] = []
     for name in sorted(turn.active.roles.keys() & turn.goal.roles.keys()):
@@ -36,54 +38,103 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         stands_by = old.params.get("standby_on")
         if old.server == new.server:
             if stands_by and stands_by != new.params.get("standby_on"):
-                gates.append(_gate(turn, name, new.server, (ACTIVE,), "is active"))
+                gates.append(_has_taken_over(turn, old))
                 notes.append(f"{name} leaves {stands_by}")
-        elif new.server not in topology.places(draft):  # it changes its site, or its address, first
+        elif new.server not in topology.places(draft):  # the server changes its site or its address first
             draft = _back(turn, draft, old)
         elif stands_by != new.server and old.server in turn.observed.stranded & turn.observed.absent:
-            continue  # its data is nowhere else: rule D4 refuses that, unless an override lets it begin anew
+            continue  # no other server has its data: rule D4 rejects the move unless it is overridden
+        elif stands_by != new.server and _waits_for_its_group(turn, draft, old):
+            draft = _back(turn, draft, old)
         elif stands_by != new.server:
             draft = _at_old_place(turn, draft, old, new.server)
-            notes.append(f"{name} runs on {new.server} as standby of {old.server}")
+            followed = "the active instance" if _others(turn, old) else old.server
+            notes.append(f"{name} runs on {new.server} as standby of {followed}")
         else:
             draft = edits.with_role(draft, name, _standing_by(draft.roles[name], old.server))
             draft = _with_server(turn, draft, old)
-            lost = old.server in turn.observed.stranded  # then no standby is synced any more
-            good = (SYNCED, ACTIVE, STANDBY) if lost else (SYNCED, ACTIVE)
-            gates.append(_gate(turn, name, new.server, good, "has everything"))
-            notes.append(f"{name} becomes active on {new.server} once it has stopped on {old.server}")
+            gates.append(_gate(turn, old, new.server, (SYNCED, ACTIVE), "is synced"))
+            notes.append(_handover_note(turn, old, new.server))
     return kinds.Proposal(draft, tuple(gates), notes=tuple(notes))
 
 
+def _others(turn: kinds.Turn, placed: expansion.PlacedRole) -> list[standby.Instance]:
+    """Return the instances of the other roles in the role's group."""
+    contest = standby.contest_of(turn.active, placed)
+    return [] if contest is None else [one for one in contest.instances if one.role != placed.name]
+
+
+def _other_active(turn: kinds.Turn, placed: expansion.PlacedRole) -> standby.Instance | None:
+    facts = turn.observed.facts
+    return next(
+        (one for one in _others(turn, placed) if facts.get(fact(one.role, one.server)) == ACTIVE), None
+    )
+
+
+def _waits_for_its_group(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> bool:
+    """Whether all other roles of the group are moving. One role must stay, or the group would split into pairs."""
+    others = [one.role for one in _others(turn, old) if one.role in draft.roles]
+    return bool(others) and all(
+        turn.active.roles[name].params.get("standby_on") or draft.roles[name].params.get("standby_on")
+        for name in others
+    )
+
+
+def _handover_note(turn: kinds.Turn, old: expansion.PlacedRole, server: names.ServerName) -> str:
+    active = _other_active(turn, old)
+    if active is not None:
+        return f"{old.name} stays a standby on {server}, and {active} stays active"
+    note = f"{old.name} becomes active on {server} once it has stopped on {old.server}"
+    assert old.server is not None
+    is_certain = not _others(turn, old) or turn.observed.facts.get(fact(old.name, old.server)) == ACTIVE
+    return note if is_certain else f"{note}, if it is the active instance of its group"
+
+
+def _has_taken_over(turn: kinds.Turn, placed: expansion.PlacedRole) -> kinds.Gate:
+    """Return the precondition for removing a role's second instance: that instance must not be needed any more."""
+    assert placed.server is not None
+    if not _others(turn, placed):
+        return _gate(turn, placed, placed.server, (ACTIVE,), "is active")
+    states = (ACTIVE,) if _other_active(turn, placed) is None else (ACTIVE, SYNCED)
+    return _gate(
+        turn, placed, placed.server, states, "is active, or is synced with another role of its group"
+    )
+
+
 def _gate(
-    turn: kinds.Turn, name: names.RoleName, server: names.ServerName, good: tuple[str, ...], what: str
+    turn: kinds.Turn,
+    placed: expansion.PlacedRole,
+    server: names.ServerName,
+    states: tuple[str, ...],
+    what: str,
 ) -> kinds.Gate:
-    present = turn.observed.facts.get(fact(name, server), "")
-    closed = "" if present in good else f"it is {present}" if present else "not yet"
-    why = turn.observed.facts.get(reason(name), "")
-    placed = turn.active.roles[name]
+    text, state = f"{placed.name} on {server} {what}", turn.observed.facts.get(fact(placed.name, server), "")
+    if state in states:
+        return kinds.Gate(text)
+    problem = f"its state is {state}" if state else "not yet"
+    contest = standby.name_of(placed) if placed.lease else placed.name
+    if why := turn.observed.facts.get(reason(contest), ""):
+        problem += f"; {why}"
     others = {placed.server, placed.params.get("standby_on")} - {server}
-    lost = sorted(one for one in turn.observed.absent - turn.observed.stranded if one in others)
-    away = tuple(lost) if closed else ()
-    if closed and why:
-        closed += f"; {why}"
-        if away:
-            closed += (
-                f". If {away[0]} is lost for ever, apply the same document again with --strand {away[0]}"
-            )
-    return kinds.Gate(f"{name} on {server} {what}", away, closed)
+    offline = tuple(sorted(one for one in turn.observed.absent if one in others))
+    if offline:
+        problem += (
+            f". If {offline[0]} is down for good, make sure that it is switched off, then run "
+            f"`tiercast switchover {standby.title(contest)} --to {server} --force`"
+        )
+    return kinds.Gate(text, offline, problem)
 
 
 def _at_old_place(
     turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole, other: names.ServerName
 ) -> model.Document:
-    """The draft with the role on its old server, and on the new one as standby."""
+    """Return the draft with the role on its old server, and on the new server as a standby."""
     kept = _back(turn, draft, old)
     return edits.with_role(kept, old.name, _standing_by(kept.roles[old.name], other))
 
 
 def _back(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
-    """The draft with the role on its old server, and with the site of that one."""
+    """Return the draft with the role on its old server, and with the site of that server."""
     assert old.server is not None
     home = _home(turn, draft, old)
     draft = edits.with_site(draft, home, turn.active)
@@ -91,7 +142,7 @@ def _back(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) ->
 
 
 def _with_server(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
-    """The draft with the old server, which may not be in the goal."""
+    """Return the draft with the old server, which the goal may have removed."""
     assert old.server is not None
     if any(old.server in servers for servers in draft.structure.values()):
         return draft
@@ -101,7 +152,7 @@ def _with_server(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedR
 
 
 def _home(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> names.SiteName:
-    """The site of the old server in the draft."""
+    """Return the site of the old server in the draft."""
     assert old.server is not None
     assert old.site is not None
     placed = (site for site, servers in draft.structure.items() if old.server in servers)

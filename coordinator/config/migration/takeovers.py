@@ -1,4 +1,7 @@
-"""The kind of rule D3 for an address that another server has: it is taken once every server knows that the other one has left it."""
+"""Plan how a server takes over the address of another server (rule D3).
+
+The address is assigned only after every server has learned that its previous owner no longer uses it.
+"""
 
 import msgspec
 
@@ -7,7 +10,7 @@ from coordinator.config.migration import edits, kinds
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Leave servers as they are, and new ones out, while another server has their next address."""
+    """Keep a server unchanged, or leave a new server out, while another server still has its next address."""
     active = turn.active.document
     waiting = taken_addresses.waits(active, draft)
     later = waiting.keys() - taken_addresses.exchanged(waiting)

@@ -1,11 +1,11 @@
-"""S05 and S15 for `standby_on`: the second server of a program exists, is another one, and has its port free."""
+"""Rules S05 and S15 for `standby_on`: the second server must exist, differ from the first, and have the port free."""
 
 from coordinator.config import expansion, findings, references
 from coordinator.config.rules import rule_input
 
 
 def second_servers(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Each role with `standby_on` can run there."""
+    """Check that each role with `standby_on` can run on its second server."""
     if b'"standby_on"' not in judged.body:
         return
     for placed in rule_input.enabled(judged):
@@ -24,7 +24,7 @@ def second_servers(judged: rule_input.Scope, collector: findings.Findings) -> No
 
 
 def _ports(judged: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings) -> None:
-    """S15 on the second server."""
+    """Check rule S15 on the second server."""
     port = references.port(placed.type, placed.params)
     assert placed.server is not None
     for other in judged.expanded.by_server.get(placed.server, ()):

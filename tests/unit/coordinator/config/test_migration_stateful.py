@@ -56,7 +56,7 @@ def test_a_program_with_a_standby_moves_in_three_steps() -> None:
     assert [places(step.document) for step in way.steps] == [("n1", "n2"), ("n2", "n1"), ("n2", None)]
     assert way.steps[-1].document == goal
     assert [gate.text for step in way.steps for gate in step.gates if "redis1" in gate.text] == [
-        "redis1 on n2 has everything",
+        "redis1 on n2 is synced",
         "redis1 on n2 is active",
     ]
     for step in way.steps:
@@ -73,7 +73,7 @@ def test_each_step_waits_for_what_the_instance_says() -> None:
     for made, good in ((first, "synced"), (second, "active")):
         closed = steps.next_step(made, goal, seen(made, facts={"stateful.redis1@n2": "standby"}))
         assert isinstance(closed, steps.Wait)
-        assert [gate.closed for gate in closed.gates] == ["it is standby"]
+        assert [gate.closed for gate in closed.gates] == ["its state is standby"]
         unheard = steps.next_step(made, goal, seen(made))
         assert isinstance(unheard, steps.Wait)
         assert unheard.gates[0].closed == "not yet"
@@ -89,11 +89,17 @@ def test_a_step_that_waits_for_a_dead_server_says_what_to_do() -> None:
     observed = seen(second, facts={"stateful.redis1@n2": "standby", "stateful.redis1": away})
     for absent, more in (
         ((), ""),
-        ((N1,), ". If n1 is lost for ever, apply the same document again with --strand n1"),
+        (
+            (N1,),
+            (
+                ". If n1 is down for good, make sure that it is switched off, then run "
+                "`tiercast switchover redis1 --to n2 --force`"
+            ),
+        ),
     ):
         waits = steps.next_step(second, goal, msgspec.structs.replace(observed, absent=frozenset(absent)))
         assert isinstance(waits, steps.Wait)
-        assert waits.gates[0].closed == f"it is standby; {away}{more}"
+        assert waits.gates[0].closed == f"its state is standby; {away}{more}"
         assert waits.gates[0].servers == absent, "a plan names it beforehand"
 
 
@@ -107,6 +113,64 @@ def test_a_program_does_not_begin_anew_in_steps_where_its_server_is_lost_with_th
     assert not steps.way(
         standing_by, goal, msgspec.structs.replace(lost, live=seen(standing_by).live)
     ).refusals
+
+
+def test_stranding_the_old_server_does_not_let_an_unsynced_standby_take_over() -> None:
+    old, goal = document("n1"), document("n2")
+    first = steps.way(old, goal, seen(old)).steps[0].document
+    observed = seen(first, facts={"stateful.redis1@n2": "standby"})
+    stranded = msgspec.structs.replace(observed, absent=frozenset({N1}), stranded=frozenset({N1}))
+    assert isinstance(steps.next_step(first, goal, stranded), steps.Wait)
+
+
+def group(**servers: str) -> model.Document:
+    """With the roles of the group `cache` on these servers."""
+    plain = builders.written(builders.document())
+    north: dict[str, list[str]] = {"n1": ["icn1", "web1"], "n2": [], "n3": [], "n4": []}
+    plain["servers"] |= {f"n{n}": {"interfaces": {"lan": f"10.2.0.1{n}"}} for n in (2, 3, 4)}
+    for order, (name, server) in enumerate(servers.items(), 1):
+        plain["roles"][name] = {"type": "process", "group": "cache", "order": order, "params": PARAMS}
+        north[server].append(name)
+    plain["structure"]["north"] = north
+    return builders.document(**plain)
+
+
+@pytest.mark.parametrize(
+    "goal", [{"r1": "n1", "r2": "n3"}, {"r1": "n3", "r2": "n2"}, {"r1": "n3", "r2": "n4"}]
+)
+def test_a_group_stays_one_set_while_its_roles_move(goal: dict[str, str]) -> None:
+    old = group(r1="n1", r2="n2")
+    way = steps.way(old, group(**goal), seen(old))
+    assert not way.refusals, way.refusals
+    for step in way.steps:
+        (contest,) = standby.contests(expansion.expand(step.document)).values()
+        assert (contest.name, contest.lease_s) == ("group:cache", 30.0)
+
+
+def test_a_standby_leaves_its_old_server_once_it_is_synced_and_the_plan_names_the_active_instance() -> None:
+    old, goal = group(r1="n1", r2="n2"), group(r1="n1", r2="n3")
+    facts = {"stateful.r1@n1": "active", "stateful.r2@n3": "synced"}
+    second = steps.way(old, goal, seen(old, facts=facts)).steps[1]
+    assert second.notes == ("r2 stays a standby on n3, and r1 on n1 stays active",)
+    assert isinstance(steps.next_step(second.document, goal, seen(second.document, facts=facts)), steps.Step)
+    facts = {"stateful.r2@n2": "active", "stateful.r2@n3": "synced"}
+    assert isinstance(steps.next_step(second.document, goal, seen(second.document, facts=facts)), steps.Wait)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "named"),
+    [
+        ({"r1": "n1", "r2": "n2"}, {"r2": "n2"}, ("r1 on n1", "r2 on n2")),
+        ({"r1": "n1", "r2": "n2"}, {"r1": "n1", "r2": "n2", "r3": "n3"}, ()),
+    ],
+)
+def test_a_plan_names_the_instances_that_may_change_between_active_and_standby(
+    before: dict[str, str], after: dict[str, str], named: tuple[str, ...]
+) -> None:
+    plan = transition.plan(seen(group(**before)).live, group(**after), role_types.load(), today=world.TODAY)
+    warnings = [one.message for one in plan.warnings if one.rule == "standby"]
+    assert len(warnings) == bool(named)
+    assert all(name in warnings[0] for name in named)
 
 
 def test_the_old_server_may_leave_with_the_role() -> None:

@@ -1,0 +1,48 @@
+"""Warn about instances that a change makes active or turns into standbys, although their own roles may not change. Pure."""
+
+from collections.abc import Iterator
+
+from coordinator.config import expansion, references, standby
+from coordinator.support import wording
+
+
+def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
+    """Yield one warning for each instance that leaves a set, and for each set that merges separate instances."""
+    before, after = standby.contests(old), standby.contests(new)
+    if not before and not after:
+        return
+    old_sets, new_sets = _sets(old), _sets(new)
+    for contest in before.values():
+        yield from _leaving(contest, new_sets)
+    for contest in after.values():
+        running = [one for one in contest.instances if one in old_sets]
+        if len({old_sets[one] for one in running}) > 1:
+            yield (
+                f"{_listed(running)} have not been replicating each other. The first of them that is active stays active; "
+                "the others restart as its standbys, which replaces their data"
+            )
+
+
+def _sets(expanded: expansion.Expanded) -> dict[standby.Instance, str]:
+    """Return the set of every program instance; an instance without standbys is a set of its own."""
+    return {
+        standby.Instance(placed.server, placed.name): placed.contest or placed.name
+        for placed in (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds)
+        if placed.server is not None
+    }
+
+
+def _leaving(contest: standby.Contest, new_sets: dict[standby.Instance, str]) -> Iterator[str]:
+    staying = [one for one in contest.instances if one in new_sets]
+    if len({new_sets[one] for one in staying}) > 1:
+        yield f"{_listed(staying)} no longer form one group, so more than one of them can be active"
+    for one in contest.instances:
+        if staying and one not in new_sets and contest.homes.get(one.role) == one.server:
+            yield (
+                f"{one} stops. If it is the active instance, a synced standby ({_listed(staying)}) becomes active "
+                "without a check of its last writes; run `tiercast switchover` first to have them checked"
+            )
+
+
+def _listed(instances: list[standby.Instance]) -> str:
+    return wording.listing(map(str, instances))
