@@ -12,7 +12,7 @@ A server is counted in up to three sets:
 - It is *ready* if its latest ack is reported on an open connection and has exactly the expected version, digest
   and level.
 
-Offline servers never block a rollout. docs/reference/glossary.md defines the states. The counts are updated as
+Offline servers never block a rollout. docs/reference/states.md defines the states. The counts are updated as
 rows arrive, so a row costs the same with ten servers as with ten thousand.
 
 Invariants: an ack for another version or digest never counts. `ready <= reachable <= asked` always holds. The

@@ -1,4 +1,4 @@
-"""Defines the states of a server and of a rollout, which docs/reference/glossary.md describes."""
+"""Defines the states of a server and of a rollout, which docs/reference/states.md describes."""
 
 import enum
 from collections.abc import Mapping

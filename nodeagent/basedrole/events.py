@@ -31,7 +31,7 @@ class WantedRole(msgspec.Struct, frozen=True):
 
 
 class GivenUp(msgspec.Struct, frozen=True):
-    """The node crashed repeatedly under this configuration: start with the last good parameters (R4)."""
+    """The node crashed repeatedly under this configuration: start with the last good parameters."""
 
     code: str
     detail: str

@@ -1,6 +1,6 @@
 """Three MICs over one store, as real processes: handed over from one member, the active one frozen and killed, two of three lost.
 
-Whatever an operator does is typed as docs/how-to/store.md has it.
+The test runs the commands of docs/how-to/high-availability.md and docs/how-to/recovery.md.
 """
 
 import os
@@ -316,7 +316,7 @@ def test_a_lost_majority_leaves_a_store_of_one_member_and_everything_acknowledge
     towns.until(lambda: trio.mics().get("c1") != "active", lambda: f"no majority: {trio.mics()}")
     trio.document("one-mic.yaml", "alone", "c1")
     trio.operator.types(
-        store_page.block("the line `silent` names c2 and c3"),
+        store_page.block("reports that c2 and c3 did not respond"),
         lambda: trio.mics().get("c1") == "active" and towns.mic_answers(trio.world),
     )
     found = trio.operator.said["store recover"]

@@ -1,6 +1,6 @@
 """The way back when MIC's store is gone or old: the field gives back what it runs.
 
-Where a machine is gone, what is typed is what docs/operations says.
+To replace a lost machine, the test runs the commands of docs/how-to/recovery.md.
 """
 
 import hashlib

@@ -1,4 +1,4 @@
-"""One member to three, to five, and back to one, on servers that run; typed as docs/how-to/store.md has it."""
+"""Changes a running store from one member to three, five and one, as in docs/how-to/high-availability.md."""
 
 import pathlib
 import time

@@ -224,7 +224,7 @@ class System:
             one.submit(act).result()
 
     def _begin(self) -> None:
-        """One server, then all, then three MICs: as docs/how-to/store.md has it."""
+        """Start one server, then all, then three coordinators, as in docs/how-to/high-availability.md."""
         hosts, first = self.network.hosts, str(self.world.directory("c1"))
         words = ["--name", "c1", "--address", hosts["c1"], "--site", "central", "--master-domain", "acme"]
         words += self._store()

@@ -1,4 +1,4 @@
-"""Runs the commands of the pages below docs/operations on test servers.
+"""Runs the commands of the pages in docs/how-to on test servers.
 
 Law: runs only commands that are on a page; only `--dir`, `--yes`, a passphrase and the test's own addresses and files
 are changed.
