@@ -20,8 +20,9 @@ from tests.tidy import tree
 
 pytestmark = pytest.mark.integration
 EXAMPLES = sorted(path for path in (tree.ROOT / "examples").iterdir() if path.is_file())
-TOUR = re.compile(r"^# A tour.*?^```\n(.*?)^```", re.MULTILINE | re.DOTALL)
+TOUR = re.compile(r"^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
 TOUR_S = 400.0
+TOUR_ENVIRONMENT = {"TERM": "dumb", "BROWSER": "true", "no_proxy": "*"}
 AGAIN = """set -eu
 tiercast() { until command tiercast "$@"; do [ $? = 8 ] || return 1; done; }
 """
@@ -99,18 +100,17 @@ def test_the_demo_of_the_wheel_has_its_document_there(installed: pathlib.Path) -
 
 
 @pytest.mark.timeout(480)
+@pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 def test_the_tour_works_outside_of_a_checkout(installed: pathlib.Path, short: pathlib.Path) -> None:
-    found = TOUR.search((tree.ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8"))
-    assert found is not None
-    lines = [line for line in found[1].splitlines() if not line.startswith(". .venv/bin/activate")]
-    assert len(lines) > 15
+    blocks = TOUR.findall((tree.ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8"))
+    assert len(blocks) > 8
     script = short / "tour.sh"
-    script.write_text(AGAIN + "\n".join(lines).replace("/tmp/tour", f"{short}/tour"), encoding="utf-8")
+    script.write_text(AGAIN + "".join(blocks).replace("/tmp/tour", f"{short}/tour"), encoding="utf-8")
     screen = process.Screen()
     running = subprocess.Popen(
         ["bash", str(script)],
         cwd=short,
-        env={**os.environ, "PATH": f"{installed}:{os.environ['PATH']}", "TERM": "dumb"},
+        env={**os.environ, "PATH": f"{installed}:{os.environ['PATH']}", **TOUR_ENVIRONMENT},
         stdin=screen.theirs,
         stdout=screen.theirs,
         stderr=screen.theirs,
@@ -121,9 +121,9 @@ def test_the_tour_works_outside_of_a_checkout(installed: pathlib.Path, short: pa
     with process.ended(running):
         seen = typed_through(screen, running)
     screen.close()
-    assert running.returncode == 0, seen
-    assert "parked: c2" in seen
-    assert seen.count("reached: revision") == 3
+    assert running.returncode == 0, seen  # includes `status --exit-code`, so everything has converged
+    assert re.findall(r"^(.*) from n1 at north\s*$", seen, re.MULTILINE) == ["Hello", "Good morning", "Hello"]
+    assert "parked" in seen
     assert "rollback to revision 2" in seen
     assert not (short / "tour").exists()
 
