@@ -1,21 +1,24 @@
-"""The faults of a document as data: one finding per fault, all of them at once.
+"""Validation errors and warnings as data.
 
-Law: a finding names its rule, its path and, once the text is known, file, line and column; the list is bounded by
-`limits.FINDINGS`, errors first, and its order depends on the document alone.
+A finding has a rule, a path and, once the text is known, a file, line and column. A mistake in a template is one finding,
+however many roles it affects. The list is limited to `limits.FINDINGS`, has the errors first, and its order depends
+only on the document.
 """
 
 import difflib
-from collections.abc import Collection, Iterable, Sequence
+import re
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Annotated
 
 import msgspec
 
 from coordinator import limits
-from coordinator.support import decoding
+from coordinator.support import decoding, wording
 
 Path = tuple[str | int, ...]
 Severity = Annotated[str, decoding.words("error", "warning")]
 
+_WORD = re.compile(r"[\w-]+")
 _CANDIDATES = 300  # names compared for a suggestion; comparing all of 100,000 would take minutes
 
 
@@ -32,49 +35,123 @@ class Finding(msgspec.Struct, frozen=True):
     column: int = 1
 
 
-class Findings:
-    """Collects findings within the bound."""
+class Pointed(Finding, frozen=True):
+    """A finding about one word of a longer text. The reader sets its line and column to those of the word."""
 
-    def __init__(self) -> None:
-        self._errors: list[Finding] = []
-        self._warnings: list[Finding] = []
-        self._seen: set[tuple[str, Path, str]] = set()
+    word: str = ""
+
+
+class Subject(msgspec.Struct, frozen=True):
+    """The site, server or role for which a finding was made."""
+
+    site: str = ""
+    server: str = ""
+    role: str = ""
+
+
+class SharedPath(tuple[str | int, ...]):  # noqa: SLOT001 a tuple cannot have slots
+    """A path into a template, together with the role for which the value was checked."""
+
+    role: str
+
+
+Locator = Callable[[Path], tuple[Path, Subject | None]]
+"""Returns the path at which a value is written, and the subject that the given path belongs to."""
+
+
+class _Entry(msgspec.Struct):
+    finding: Finding
+    subjects: set[Subject]
+
+    def counted(self) -> Finding:
+        if len(self.subjects) < 2:
+            return self.finding
+        roles = len({subject.role for subject in self.subjects if subject.role})
+        sites = len({subject.site for subject in self.subjects if subject.site})
+        counts = [
+            wording.count(number, noun) for number, noun in ((roles, "role"), (sites, "site")) if number
+        ]
+        suffix = f" (affects {' on '.join(counts)})" if counts else ""
+        return msgspec.structs.replace(self.finding, message=self.finding.message + suffix)
+
+
+class Findings:
+    """Collects findings up to the limit, and merges those that repeat one mistake."""
+
+    def __init__(self, locate: Locator = lambda path: (tuple(path), None)) -> None:
+        self._locate = locate
+        self._errors: list[_Entry] = []
+        self._warnings: list[_Entry] = []
+        self._entries: dict[tuple[str, Path, str], _Entry] = {}
+        self._suggestions: dict[str, str] = {}
         self._searches = 0
 
-    def error(self, rule: str, path: Path, message: str, hint: str = "") -> None:
-        self.add(Finding(rule, "error", path, message, hint))
+    def error(
+        self, rule: str, path: Path, message: str, hint: str = "", *, subject: Subject | None = None
+    ) -> None:
+        self.add(Finding(rule, "error", path, message, hint), subject)
 
     def warn(self, rule: str, path: Path, message: str, hint: str = "") -> None:
         self.add(Finding(rule, "warning", path, message, hint))
 
-    def add(self, finding: Finding) -> None:
-        """Add a finding unless it is a duplicate (a template's fault appears at each of its roles) or the limit is
-        reached.
-        """
-        kept = self._errors if finding.severity == "error" else self._warnings
-        same = (finding.rule, finding.path, finding.message)
-        if len(kept) < limits.FINDINGS and same not in self._seen:
-            self._seen.add(same)
-            kept.append(finding)
+    def add(self, finding: Finding, subject: Subject | None = None) -> None:
+        """Add a finding. If it repeats an earlier one for another role or site, only count that role or site."""
+        path, located = self._locate(finding.path)
+        subject = subject or located
+        exact, general = (
+            (finding.rule, path, finding.message),
+            (finding.rule, path, _general(finding.message, subject)),
+        )
+        entry = self._entries.get(exact) or self._entries.get(general)
+        if entry is None:
+            kept = self._errors if finding.severity == "error" else self._warnings
+            if len(kept) >= limits.FINDINGS:
+                return
+            entry = self._entries[exact] = self._entries[general] = _Entry(
+                msgspec.structs.replace(finding, path=path), set()
+            )
+            kept.append(entry)
+            self._searches = 0
+        if subject is not None:
+            entry.subjects.add(subject)
 
     def without_hint(self, path: Path) -> None:
-        """Remove the hints of this path: the value has another fault too, so they do not help."""
-        self._errors = [
-            msgspec.structs.replace(finding, hint="") if finding.path == path else finding
-            for finding in self._errors
-        ]
+        """Remove the hints for a path whose value has a second error, which makes them misleading."""
+        for entry in self._errors:
+            if entry.finding.path == path:
+                entry.finding = msgspec.structs.replace(entry.finding, hint="")
 
-    def near(self, name: str, known: Collection[str], otherwise: str = "") -> str:
-        """As the function `near`, for the findings that are kept only: a search among 100,000 names is slow."""
+    def near(
+        self, name: str, known: Collection[str] | Callable[[], Collection[str]], otherwise: str = ""
+    ) -> str:
+        """Like the function `near`, but skip the slow search if the finding is a repetition or will be dropped."""
         self._searches += 1
-        return near(name, known, otherwise) if self._searches <= limits.FINDINGS else otherwise
+        if name in self._suggestions and self._searches > 2:
+            return self._suggestions[name] or otherwise
+        if len(self._errors) >= limits.FINDINGS or len(self._suggestions) >= 2 * limits.FINDINGS:
+            return otherwise
+        hint = self._suggestions[name] = near(name, known() if callable(known) else known)
+        return hint or otherwise
 
     def result(self) -> tuple[Finding, ...]:
-        """Errors before warnings, each by rule and path; without warnings about paths that have an error."""
-        wrong = {finding.path for finding in self._errors}
-        warnings = [finding for finding in self._warnings if finding.path not in wrong]
-        ordered = sorted(self._errors, key=_by_rule) + sorted(warnings, key=_by_rule)
-        return tuple(ordered[: limits.FINDINGS])
+        """Return the errors and then the warnings, by rule and path. Omit warnings about a path that has an error."""
+        errors = [entry.counted() for entry in self._errors]
+        wrong = {finding.path for finding in errors}
+        warnings = [entry.counted() for entry in self._warnings if entry.finding.path not in wrong]
+        return tuple((sorted(errors, key=_by_rule) + sorted(warnings, key=_by_rule))[: limits.FINDINGS])
+
+
+def _general(message: str, subject: Subject | None) -> str:
+    """Return the message without the names that differ between the roles and sites of one template."""
+    if subject is None:
+        return message
+
+    def general(match: re.Match[str]) -> str:
+        if match[0] in {subject.role, subject.server}:
+            return "*"
+        return f"-{match[0]}-".replace(f"-{subject.site}-", "-*-")
+
+    return _WORD.sub(general, message)
 
 
 def _by_rule(finding: Finding) -> tuple[str, tuple[str, ...], str]:

@@ -4,6 +4,7 @@ It describes the shape only; `config.validation` checks the meaning. Law: a docu
 under it.
 """
 
+import copy
 from collections.abc import Mapping
 from typing import Any
 
@@ -11,16 +12,19 @@ import msgspec
 
 from coordinator import pydantic_params, role
 from coordinator.config import model
+from coordinator.config.compiler import source
 
 _DIALECT = "https://json-schema.org/draft/2020-12/schema"
+_VARIABLE = {"type": "string", "pattern": r"\{var:"}
 
 
 def json_schema(catalogue: role.Catalogue) -> dict[str, Any]:
     """The schema with the parameters of every role type of the catalogue."""
     kinds = sorted(catalogue)
     structs = [kind for kind in kinds if _is_described(catalogue[kind])]
-    (root, *schemas), components = msgspec.json.schema_components(
-        (model.Document, *(catalogue[kind].params for kind in structs)), ref_template="#/$defs/{name}"
+    (flat, compiled, *schemas), components = msgspec.json.schema_components(
+        (model.Document, source.SourceDocument, *(catalogue[kind].params for kind in structs)),
+        ref_template="#/$defs/{name}",
     )
     components = dict(components)
     fitting = {kind: _by_reference(schema, components) for kind, schema in zip(structs, schemas, strict=True)}
@@ -37,7 +41,63 @@ def json_schema(catalogue: role.Catalogue) -> dict[str, Any]:
         **components["Template"],
         "allOf": [_when(kind, _partial(fitting[kind]), own=False) for kind in kinds],
     }
-    return {"$schema": _DIALECT, "title": "tiercast document", **root, "$defs": components}
+    components |= _source_components(components)
+    is_flat = {"properties": {"schema": {"const": model.SCHEMA}}, "required": ["schema"]}
+    return {
+        "$schema": _DIALECT,
+        "title": "tiercast document",
+        **compiled,
+        "if": is_flat,
+        "then": flat,
+        "$defs": components,
+    }
+
+
+def _source_components(components: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the parts for `tiercast/2`, in which a parameter may be a variable and a file may be a template."""
+    added: dict[str, Any] = {}
+    rules = {
+        name: [_with_variables(rule, components, added) for rule in components[name]["allOf"]]
+        for name in ("Role", "Template")
+    }
+    if file := added.get("SourceFile"):
+        file["properties"]["template"] = {
+            "description": "The text in Jinja syntax. Use it instead of `text`.",
+            "type": "string",
+        }
+    document = copy.deepcopy(components["SourceDocument"])
+    document["properties"]["templates"]["additionalProperties"] = {"$ref": "#/$defs/SourceTemplate"}
+    return added | {
+        "SourceDocument": document,
+        "SourceRole": {**components["SourceRole"], "allOf": rules["Role"]},
+        "SourceTemplate": {**components["Template"], "allOf": rules["Template"]},
+    }
+
+
+def _with_variables(schema: Any, components: Mapping[str, Any], added: dict[str, Any]) -> Any:  # noqa: ANN401 any part of a schema
+    """Copy a schema of parameters so that it accepts `{var:name}` for any value. Referenced parts go to `added`."""
+    if not isinstance(schema, dict):
+        return schema
+    result = {
+        key: value for key, value in schema.items() if key != "required"
+    }  # another layer may add the key
+    if "$ref" in schema:
+        name = schema["$ref"].rpartition("/")[2]
+        result["$ref"] = f"#/$defs/Source{name}"
+        if f"Source{name}" not in added:
+            added[f"Source{name}"] = {}
+            added[f"Source{name}"] = _with_variables(components[name], components, added)
+    for key in schema.keys() & {"then", "items", "additionalProperties"}:
+        result[key] = _with_variables(schema[key], components, added)
+    if "anyOf" in schema:
+        result["anyOf"] = [_with_variables(choice, components, added) for choice in schema["anyOf"]]
+    if "properties" in schema:
+        result["properties"] = {
+            key: _with_variables(item, components, added) for key, item in schema["properties"].items()
+        }
+    elif "type" in schema or "enum" in schema:
+        return {"anyOf": [result, _VARIABLE], **{key: schema[key] for key in schema.keys() & {"description"}}}
+    return result
 
 
 def _is_described(known: role.RoleType) -> bool:

@@ -59,7 +59,7 @@ def faults(value: Any, kind: Any, path: findings.Path = ()) -> Iterator[Fault]: 
         yield from _union(value, kind, path)
     elif origin is typing.Literal:
         yield from _literal(value, typing.get_args(kind), path)
-    elif isinstance(kind, type) and issubclass(kind, msgspec.Struct) and kind.__struct_config__.tag is None:
+    elif _is_struct(kind):
         yield from _struct(value, kind, path)
     elif origin in {dict, Mapping} and isinstance(value, Mapping):
         for key, item in value.items():
@@ -134,11 +134,17 @@ def _union(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # no
     others = [item for item in typing.get_args(kind) if item is not types.NoneType]
     if len(others) == 1 and value is not None:
         yield from faults(value, others[0], path)
+    elif isinstance(value, Mapping) and len(structs := [item for item in others if _is_struct(item)]) == 1:
+        yield from faults(value, structs[0], path)
     else:
         shown = next(
             (item for item in others if typing.get_origin(item) is Annotated and _examples(item)), kind
         )
         yield from (_by_example(fault, shown, value) for fault in _leaf(value, kind, path))
+
+
+def _is_struct(kind: object) -> bool:
+    return isinstance(kind, type) and issubclass(kind, msgspec.Struct) and kind.__struct_config__.tag is None
 
 
 def _literal(value: object, known: Collection[str], path: findings.Path) -> Iterator[Fault]:

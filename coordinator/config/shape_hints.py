@@ -6,6 +6,7 @@ from typing import Any
 
 from coordinator.config import findings, notation
 
+UPGRADE = "set `schema: tiercast/2`, or convert the document with `tiercast fmt --upgrade`"
 _SAME = {
     **dict.fromkeys(("env", "envs", "envvars", "variables"), "environment"),
     **dict.fromkeys(("cwd", "workdir", "workingdir", "workingdirectory", "chdir"), "directory"),

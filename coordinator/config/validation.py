@@ -4,6 +4,7 @@ S00, the text, belongs to `config.reading`; rules of change (D1-D13) belong to `
 depends on the document and the catalogue alone, and no document makes it raise.
 """
 
+import functools
 from collections.abc import Callable, Sequence
 
 from coordinator import limits, role
@@ -12,6 +13,7 @@ from coordinator.config.rules import (
     naming,
     parameters,
     placement,
+    private_sites,
     role_references,
     rule_input,
     standbys,
@@ -39,6 +41,7 @@ _RULES: tuple[Callable[[rule_input.Scope, findings.Findings], None], ...] = (
     placement.orders,
     naming.ids,
     placement.addresses,
+    private_sites.reachable,
     parameters.params,
     parameters.nothing,
     placement.domains,
@@ -47,27 +50,27 @@ _RULES: tuple[Callable[[rule_input.Scope, findings.Findings], None], ...] = (
 
 
 def validate(
-    document: model.Document, catalogue: role.Catalogue, *, lost: Sequence[findings.Path] = ()
+    document: model.Document,
+    catalogue: role.Catalogue,
+    *,
+    lost: Sequence[findings.Path] = (),
+    origin: Callable[[findings.Path], findings.Path] | None = None,
 ) -> tuple[findings.Finding, ...]:
     """Errors, then warnings, each by rule and path; at most `limits.FINDINGS`. The document is valid where none is an
     error.
 
     `lost` are paths at which the text has more than the document contains; findings that only follow from that are
-    omitted.
+    omitted. For a compiled document, `origin` maps a path back to the source.
     """
-    collector = findings.Findings()
     try:
         judged = rule_input.of(document, catalogue, lost)
     except (
         RecursionError,
         ValueError,
     ):  # of nesting, or of invalid Unicode; no other rule can be checked then
-        collector.error(
-            "S19",
-            (),
-            f"the document cannot be carried (nested deeper than {limits.NESTING}, or half characters)",
-        )
-        return collector.result()
+        message = f"the document is nested deeper than {limits.NESTING} levels or contains invalid Unicode"
+        return (findings.Finding("S19", "error", (), message),)
+    collector = findings.Findings(functools.partial(rule_input.located, judged, origin))
     for rule in _RULES:
         rule(judged, collector)
     return collector.result()

@@ -22,6 +22,7 @@ from coordinator.cli.commands.keys import kv_copy
 from coordinator.cli.http import api_client
 from coordinator.config import model, standby
 from coordinator.config.changes import change_summary, removal_guard
+from coordinator.config.compiler import source
 from coordinator.domains import accounts, login_limits
 from coordinator.hop import ledger
 from coordinator.host import contexts, settings
@@ -244,6 +245,7 @@ NOT_STORED = {
     "first part of any format": (format_number._Array,),
     "options of a command": (settings.Settings, apply.Choice, plan._Shape, parameters._Kind),
     "API of etcd": (etcd_messages.Refusal, etcd_messages.WatchLine),
+    "compiled before it is stored or sent; only its text is kept": (source.SourceDocument,),
     "part of a plan": (apply._Removing, removal_guard.Removals),
     "second decoder of the configuration document": (model._Outline,),
     "second decoders of what is registered": (clean._Status, node_folder._Good),

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from coordinator.config import model
+from coordinator.config.compiler import source, upgrade
 
 _PLAIN = re.compile(r"[A-Za-z/][A-Za-z0-9_./@+-]*", re.ASCII)
 _MEANS_MORE = frozenset({"null", "true", "false", "yes", "no", "on", "off", "y", "n"})
@@ -38,8 +39,13 @@ def json_text(document: model.Document) -> str:
 
 def _ordered(document: model.Document) -> dict[str, Any]:
     """The document without defaults; the declarations of `Document` and its parts give the order of keys."""
-    plain: dict[str, Any] = msgspec.to_builtins(document)
-    return plain
+    plain: dict[str, Any] = msgspec.to_builtins(
+        document if isinstance(document, source.SourceDocument) else upgrade.printable(document)
+    )
+    order = list(model.Document.__struct_fields__)
+    order.insert(order.index("templates"), "variables")
+    order.insert(order.index("sites"), "site_templates")
+    return {section: plain[section] for section in order if section in plain}
 
 
 def _map(value: Mapping[str, Any], margin: str) -> Iterator[str]:

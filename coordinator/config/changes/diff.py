@@ -26,9 +26,8 @@ _PLAIN = {
     "node": "label",  # the path "node" is that of the node's name
 }
 _NEEDS_RESTART = ("site", "address", "type")
-_SECTIONS = (
-    *("schema", "general", "aliases", "domains", "requirements", "overrides", "transition", "rollout"),
-)
+_ITEMIZED = ("templates", "sites", "servers", "roles", "structure")
+_SECTIONS = tuple(name for name in model.Document.__struct_fields__ if name not in _ITEMIZED)
 
 
 class Action(enum.StrEnum):

@@ -1,19 +1,20 @@
-"""From texts to a document: limits, encoding, syntax, shape and, given a catalogue, the static rules.
+"""Turns texts into a flat document: checks size, encoding, syntax and shape, compiles, and applies the static rules.
 
-Plain functions of bytes, so that a coordinator can run them in a child process: a large text takes seconds. Law:
-either a document, or at least one finding that is an error; never an exception, whatever the bytes.
+These are plain functions of bytes, so that the coordinator can run them in a child process. For any input the result
+is a document or at least one error, never an exception.
 """
 
 import contextlib
 import gc
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
 from coordinator import limits, role
-from coordinator.config import findings, model, notation, validation
-from coordinator.config.reading import document_stream, merge, repair, scalars
+from coordinator.config import findings, model, notation, shape, shape_hints, validation
+from coordinator.config.compiler import flatten, source
+from coordinator.config.reading import document_stream, merge, positions, repair, scalars, variable_numbers
 from coordinator.support import decoding
 
 _RULE_OF_MISSING = {"schema": "S01", "general": "S02", "master_domain": "S02"}
@@ -50,33 +51,49 @@ class Reading(msgspec.Struct, frozen=True):
         return notation.stream(tuple(self.texts.items()))
 
 
+class Traced(msgspec.Struct, frozen=True):
+    """A reading with the way back to the text. Unlike a `Reading`, it cannot be sent to another process."""
+
+    reading: Reading
+    parts: Sequence[merge.Part] = ()
+    written: model.Document | None = None
+    """The document before compilation."""
+    compiled: flatten.Compiled | None = None
+    """None for a `tiercast/1` document."""
+
+    def place(self, path: findings.Path) -> positions.Place:
+        """Return the position of a path of the source."""
+        return _part_with(self.parts, path).place(path)
+
+
 def read(sources: Sequence[Source]) -> Reading:
-    """Read the document in these texts and check S00 and the size only."""
-    return _reading(sources, lambda _document, _lost: ())
+    """Read and compile the document in these texts, without the static rules."""
+    return traced(sources).reading
 
 
 def check(sources: Sequence[Source], catalogue: role.Catalogue) -> Reading:
-    """Read the document in these texts and check all static rules; every finding has its position."""
-    return _reading(sources, lambda document, lost: validation.validate(document, catalogue, lost=lost))
+    """Read and compile the document in these texts and apply all static rules. Every finding has its position."""
+    return traced(sources, catalogue).reading
 
 
-_Judge = Callable[[model.Document, Sequence[findings.Path]], Sequence[findings.Finding]]
-
-
-def _reading(sources: Sequence[Source], judge: _Judge) -> Reading:
+def traced(sources: Sequence[Source], catalogue: role.Catalogue | None = None) -> Traced:
+    """Read like `check`, or like `read` if there is no catalogue, and keep the positions."""
     collector, lost = findings.Findings(), document_stream.Lost([], [])
     with _without_collections():
         texts = _texts(sources, collector)
-        read = [
+        with_content = {name: text for name, text in texts.items() if not document_stream.is_blank(text)}
+        parsed = [
             merge.read(text)
-            for name, whole in texts.items()
+            for name, whole in (with_content or texts).items()
             for text in document_stream.texts(name, whole, collector, lost)
         ]
-        known = [part for part in read if part is not None]
-        if len(texts) < len(sources) or len(known) < len(read):
+        parts = [part for part in parsed if part is not None]
+        if len(texts) < len(sources) or len(parts) < len(parsed):
             lost.parts.append(())
-        document = _judged(known, judge, collector, lost) if known else None
-        return Reading(document, _by_place(collector.result()), texts)
+        written, compiled, document = (
+            _checked(parts, catalogue, collector, lost) if parts else (None, None, None)
+        )
+        return Traced(Reading(document, _by_place(collector.result()), texts), parts, written, compiled)
 
 
 @contextlib.contextmanager
@@ -92,7 +109,7 @@ def _without_collections() -> Iterator[None]:
 
 
 def _texts(sources: Sequence[Source], collector: findings.Findings) -> dict[str, str]:
-    size = sum(len(source.data) for source in sources)
+    size = sum(len(file.data) for file in sources)
     if size > limits.DOCUMENT_BYTES:
         collector.error(
             "S19", (), f"the document is too large (got {size} bytes, have {limits.DOCUMENT_BYTES})"
@@ -101,42 +118,99 @@ def _texts(sources: Sequence[Source], collector: findings.Findings) -> dict[str,
     if not sources:
         collector.error("S00", (), "there is no document", "name a file, or a folder that holds some")
     texts = {}
-    for source in sources:
+    for file in sources:
         try:
-            texts[source.name] = decoding.document(source.data)
+            texts[file.name] = decoding.document(file.data)
         except decoding.NotTextError as error:
             message = f"not {error.wanted} (the byte 0x{error.byte:02x})"
-            place = (source.name, error.line, error.column)
+            place = (file.name, error.line, error.column)
             collector.add(findings.Finding("S00", "error", (), message, error.hint, *place))
     return texts
 
 
-def _judged(
-    known: Sequence[merge.Part], judge: _Judge, collector: findings.Findings, lost: document_stream.Lost
-) -> model.Document | None:
-    """The document in these parts, where the text allows one; all faults are reported."""
-    mended = repair.fitted(merge.joined(known, collector, lost))
+def _checked(
+    parts: Sequence[merge.Part],
+    catalogue: role.Catalogue | None,
+    collector: findings.Findings,
+    lost: document_stream.Lost,
+) -> tuple[model.Document | None, flatten.Compiled | None, model.Document | None]:
+    """Report all errors. Return the document as written, its compilation and the flat document, as far as they exist."""
+    value = merge.joined(parts, collector, lost)
+    is_source = value.get("schema") == model.SOURCE_SCHEMA
+    if is_source:
+        variable_numbers.keep_spelling(value, lambda path: _part_with(parts, path).written(path))
+    mended = repair.fitted(value, source.SourceDocument if is_source else model.Document)
     whole = () not in lost.parts
-    for fault in mended.faults:
+    _report_shape(parts, mended.faults, collector, lost, is_source=is_source)
+    missing = (*lost.places, *mended.lost)
+    if mended.document is None or not whole or (is_source and (missing or mended.faults)):
+        return None, None, None
+    if not is_source and any(fault.at_key and source.has_key(fault.path) for fault in mended.faults):
+        return None, None, None
+    broken = findings.invalid(collector.result())
+    faulty = [*missing, *(fault.path for fault in mended.faults if not fault.at_key and not fault.missing)]
+    document, compiled = mended.document, None
+    if isinstance(document, source.SourceDocument):
+        compiled, errors = _compiled(parts, document, catalogue, collector)
+        if compiled is None:
+            return mended.document, None, None
+        document, broken, faulty = compiled.document, broken or bool(errors), [*faulty, *errors]
+    origin = compiled.origins.of if compiled else None
+    for finding in (
+        () if catalogue is None else validation.validate(document, catalogue, lost=missing, origin=origin)
+    ):
+        if finding.path in lost.stand_ins:
+            collector.without_hint(finding.path)
+        if not faulty or (
+            finding.severity == "error" and not any(_touch(finding.path, path) for path in faulty)
+        ):
+            collector.add(_placed(parts, finding))
+    return mended.document, compiled, None if broken else document
+
+
+def _report_shape(
+    parts: Sequence[merge.Part],
+    faults: Sequence[shape.Fault],
+    collector: findings.Findings,
+    lost: document_stream.Lost,
+    *,
+    is_source: bool,
+) -> None:
+    whole = () not in lost.parts
+    for fault in faults:
         if fault.path in lost.stand_ins:
             collector.without_hint(fault.path)
         elif (whole or not fault.missing) and not _within(fault.path, lost.stand_ins):
-            rule = _RULE_OF_MISSING.get(fault.missing, "S00")
-            finding = findings.Finding(rule, "error", fault.path, fault.message, fault.hint)
-            collector.add(_placed(known, finding, key=fault.at_key))
-    if mended.document is None or not whole:
-        return None
-    broken = findings.invalid(collector.result())
-    missing = (*lost.places, *mended.lost)
-    lines = [*missing, *(fault.path for fault in mended.faults if not fault.at_key and not fault.missing)]
-    for finding in judge(mended.document, missing):
-        if finding.path in lost.stand_ins:
-            collector.without_hint(finding.path)
-        if not lines or (
-            finding.severity == "error" and not any(_touch(finding.path, path) for path in lines)
-        ):
-            collector.add(_placed(known, finding))
-    return None if broken else mended.document
+            message, hint = fault.message, fault.hint
+            if fault.at_key and not is_source and source.has_key(fault.path):
+                message, hint = (
+                    f"the key {fault.path[-1]!r} requires `schema: {model.SOURCE_SCHEMA}`",
+                    shape_hints.UPGRADE,
+                )
+            finding = findings.Finding(
+                _RULE_OF_MISSING.get(fault.missing, "S00"), "error", fault.path, message, hint
+            )
+            collector.add(_placed(parts, finding, key=fault.at_key))
+
+
+def _compiled(
+    parts: Sequence[merge.Part],
+    document: source.SourceDocument,
+    catalogue: role.Catalogue | None,
+    collector: findings.Findings,
+) -> tuple[flatten.Compiled | None, list[findings.Path]]:
+    """Compile a source document. Also return the paths that have an error."""
+    of_compiler = findings.Findings()
+    compiled = flatten.compiled(document, of_compiler, catalogue or {})
+    reported = of_compiler.result()
+    for finding in reported:
+        collector.add(_placed(parts, finding))
+    return compiled, [finding.path for finding in reported if finding.severity == "error"]
+
+
+def _part_with(parts: Sequence[merge.Part], path: findings.Path) -> merge.Part:
+    """Return the first of the parts that contain the most of a path."""
+    return max(parts, key=lambda part: part.depth(path))
 
 
 def _within(path: findings.Path, others: Iterable[findings.Path]) -> bool:
@@ -145,8 +219,12 @@ def _within(path: findings.Path, others: Iterable[findings.Path]) -> bool:
 
 def _placed(known: Sequence[merge.Part], finding: findings.Finding, *, key: bool = False) -> findings.Finding:
     """The finding with its position, and with numbers as written in the text."""
-    part = max(known, key=lambda item: item.depth(finding.path))  # the first of several
-    place = part.place(finding.path, key=key)
+    part = _part_with(known, finding.path)
+    place = (
+        part.word(finding.path, finding.word)
+        if isinstance(finding, findings.Pointed)
+        else part.place(finding.path, key=key)
+    )
     message, hint = finding.message, finding.hint
     if not hint and _TYPOGRAPHIC.search(message):
         hint = "the quotes are part of the text: write straight ones"
@@ -155,8 +233,8 @@ def _placed(known: Sequence[merge.Part], finding: findings.Finding, *, key: bool
         read = notation.shown(scalars.resolve(written))
         message = message.replace(f"(got {read})", f"(got {written})")
         hint = hint.replace(f'"{read}"', f'"{written}"')
-    return msgspec.structs.replace(
-        finding, message=message, hint=hint, file=place.file, line=place.line, column=place.column
+    return findings.Finding(
+        finding.rule, finding.severity, finding.path, message, hint, place.file, place.line, place.column
     )
 
 

@@ -71,6 +71,11 @@ class Text:
         return f"line {line + self.lines_before}"
 
 
+def is_blank(text: str) -> bool:
+    """Return whether a text contains only comments and separators."""
+    return _CONTENT.search(text) is None
+
+
 def texts(file: str, text: str, collector: findings.Findings, lost: Lost) -> Iterator[Text]:
     """The documents of a text, at least one; one that contains only comments is joined to the next."""
     if "\n---" not in text:

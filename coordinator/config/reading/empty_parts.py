@@ -16,10 +16,10 @@ NEEDED = frozenset(("sites", "servers", "roles", "structure"))
 """Sections without which no document is valid: one that is empty is the mistake itself."""
 
 
-def filled(document: Mapping[str, Any]) -> dict[str, Any]:
+def filled(document: Mapping[str, Any], kind: type[model.Document] = model.Document) -> dict[str, Any]:
     """The document with its empty parts."""
     needed = {name: document[name] for name in NEEDED & document.keys() if document[name] is None}
-    return {**_filled(document, model.Document), **needed}
+    return {**_filled(document, kind), **needed}
 
 
 def _filled(value: Any, kind: Any) -> Any:  # noqa: ANN401 any data, any type

@@ -44,6 +44,22 @@ class Part:
         place = positions.locate(self._text.file, self._made, path, key=key)
         return msgspec.structs.replace(place, line=place.line + self._text.lines_before)
 
+    def word(self, path: findings.Path, word: str) -> positions.Place:
+        """Return the position of a word in the value at a path, or that of the value if the word is not written there."""
+        start = self.place(path)
+        assert self._made is not None or not path
+        if not word or self._made is None:
+            return start
+        lines = self._text.text.split("\n")
+        end = positions.following(self._made, path) or (len(lines) + 1, 1)
+        first = start.line - self._text.lines_before
+        for number in range(first, min(end[0], len(lines)) + 1):
+            line = lines[number - 1][: end[1] - 1 if number == end[0] else None]
+            column = line.find(word, start.column - 1 if number == first else 0)
+            if column >= 0:
+                return positions.Place(start.file, number + self._text.lines_before, column + 1)
+        return start
+
     def depth(self, path: findings.Path) -> int:
         """How many steps of a path this text contains."""
         value: Any = self.value

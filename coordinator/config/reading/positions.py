@@ -59,6 +59,23 @@ def locate(file: str, root: Mark, path: findings.Path, *, key: bool = False) -> 
     return at_key(file, mark)
 
 
+def following(root: Mark, path: findings.Path) -> tuple[int, int] | None:
+    """Return the line and column of the first value after the one at a path, or None if it is the last."""
+    result, mark = None, root
+    for part in path:
+        below = _below(mark, part)
+        if below is None:
+            break
+        siblings = mark.below.values() if isinstance(mark.below, dict) else mark.below or ()
+        later = (place for item in siblings if (place := _start(item)) > _start(below))
+        result, mark = min(later, default=result), below
+    return result
+
+
+def _start(mark: Mark) -> tuple[int, int]:
+    return (mark.key_line, mark.key_column) if mark.key_line else (mark.line, mark.column)
+
+
 def _below(mark: Mark, part: str | int) -> Mark | None:
     if isinstance(part, str):
         return mark.below.get(part) if isinstance(mark.below, dict) else None

@@ -41,19 +41,19 @@ class Mended(msgspec.Struct, frozen=True):
     """Paths at which a value is missing that the text may have meant."""
 
 
-def fitted(value: dict[str, Any]) -> Mended:
+def fitted(value: dict[str, Any], kind: type[model.Document] = model.Document) -> Mended:
     """The document in a value, repaired where necessary."""
     lines: list[shape.Fault] = []
     lost: list[findings.Path] = []
     try:
-        return Mended(msgspec.convert(value, model.Document), lines, lost)
+        return Mended(msgspec.convert(value, kind), lines, lost)
     except msgspec.ValidationError:
-        value = empty_parts.filled(value)
+        value = empty_parts.filled(value, kind)
     for _ in range(_ROUNDS):
         try:
-            return Mended(msgspec.convert(value, model.Document), lines, lost)
+            return Mended(msgspec.convert(value, kind), lines, lost)
         except msgspec.ValidationError:
-            result = list(itertools.islice(shape.faults(value, model.Document), limits.FINDINGS))
+            result = list(itertools.islice(shape.faults(value, kind), limits.FINDINGS))
         lines += [fault for fault in result if not (fault.missing and _follows(fault, lost))]
         if len(lines) >= limits.FINDINGS:
             break

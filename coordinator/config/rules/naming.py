@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from coordinator import limits
-from coordinator.config import findings, model
+from coordinator.config import findings, model, second_schema, shape_hints
 from coordinator.config.rules import rule_input
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
@@ -19,14 +19,16 @@ _FLAT = limits.NESTING - 3  # brackets; with so few, no order of them can be nes
 
 
 def schema(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S01: the schema version is known."""
-    if judged.document.schema != model.SCHEMA:
-        collector.error(
-            "S01",
-            ("schema",),
-            f"unknown schema {judged.document.schema!r} (got {judged.document.schema}, have {model.SCHEMA})",
-            f"write schema: {model.SCHEMA}",
-        )
+    """S01: the schema is known and allows everything that the document uses."""
+    written = judged.document.schema
+    if written == model.SCHEMA:
+        for path in second_schema.features(judged.document):
+            collector.error(
+                "S01", path, f"`{path[-1]}` requires `schema: {model.SOURCE_SCHEMA}`", shape_hints.UPGRADE
+            )
+    elif written != model.SOURCE_SCHEMA:
+        message = f"unknown schema {written[:80]!r}: it must be {model.SCHEMA} or {model.SOURCE_SCHEMA}"
+        collector.error("S01", ("schema",), message, f"write schema: {model.SOURCE_SCHEMA}")
 
 
 def master_domain(judged: rule_input.Scope, collector: findings.Findings) -> None:

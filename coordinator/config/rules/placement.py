@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.config import core_params, findings, model
+from coordinator.config import core_params, findings, model, networks
 from coordinator.config.rules import rule_input
 
 _MIC_COUNTS = (1, 3, 5)
@@ -137,13 +137,15 @@ def orders(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 def addresses(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """S14: addresses are valid, belong to one server each, and are loopback addresses for all servers or none."""
-    owner: dict[_Address, str] = {}
+    owner: dict[tuple[str, _Address], str] = {}
+    private = networks.private_servers(judged.document)
     valid = list(_addresses(judged.document, collector))
     mixed = 0 < sum(address.is_loopback for _, address in valid) < len(valid)
     for path, address in valid:
         where = f"{path[1]} ({path[3]})"
-        if owner.setdefault(address, where) != where:
-            collector.error("S14", path, f"the address {address} belongs to {owner[address]} already")
+        key = (private.get(names.ServerName(str(path[1])), networks.ROUTED), address)
+        if owner.setdefault(key, where) != where:
+            collector.error("S14", path, f"the address {address} is already used by {owner[key]}")
         if mixed and address.is_loopback:
             hint = "loopback is for trying out, and then for every server"
             collector.error("S14", path, f"{address} is loopback and others are not", hint)

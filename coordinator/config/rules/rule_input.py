@@ -1,6 +1,6 @@
 """The input of every static rule: the document, its expansion and the known role types, each computed once."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -57,8 +57,27 @@ def written_at(
     template = scope.document.templates.get(given.like or "")
     own = _has(getattr(given, field), below)
     if not own and template is not None and _has(getattr(template, field, None), below):
-        return ("templates", given.like or "", field, *below)
+        path = findings.SharedPath(("templates", given.like or "", field, *below))
+        path.role = placed.name
+        return path
     return ("roles", placed.name, field, *below)
+
+
+def located(
+    scope: Scope, origin: Callable[[findings.Path], findings.Path] | None, path: findings.Path
+) -> tuple[findings.Path, findings.Subject | None]:
+    """Implement `findings.Locator`. For a compiled document, `origin` maps a path back to the source."""
+    own = ("roles", path.role, *path[2:]) if isinstance(path, findings.SharedPath) else path
+    return (tuple(path) if origin is None else origin(own)), _subject(scope, own)
+
+
+def _subject(scope: Scope, path: findings.Path) -> findings.Subject | None:
+    section, name = (*map(str, path), "", "")[:2]
+    if section == "roles" and (placed := scope.expanded.roles.get(names.RoleName(name))):
+        return findings.Subject(placed.site or "", placed.server or "", name)
+    if section == "servers" and name:
+        return findings.Subject(scope.places.get(names.ServerName(name), ""), name)
+    return findings.Subject(name) if section in {"sites", "structure"} and name else None
 
 
 def _has(value: Any, below: findings.Path) -> bool:  # noqa: ANN401 plain data of any shape

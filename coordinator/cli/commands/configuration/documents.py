@@ -1,15 +1,17 @@
-"""Commands for documents: `validate`, `fmt` and `schema`, which need no server, and `upload`."""
+"""The commands `validate`, `compile`, `fmt` and `schema`, which need no server, and `upload`."""
 
 import click
 import msgspec
 
+from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import exits, options, session, sources
 from coordinator.cli.http import api_client
 from coordinator.cli.output import document_text, findings, printing
+from coordinator.config import equivalence, model, reading
 from coordinator.config import findings as faults
-from coordinator.config import reading
 from coordinator.config import schema as schemas
+from coordinator.config.compiler import upgrade
 
 FILES = click.argument("files", nargs=-1, required=True, metavar="FILES...")
 
@@ -51,20 +53,61 @@ def _report(judged: reading.Reading) -> str:
     return f"{text}\nvalid: {counts}{warned}".lstrip("\n")
 
 
-@click.command()
+@click.command(epilog=options.examples("tiercast fmt system/", "tiercast fmt --upgrade old.yaml > new.yaml"))
+@FILES
+@click.option(
+    "--upgrade",
+    "upgrading",
+    is_flag=True,
+    help="Convert the document to tiercast/2 without changing its meaning.",
+)
+@printing.output("yaml", "json")
+def fmt(files: tuple[str, ...], upgrading: bool, form: str) -> int:
+    """Print a document with its keys in the standard order. Several files are joined, and comments are not kept."""
+    console = session.current()
+    traced = reading.traced(sources.read(files), console.catalogue() if upgrading else None)
+    if not traced.reading.valid or traced.written is None:
+        raise findings.InvalidError(traced.reading.findings, traced.reading.texts)
+    document = _upgraded(traced.written) if upgrading and traced.compiled is None else traced.written
+    console.raw(_formatted(document, form))
+    if any("#" in text for text in traced.reading.texts.values()):
+        console.message("note: comments are not kept")
+    return exits.Exit.OK
+
+
+def _upgraded(document: model.Document) -> model.Document:
+    """Convert a `tiercast/1` document, and check that the result means the same. Raises `RefusedError`."""
+    result = upgrade.upgraded(document)
+    compiled = reading.read([reading.Source("upgraded", msgspec.json.encode(result))]).document
+    if compiled is None or not equivalence.same_system(document, compiled):
+        raise errors.RefusedError(
+            "the document cannot be converted automatically without changing its meaning",
+            hint="set `schema: tiercast/2` yourself, then check the result with `tiercast plan NEW --offline OLD`",
+        )
+    return result
+
+
+def _formatted(document: model.Document, form: str) -> str:
+    return document_text.yaml_text(document) if form == "yaml" else document_text.json_text(document)
+
+
+@click.command(
+    "compile", epilog=options.examples("tiercast compile chain.yaml", "tiercast compile system/ -o json")
+)
 @FILES
 @printing.output("yaml", "json")
-def fmt(files: tuple[str, ...], form: str) -> int:
-    """Print a document with its keys in the standard order, several files as one. Comments are not kept."""
-    shown = session.current()
-    read = reading.read(sources.read(files))
-    if read.document is None:
-        raise findings.InvalidError(read.findings, read.texts)
-    shown.raw(
-        document_text.yaml_text(read.document) if form == "yaml" else document_text.json_text(read.document)
-    )
-    if any("#" in text for text in read.texts.values()):
-        shown.message("note: comments are not kept")
+def compile_(files: tuple[str, ...], form: str) -> int:
+    """Print the flat document that the servers receive, with site templates and variables expanded.
+
+    The command validates the document first and does not contact a server.
+    """
+    console = session.current()
+    result = reading.check(sources.read(files), console.catalogue())
+    if result.document is None or not result.valid:
+        raise findings.InvalidError(result.findings, result.texts)
+    console.raw(_formatted(result.document, form))
+    if result.findings:
+        console.message(findings.lines(result.findings, result.texts))
     return exits.Exit.OK
 
 

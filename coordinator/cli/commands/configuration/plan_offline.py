@@ -8,7 +8,7 @@ import msgspec
 from coordinator.apitypes import listed_steps
 from coordinator.cli import session, sources
 from coordinator.cli.output import findings, plan_text, printing
-from coordinator.config import addresses, model, reading
+from coordinator.config import equivalence, model, reading
 from coordinator.config.changes import excerpt, rendering, transition
 from coordinator.config.migration import offline
 from coordinator.config.migration import rendering as way_rendering
@@ -25,7 +25,8 @@ def show(
     """
     known, (base, source) = shown.catalogue(), documents
     old = _document(reading.read(sources.read(tuple(base))))
-    new = addresses.kept(old, _document(reading.check(sources.read(tuple(source)), known)))
+    target = reading.check(sources.read(tuple(source)), known)
+    new = equivalence.kept(old, _document(target), target.texts.values())
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
     made = transition.plan([transition.Live(None, old)], new, known, today=today)
     way = offline.way(old, new, known, today) if made.verdict == "refused" else None

@@ -71,7 +71,7 @@ BREAKING: list[tuple[str, str, Change]] = [
         "overrides.D4.author",
         put("overrides.D4", {"reason": "r", "author": " ", "expires": "2026-12-01"}),
     ),
-    ("S01", "schema", put("schema", "tiercast/2")),
+    ("S01", "schema", put("schema", "tiercast/9")),
     ("S02", "general.master_domain", put("general.master_domain", "acne")),
     ("S03", "roles.1web", role("1web", "north.n1", **web())),
     ("S03", "roles.we b", role("we b", "north.n1", **web())),

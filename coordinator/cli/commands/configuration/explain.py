@@ -1,0 +1,68 @@
+"""The command `explain`: the final values of a role and the lines of the source that they come from."""
+
+from collections.abc import Iterator, Sequence
+
+import click
+import msgspec
+
+from coordinator.apitypes import base
+from coordinator.cli import exits, options, session, sources
+from coordinator.cli.http import api_client
+from coordinator.cli.output import findings, printing
+from coordinator.config import notation, reading
+from coordinator.config.changes import text_rendering
+from coordinator.config.reading import explanation
+from coordinator.support import redaction
+
+_COMMENT_COLUMN = 52
+
+
+@click.command(
+    epilog=options.examples("tiercast explain b002-shop1", "tiercast explain b002-shop1 chain.yaml")
+)
+@click.argument("role")
+@click.argument("files", nargs=-1, metavar="[FILES]...")
+@options.system
+@printing.output("table", "json", "yaml")
+def explain(role: str, files: tuple[str, ...], form: str) -> int:
+    """Show every final value of a role, with the file and line that it comes from.
+
+    Without FILES, the command explains the role in the active revision. Placeholders that the server fills in, such as
+    {files} and {address}, are shown as written.
+    """
+    console = session.current()
+    traced = reading.traced(sources.read(files) if files else _active_files(console))
+    if traced.reading.document is None:
+        raise findings.InvalidError(traced.reading.findings, traced.reading.texts)
+    result = explanation.of_role(traced, role)
+    structured = printing.structured(form, msgspec.json.encode(result))
+    console.say("\n".join(_lines(result)) if structured is None else structured)
+    return exits.Exit.OK
+
+
+def _active_files(console: session.Session) -> list[reading.Source]:
+    response = console.client().call(api_client.Ask(path=f"{api_client.CFG}/revisions/active/document"))
+    return [reading.Source(file.name, file.text.encode()) for file in response.as_(base.Shown).files]
+
+
+def _lines(result: explanation.Explanation) -> Iterator[str]:
+    yield from _section(f"role {result.role}", result.values)
+    yield from _section("variables", result.variables)
+    yield from _section("references", result.references)
+
+
+def _section(heading: str, values: Sequence[explanation.Value]) -> Iterator[str]:
+    if values:
+        yield heading
+    for item in values:
+        multiline = isinstance(item.value, str) and "\n" in item.value
+        line = redaction.masked(f"  {item.name}: {'|' if multiline else _flow(item.value)}")
+        yield text_rendering.visible(f"{line.ljust(_COMMENT_COLUMN)}  # {item.file}:{item.line}")
+        for text in item.value.removesuffix("\n").split("\n") if multiline else ():
+            yield f"    {text_rendering.visible(redaction.masked(text))}"
+
+
+def _flow(value: object) -> str:
+    if isinstance(value, list):
+        return f"[{', '.join(map(_flow, value))}]"
+    return notation.flow(value) if isinstance(value, str) else msgspec.json.encode(value).decode()

@@ -1,0 +1,296 @@
+"""Renders the files of a role that are written as Jinja templates.
+
+The address of a role is rendered as a reference such as `{address:b001-pg}`, not as an IP address. The server resolves
+the reference, so the file follows the active instance of a standby group and a role that moves.
+"""
+
+import functools
+import re
+import traceback
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import jinja2
+import msgspec
+
+from coordinator import names
+from coordinator.config import findings, references
+from coordinator.config.compiler import layout, parameters, placeholders, sandbox, values
+
+_UNDEFINED = re.compile(r"'(\w+)' is undefined|has no attribute '(\w+)'|attribute '(\w+)' of .* is unsafe")
+_NO_FILTER = re.compile(r"No (filter|test) named '(\w+)'")
+_NAMES = ("site", "server", "role", "vars", "roles")
+
+
+class _Site(sandbox.Value):
+    def __init__(self, context: values.Context, site: layout.Site) -> None:
+        self._context, self._site = context, site
+        self.name, self.labels = site.name, dict(sorted(site.labels.items()))
+
+    @property
+    def servers(self) -> "list[_Server]":
+        servers = sorted(self._site.servers.values(), key=lambda server: server.name)
+        sandbox.METER.get().spend(len(servers))
+        return [_Server(self._context, server) for server in servers]
+
+    @property
+    def roles(self) -> "list[_Role]":
+        return _running(
+            self._context, (role for server in self._site.servers.values() for role in server.roles)
+        )
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Site) and other.name == self.name
+
+    def __hash__(self) -> int:
+        return hash(self.name)
+
+
+class _Server(sandbox.Value):
+    def __init__(self, context: values.Context, server: layout.Server) -> None:
+        self._context, self._server = context, server
+        self.name = server.name
+
+    @property
+    def labels(self) -> Mapping[str, str]:
+        return dict(sorted(self._server.settings.labels.items()))
+
+    @property
+    def roles(self) -> "list[_Role]":
+        return _running(self._context, self._server.roles)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Server) and other.name == self.name
+
+    def __hash__(self) -> int:
+        return hash(self.name)
+
+
+class _Role(sandbox.Value):
+    def __init__(self, context: values.Context, role: layout.Role) -> None:
+        self._context, self._role = context, role
+        self.name, self.short_name = role.name, role.definition.key
+
+    @property
+    def like(self) -> str | None:
+        like: str | None = self._role.definition.field("like")
+        return like
+
+    @property
+    def type(self) -> str | None:
+        return _field(self._context, self._role, "type")  # type: ignore[return-value]  # the type of this field
+
+    @property
+    def address(self) -> str:
+        return "{address}" if self._role is self._context.role else f"{{address:{self.name}}}"
+
+    @property
+    def port(self) -> str | int | None:
+        if self._role is not self._context.role:
+            return f"{{port:{self.name}}}"
+        probes = {key: self._context.params.get(key) for key in references.PROBES}
+        declared = {
+            key: {k: v for k, v in probe.items() if k != "exec"}
+            for key, probe in probes.items()
+            if isinstance(probe, dict)
+        }
+        return references.port(
+            names.RoleTypeName(self.type or ""),
+            self._context.value(declared, placeholders.Filler.COMPILER, typed=True),
+        )
+
+    @property
+    def server(self) -> _Server | None:
+        return None if self._role.server is None else _Server(self._context, self._role.server)
+
+    @property
+    def site(self) -> _Site | None:
+        return None if self._role.site is None else _Site(self._context, self._role.site)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Role) and other.name == self.name
+
+    def __hash__(self) -> int:
+        return hash(self.name)
+
+
+class _Variables(sandbox.Value):
+    name = "vars"
+
+    def __init__(self, context: values.Context) -> None:
+        self._context = context
+
+    def __getitem__(self, name: str) -> object:
+        value = self._context.variable(name, placeholders.Filler.SERVER)
+        if value is msgspec.UNSET or value is None:
+            raise KeyError(name)
+        return _sorted(value)
+
+    def __contains__(self, name: str) -> bool:
+        return self._context.variable(name, placeholders.Filler.SERVER) not in (msgspec.UNSET, None)
+
+    __iter__ = None
+
+
+def _sorted(value: object) -> object:
+    """Sort maps, because the order of keys in a document has no meaning."""
+    sandbox.METER.get().spend(1)
+    if isinstance(value, dict):
+        return {key: _sorted(value[key]) for key in sorted(value)}
+    return [_sorted(item) for item in value] if isinstance(value, list) else value
+
+
+def _field(context: values.Context, role: layout.Role, name: str) -> object:
+    """Return a field of a role or of its template."""
+    value = role.definition.field(name)
+    template = context.shared.document.templates.get(role.definition.field("like") or "")
+    return getattr(template, name, None) if value is None else value
+
+
+def _running(context: values.Context, roles: Iterable[layout.Role]) -> list[_Role]:
+    ordered = sorted(roles, key=lambda role: role.name)
+    sandbox.METER.get().spend(len(ordered))
+    return [
+        _Role(context, role)
+        for role in ordered
+        if role.server and _field(context, role, "enabled") is not False
+    ]
+
+
+def _roles(context: values.Context, like: str | None = None, **criteria: Any) -> list[_Role]:  # noqa: ANN401 values of a template
+    """Implement `roles(like=..., type=..., site=...)`."""
+    shared, own_site = context.shared, context.role.site
+    if unknown := criteria.keys() - {"type", "site"}:
+        raise jinja2.TemplateRuntimeError(f"roles() accepts like, type and site, but not {min(unknown)}")
+    if like is not None and like not in shared.document.templates:
+        hint = findings.near(str(like), shared.document.templates)
+        raise jinja2.TemplateRuntimeError(f"there is no template named {like!r}{hint and f'; {hint}'}")
+    site_name = str(criteria.get("site", own_site.name if own_site else "*"))
+    candidates: Iterable[layout.Role] = shared.layout.roles.values()
+    if site_name != "*":
+        if site_name not in shared.layout.sites:
+            raise jinja2.TemplateRuntimeError(f"there is no site named {site_name!r}")
+        candidates = [
+            role for server in shared.layout.sites[site_name].servers.values() for role in server.roles
+        ]
+    kind = criteria.get("type")
+    return [
+        role
+        for role in _running(context, candidates)
+        if like in {None, role.like} and kind in {None, role.type}
+    ]
+
+
+@functools.lru_cache(256)
+def _compiled(text: str) -> tuple[jinja2.Template, frozenset[str]]:
+    """Return the template and the words in it, which may be names of variables."""
+    return sandbox.compiled(text), frozenset(
+        re.findall(r"\w+", " ".join(re.findall(r"(?s)\{[{%].*?[%}]\}", text)))
+    )
+
+
+def rendered(context: values.Context, leaf: parameters.Leaf) -> str:
+    """Render a file for one role and fill in its placeholders. Raises `LimitError`."""
+    text, shared, meter = str(leaf.value), context.shared, sandbox.Meter()
+    if context.role.server is None or context.quiet:
+        return text
+    try:
+        template, words = _compiled(text)
+        result = sandbox.rendered(template, _names(context, words, meter), meter)
+    except sandbox.ExceededError as error:
+        raise layout.LimitError(context.path(), str(error), "simplify the template") from None
+    except (
+        jinja2.TemplateError,
+        ArithmeticError,
+        TypeError,
+        ValueError,
+        LookupError,
+        AttributeError,
+    ) as error:
+        _report(context, text, error)
+        result = ""
+    shared.template_steps += meter.steps
+    if shared.template_steps > sandbox.STEPS_PER_DOCUMENT:
+        message = f"the file templates together do too much work (limit {sandbox.STEPS_PER_DOCUMENT:,} steps)"
+        raise layout.LimitError(context.path(), message, "simplify the templates that many roles use")
+    result = shared.intern(result, context.path)
+    if leaf.filler is placeholders.Filler.SERVER:
+        return values.as_text(context.text(result, leaf.filler))
+    if next(references.found(result), None):
+        context.error("", "a file with `placeholders: false` cannot contain the address or port of a role")
+    return result
+
+
+def _names(context: values.Context, words: frozenset[str], meter: sandbox.Meter) -> dict[str, object]:
+    role, variables = _Role(context, context.role), _Variables(context)
+    token = sandbox.METER.set(meter)
+    try:
+        direct = {word: variables[word] for word in words if word in variables}
+    finally:
+        sandbox.METER.reset(token)
+    function = sandbox.Function(functools.partial(_roles, context))
+    return {
+        **direct,
+        "site": role.site,
+        "server": role.server,
+        "role": role,
+        "vars": variables,
+        "roles": function,
+    }
+
+
+def _report(context: values.Context, text: str, error: Exception) -> None:
+    """Report a failure at the word or line of the template that has caused it."""
+    frames = [
+        frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename == sandbox.FILE_NAME
+    ]
+    number = (
+        error.lineno
+        if isinstance(error, jinja2.TemplateSyntaxError)
+        else (frames[-1].lineno if frames else 1)
+    )
+    lines = text.split("\n")
+    line = lines[min(number or 1, len(lines)) - 1].strip()
+    reason = (error.message or "") if isinstance(error, jinja2.TemplateError) else ""
+    if undefined := _UNDEFINED.search(reason):
+        name = undefined[1] or undefined[2] or undefined[3]
+        known = (
+            *_NAMES,
+            *context.variable_names(),
+            "name",
+            "address",
+            "port",
+            "labels",
+            "servers",
+            "like",
+            "type",
+        )
+        hint = context.shared.collector.near(
+            name, [other for other in known if other != name], "define it under `variables`"
+        )
+        context.error(
+            line[max(line.find(name), 0) :], f"the file template uses {name!r}, which is not defined", hint
+        )
+    elif missing := _NO_FILTER.search(reason):
+        hint = findings.near(missing[2], sandbox.FILTERS, f"the filters are {', '.join(sandbox.FILTERS)}")
+        context.error(
+            missing[2],
+            f"the file template uses the unknown {missing[1]} {missing[2]!r}",
+            hint if missing[1] == "filter" else "",
+        )
+    elif isinstance(error, jinja2.TemplateSyntaxError):
+        context.error(line, f"line {number} of the file template has a syntax error: {reason.rstrip('.')}")
+    else:
+        reason = reason or (
+            "it divides by zero"
+            if isinstance(error, ZeroDivisionError)
+            else "a value has the wrong type for its use"
+        )
+        hint = (
+            ""
+            if isinstance(error, jinja2.TemplateError)
+            else "convert values with the filters `int` and `string`"
+        )
+        context.error(
+            line, f"line {number} of the file template cannot be evaluated: {reason.rstrip('.')}", hint
+        )

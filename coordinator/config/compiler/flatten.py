@@ -1,0 +1,346 @@
+"""Builds the flat document from a source document.
+
+Roles keep their `like`. If most roles of a template get the same value for a parameter, the value stays in the
+template, so that a large file is stored and validated once; the other roles override it.
+"""
+
+import collections
+import functools
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+import msgspec
+
+from coordinator import limits, names
+from coordinator import role as role_api
+from coordinator.config import core_params, expansion, findings, model, networks, second_schema
+from coordinator.config.compiler import layout, origins, parameters, placeholders, source, values
+
+Path = findings.Path
+_Origins = origins.Origins  # from Python 3.14 on, a field hides the module of its name
+_ROLE_FIELDS = tuple(name for name in model.Role.__struct_fields__ if name != "params")
+_NO_TEMPLATE = model.Template(type=names.RoleTypeName(""))
+
+
+class Compiled(msgspec.Struct, frozen=True):
+    """A flat document, and the way back from its parts to the source."""
+
+    document: model.Document
+    origins: _Origins
+    variables: Callable[[str], Mapping[str, tuple[Any, Path]]]
+    """Returns the variables that a role uses, each with its value and the place of its definition."""
+
+
+def compiled(
+    document: source.SourceDocument,
+    collector: findings.Findings,
+    catalogue: role_api.Catalogue,
+) -> Compiled | None:
+    """Compile a document and report its errors. Return None if the errors leave nothing that could be validated."""
+    try:
+        generated = layout.of(document, collector)
+        if findings.invalid(collector.result()):
+            return None
+        return _Flattener(values.Shared(document, generated, collector), catalogue).compiled()
+    except layout.LimitError as error:
+        collector.add(error.finding)
+        return None
+
+
+class _Shape(msgspec.Struct, eq=False):
+    """Everything that the roles of one definition have in common."""
+
+    role: model.Role
+    """With the role's own parameters, not yet filled in."""
+    kind: str
+    params: parameters.Params
+    """Merged over the template's."""
+    leaves: tuple[parameters.Leaf, ...]
+    group: str | None
+    enabled: bool
+    size: int
+
+
+class _Filled(msgspec.Struct, gc=False):
+    """One role with the values of its leaves."""
+
+    role: layout.Role
+    shape: _Shape
+    values: list[Any]
+    group: str | None
+
+
+def _hashable(value: object) -> object:
+    if isinstance(value, str):
+        return value
+    if isinstance(value, list) and all(type(item) is str for item in value):
+        return tuple(value)
+    return msgspec.json.encode(value, order="sorted")
+
+
+class _Flattener:
+    """Compiles one document."""
+
+    def __init__(self, shared: values.Shared, catalogue: role_api.Catalogue) -> None:
+        self._shared = shared
+        self._catalogue = catalogue
+        self._source = shared.document
+        self._templates = {
+            name: msgspec.structs.replace(template, params=parameters.with_file_templates(template.params))
+            for name, template in self._source.templates.items()
+        }
+        self._origins = origins.Origins(self._source, shared.layout)
+        self._shapes: dict[layout.Definition, _Shape] = {}
+        self._implied = dict(self._implied_templates())
+        self._common: dict[tuple[str | None, parameters.Keys], Any] = {}
+        self._size = 0
+
+    def compiled(self) -> Compiled:
+        generated = self._shared.layout
+        filled = [self._filled(role) for role in generated.roles.values()]
+        templates = self._flat_templates(filled)
+        sections = {name: getattr(self._source, name) for name in model.Document.__struct_fields__}
+        sections |= {
+            "templates": templates,
+            "sites": {name: self._site(site) for name, site in generated.sites.items()},
+            "servers": {name: self._server(server) for name, server in generated.servers.items()},
+            "roles": {item.role.name: self._flat_role(item, templates) for item in filled},
+            "structure": self._structure(),
+        }
+        document = model.Document(**sections)
+        schema = model.SOURCE_SCHEMA if any(second_schema.features(document)) else model.SCHEMA
+        return Compiled(msgspec.structs.replace(document, schema=schema), self._origins, self._variables)
+
+    def _implied_templates(self) -> Iterator[tuple[Path, str]]:
+        """Create a role template for each repeated role that has parameters and no `like`."""
+        used = {role.definition for role in self._shared.layout.roles.values()}
+        bases = {d.layers[-1][0]: d.layers[-1][1] for d in used if d.field("like") is None}
+        for path in sorted(bases):
+            role = bases[path]
+            if role.params and role.type and (path[0] == "site_templates" or role.run_on is not None):
+                name, number = str(path[-1]), 1
+                while name in self._templates:
+                    number += 1
+                    name = f"{path[-1]}-{number}"
+                self._templates[name] = model.Template(
+                    role.type, params=parameters.with_file_templates(role.params)
+                )
+                self._origins.templates[name] = path
+                yield path, name
+
+    def _shape(self, definition: layout.Definition) -> _Shape:
+        fields = {name: definition.field(name) for name in _ROLE_FIELDS}
+        layers = definition.layers
+        if fields["like"] is None and layers[-1][0] in self._implied:
+            fields["like"], layers = self._implied[layers[-1][0]], layers[:-1]
+        own: parameters.Params = {}
+        for _path, layer in reversed(layers):
+            own = parameters.layered(own, parameters.with_file_templates(layer.params))
+        template = self._templates.get(fields["like"] or "", _NO_TEMPLATE)
+        if len(layers) > 1:
+            own = _without_spent_removals(own, template.params)
+        kind = fields["type"] or template.type
+        shape = _Shape(
+            model.Role(**fields, params=own),
+            kind,
+            expansion.merged(template.params, own),
+            self._shared.scanner.leaves(kind, template.params, own),
+            template.group if fields["group"] is None else fields["group"],
+            (template.enabled if fields["enabled"] is None else fields["enabled"]) is not False,
+            sum(_size(value) for _keys, value in parameters.walk(own)),
+        )
+        self._check_selection(definition, shape)
+        return shape
+
+    def _check_selection(self, definition: layout.Definition, shape: _Shape) -> None:
+        run_on = definition.field("run_on")
+        follows_labels = isinstance(run_on, source.Selection) and run_on != source.Selection()
+        if follows_labels and shape.enabled and self._is_stateful(shape):
+            self._shared.collector.error(
+                "S05",
+                definition.path("run_on"),
+                f"the role {definition.key} is stateful, so labels must not select its servers: "
+                "a changed label would move the role without its data",
+                "place the role in `structure`",
+            )
+
+    def _is_stateful(self, shape: _Shape) -> bool:
+        if shape.kind in core_params.STATEFUL or shape.kind == core_params.MIC:
+            return True
+        known = self._catalogue.get(names.RoleTypeName(shape.kind))
+        try:
+            if known is not None:
+                return known.stateful(known.read(shape.params))
+        except msgspec.ValidationError:
+            pass  # a parameter is still a placeholder, or is reported by the static rules
+        return bool(shape.params.get("stateful")) or "standby" in shape.params
+
+    def _filled(self, role: layout.Role) -> _Filled:
+        shape = self._shapes.get(role.definition)
+        if shape is None:
+            shape = self._shapes[role.definition] = self._shape(role.definition)
+        if not shape.leaves and shape.group is None:
+            return _Filled(role, shape, [], None)
+        context = self._context(role, shape)
+        return _Filled(
+            role,
+            shape,
+            [self._leaf(context, shape, leaf) for leaf in shape.leaves],
+            self._group(context, shape),
+        )
+
+    def _context(self, role: layout.Role, shape: _Shape) -> values.Context:
+        return values.Context(self._shared, role, shape.params, quiet=not shape.enabled)
+
+    def _leaf(self, context: values.Context, shape: _Shape, leaf: parameters.Leaf) -> Any:  # noqa: ANN401 plain data
+        context.path = functools.partial(self._origins.of_role, context.role, ("params", *leaf.keys))
+        context.is_rendered = isinstance(leaf.value, parameters.FileTemplate)
+        if context.is_rendered:
+            from coordinator.config.compiler import file_templates  # noqa: PLC0415 Jinja takes 30 ms to import
+
+            return file_templates.rendered(context, leaf)
+        typed = leaf.filler is placeholders.Filler.COMPILER or (
+            len(leaf.keys) == 1 and isinstance(leaf.value, str)
+        )
+        value = context.value(leaf.value, leaf.filler, typed=typed)
+        return context.full_names(leaf.keys[0], value) if shape.kind in parameters.PROGRAM_TYPES else value
+
+    def _group(self, context: values.Context, shape: _Shape) -> str | None:
+        """Return the role's group if it differs from the written one.
+
+        A standby group spans the whole system, so each site needs its own name for a group of its roles.
+        """
+        role, group = context.role, shape.group
+        if group is not None and "{" in group:
+            context.path = functools.partial(self._origins.of_role, role, ("group",))
+            return values.as_text(context.text(group, placeholders.Filler.COMPILER))
+        if group is not None and role.of_site and role.site is not None and "standby" in shape.params:
+            pattern = role.site.blueprint.pattern("role", layout.ROLE_PATTERN)[0]
+            return layout.named(
+                pattern if "{site}" in pattern else layout.ROLE_PATTERN, site=role.site.name, role=group
+            )
+        return None
+
+    def _variables(self, name: str) -> Mapping[str, tuple[Any, Path]]:
+        role = self._shared.layout.roles[name]
+        shape = self._shapes[role.definition]
+        context = self._context(role, shape)
+        for leaf in shape.leaves:
+            self._leaf(context, shape, leaf)
+        return {
+            variable: (context.variable(variable, placeholders.Filler.SERVER), path)
+            for variable, path in sorted(context.used.items())
+        }
+
+    def _flat_templates(self, filled: list[_Filled]) -> dict[str, model.Template]:
+        """Put into each template the values that more than half of its roles have."""
+        votes: dict[tuple[str | None, parameters.Keys], list[Any]] = collections.defaultdict(list)
+        for item in filled:
+            for leaf, value in zip(item.shape.leaves, item.values, strict=True):
+                if leaf.inherited:
+                    votes[item.shape.role.like, leaf.keys].append(value)
+        for key, candidates in votes.items():
+            hashed = [_hashable(value) for value in candidates]
+            winner, count = collections.Counter(hashed).most_common(1)[0]
+            self._common[key] = (
+                candidates[hashed.index(winner)] if 2 * count > len(candidates) else msgspec.UNSET
+            )
+        by_template: dict[str | None, list[tuple[parameters.Keys, Any]]] = collections.defaultdict(list)
+        for (like, keys), value in self._common.items():
+            by_template[like].append((keys, value))
+        return {
+            name: _flat_template(template, by_template[name]) for name, template in self._templates.items()
+        }
+
+    def _flat_role(self, item: _Filled, templates: Mapping[str, model.Template]) -> model.Role:
+        shape, role = item.shape, item.shape.role
+        params, size = role.params, shape.size
+        for leaf, value in zip(shape.leaves, item.values, strict=True):
+            if not leaf.inherited or _differs(self._common[role.like, leaf.keys], value):
+                params = parameters.assigned(params, leaf.keys, value)
+                size += _size(value) - (0 if leaf.inherited else _size(leaf.value))
+        self._size += size
+        if self._size > limits.DOCUMENT_BYTES:
+            raise values.too_large(item.role.definition.layers[-1][0])
+        if (
+            role.params
+            and role.like
+            and role.like in templates
+            and templates[role.like] is not self._templates[role.like]
+        ):
+            params = _without_spent_removals(params, templates[role.like].params)
+        if params is role.params and item.group is None:
+            return role
+        return msgspec.structs.replace(role, params=params, group=item.group or role.group)
+
+    def _site(self, site: layout.Site) -> model.Site:
+        blueprint = site.blueprint
+        private = {networks.LABEL: networks.PRIVATE} if blueprint.field("network") == networks.PRIVATE else {}
+        return model.Site(
+            type=blueprint.field("type"),
+            domains=blueprint.field("domains") or (),
+            description=blueprint.field("description") or "",
+            labels=site.labels | private,
+            former=self._source.sites[names.SiteName(site.name)].former,
+        )
+
+    def _server(self, server: layout.Server) -> model.Server:
+        fields = {name: getattr(server.settings, name) for name in model.Server.__struct_fields__}
+        if any("{" in address for address in server.settings.interfaces.values()):
+            no_role = layout.Role("", layout.Definition("", ()), server.site, server)
+            context = values.Context(self._shared, no_role, {})
+            context.path = functools.partial(self._origins.of_server, server, ("interfaces",))
+            fields["interfaces"] = context.value(server.settings.interfaces, placeholders.Filler.COMPILER)
+        return model.Server(**fields)
+
+    def _structure(self) -> dict[str, dict[str, tuple[str, ...]]]:
+        """Add the generated places to the top-level `structure`, which stays as written for the static rules."""
+        result: dict[str, dict[str, tuple[str, ...]]] = {
+            site: dict(servers.items()) for site, servers in self._source.structure.items()
+        }
+        for server in self._shared.layout.servers.values():
+            if server.site is not None:
+                servers = result.setdefault(server.site.name, {})
+                generated = sorted(role.name for role in server.roles if role.placed_at[0] != "structure")
+                servers[server.name] = (*servers.get(server.name, ()), *generated)
+        return result
+
+
+def _differs(common: object, value: object) -> bool:
+    return type(common) is not type(value) or common != value
+
+
+def _flat_template(template: model.Template, common: list[tuple[parameters.Keys, Any]]) -> model.Template:
+    params = template.params
+    unused = [
+        (keys, msgspec.UNSET)
+        for keys, value in parameters.walk(params)
+        if isinstance(value, parameters.FileTemplate)
+    ]
+    for keys, value in (*unused, *common):
+        params = parameters.assigned(params, keys, value)
+    group = None if template.group is not None and "{" in template.group else template.group
+    if params is template.params and group == template.group:
+        return template
+    return msgspec.structs.replace(template, params=params, group=group)
+
+
+def _without_spent_removals(own: parameters.Params, template: object) -> parameters.Params:
+    """Drop each `null` for which the template has no key left to remove."""
+    below = template if isinstance(template, dict) else {}
+    return {
+        key: _without_spent_removals(value, below.get(key)) if isinstance(value, dict) else value
+        for key, value in own.items()
+        if value is not None or key in below
+    }
+
+
+def _size(value: object) -> int:
+    """Return a lower bound of the bytes that a value takes in the flat document."""
+    if isinstance(value, str):
+        return len(value) + 2
+    if isinstance(value, list):
+        return sum(map(_size, value)) + 2
+    if isinstance(value, dict):
+        return sum(len(key) + _size(item) for key, item in value.items()) + 2
+    return 1

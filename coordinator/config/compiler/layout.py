@@ -1,0 +1,469 @@
+"""Generates the sites, servers and roles of a source document, with their names and places.
+
+Parameters are only merged here; `values` fills them in. The number of servers and roles is checked against the limits
+before they are generated.
+"""
+
+import collections
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from coordinator import limits
+from coordinator.config import findings
+from coordinator.config.compiler import source
+from coordinator.support import wording
+
+SERVER_PATTERN = "{site}-{server}"
+ROLE_PATTERN = "{site}-{role}"
+SELECTED_PATTERN = "{server}-{role}"
+INTERFACE = "lan"
+_WORD = re.compile(r"\{([^{}]*)\}")
+
+Path = findings.Path
+Scopes = tuple[tuple[Path, source.Variables], ...]
+"""Variables with the path of the map that defines them, nearest first."""
+
+
+class Definition(msgspec.Struct, eq=False):
+    """A role as written, possibly in several layers. Many generated roles share one definition."""
+
+    key: str
+    """The name under which the role is written."""
+    layers: tuple[tuple[Path, source.SourceRole], ...]
+    """The nearest layer comes first."""
+
+    def field(self, name: str) -> Any:  # noqa: ANN401 any field of a role
+        """Return a field from the nearest layer that sets it."""
+        for _path, layer in self.layers:
+            if (value := getattr(layer, name)) is not None:
+                return value
+        return None
+
+    def path(self, name: str) -> Path:
+        """Return the path at which a field is set, or the path of the role if no layer sets the field."""
+        paths = ((*path, name) for path, layer in self.layers if getattr(layer, name) is not None)
+        return next(paths, self.layers[0][0])
+
+
+class Blueprint(msgspec.Struct, frozen=True, eq=False):
+    """A site or site template together with everything that it inherits."""
+
+    layers: tuple[tuple[Path, source.SiteTemplate], ...] = ()
+    """The nearest layer comes first."""
+    roles: Mapping[str, Definition] = {}
+    places: Mapping[str, tuple[str, Path]] = {}
+    """For each role, the short name of its server and the path at which it is placed."""
+
+    def field(self, name: str) -> Any:  # noqa: ANN401 any field of a site
+        """Return a field from the nearest layer that sets it."""
+        values = (getattr(layer, name) for _path, layer in self.layers)
+        return next((value for value in values if value is not None), None)
+
+    def pattern(self, kind: str, default: str) -> tuple[str, Path]:
+        """Return the naming pattern for `server` or `role`, and its path."""
+        for path, layer in self.layers:
+            if (pattern := getattr(layer.names, kind)) is not None:
+                return pattern, (*path, "names", kind)
+        return default, ()
+
+
+class Site(msgspec.Struct, eq=False):
+    """A site with its generated servers and roles."""
+
+    name: str
+    blueprint: Blueprint
+    labels: dict[str, str]
+    scopes: Scopes
+    servers: "dict[str, Server]" = {}
+    """By short name; a server of the top-level section is listed under its full name."""
+    roles: "dict[str, Role]" = {}
+    """The roles that the site defines without `run_on`, by short name."""
+
+
+class Server(msgspec.Struct, eq=False):
+    """A server with its merged settings and its roles."""
+
+    name: str
+    settings: source.SourceServer
+    paths: tuple[Path, ...]
+    """The places in the source that define the server, nearest first."""
+    scopes: Scopes
+    site: Site | None = None
+    roles: "list[Role]" = []
+    selected: "dict[str, Role]" = {}
+    """The copies of roles with `run_on`, by the name under which they are written."""
+
+
+class Role(msgspec.Struct, eq=False):
+    """One role of the flat document."""
+
+    name: str
+    definition: Definition
+    site: Site | None = None
+    server: Server | None = None
+    placed_at: Path = ()
+    """The place in the source that puts the role on its server."""
+    of_site: bool = False
+    """Whether a site or site template defines the role."""
+
+
+class Layout(msgspec.Struct, frozen=True):
+    """Everything that a source document generates, by full name."""
+
+    sites: dict[str, Site] = {}
+    servers: dict[str, Server] = {}
+    roles: dict[str, Role] = {}
+
+
+class LimitError(Exception):
+    """The document expands beyond a limit, so compilation stops."""
+
+    def __init__(self, path: Path, message: str, hint: str = "") -> None:
+        super().__init__(message)
+        self.finding = findings.Finding("S19", "error", path, message, hint)
+
+
+def of(document: source.SourceDocument, collector: findings.Findings) -> Layout:
+    """Generate the layout and report its errors. Raises `LimitError`."""
+    return _Builder(document, collector).build()
+
+
+def named(pattern: str, **words: str) -> str:
+    """Fill in a naming pattern. An unknown word stays in its braces."""
+    for word, value in words.items():
+        pattern = pattern.replace(f"{{{word}}}", value)
+    return pattern
+
+
+def _scopes(layers: Iterable[tuple[Path, Any]]) -> Scopes:
+    return tuple(((*path, "variables"), layer.variables) for path, layer in layers if layer.variables)
+
+
+def scopes_of(role: Role, document: source.SourceDocument) -> Scopes:
+    """Return the variables that a role sees, nearest first."""
+    return (
+        *_scopes(role.definition.layers),
+        *(role.server.scopes if role.server else ()),
+        *(role.site.scopes if role.site else ()),
+        (("variables",), document.variables),
+    )
+
+
+def _check_count(things: str, number: int, limit: int, path: Path) -> None:
+    if number > limit:
+        raise LimitError(
+            path, f"the document expands to too many {things}: at least {number:,} (limit {limit:,})"
+        )
+
+
+class _Builder:
+    """Builds the layout of one document."""
+
+    def __init__(self, document: source.SourceDocument, collector: findings.Findings) -> None:
+        self._document = document
+        self._collector = collector
+        self._layout = Layout()
+        self._blueprints: dict[str, Blueprint | None] = {}
+        self._inherited = 0
+
+    def build(self) -> Layout:
+        document = self._document
+        _check_count("sites", len(document.sites), limits.SITES, ("sites",))
+        blueprints = self._site_blueprints()
+        for server_name, settings in document.servers.items():
+            path = ("servers", server_name)
+            self._layout.servers[server_name] = Server(
+                server_name, settings, (path,), _scopes([(path, settings)])
+            )
+        definitions = [Definition(name, ((("roles", name), role),)) for name, role in document.roles.items()]
+        for definition in definitions:
+            self._top_level_role(definition)
+        for name, blueprint in blueprints.items():
+            self._site(name, blueprint)
+        self._top_level_structure()
+        for site in self._layout.sites.values():
+            self._select(site.blueprint.roles.values(), site.servers.values(), of_site=True)
+        self._select(definitions, [s for s in self._layout.servers.values() if s.site], of_site=False)
+        self._warn_of_unused_templates()
+        return self._layout
+
+    def _site_blueprints(self) -> dict[str, Blueprint]:
+        result: dict[str, Blueprint] = {}
+        roles = servers = 0
+        for name, site in self._document.sites.items():
+            blueprint = self._blueprint(("sites", name), site, ())
+            if blueprint is not None:
+                result[name] = blueprint
+                roles += len(blueprint.roles)
+                servers += len({key for _path, layer in blueprint.layers for key in layer.servers})
+                _check_count("roles", roles, limits.ROLES, ("sites", name))
+                _check_count("servers", servers, limits.SERVERS, ("sites", name))
+        return result
+
+    def _warn_of_unused_templates(self) -> None:
+        for name in sorted(self._document.site_templates.keys() - self._blueprints.keys()):
+            path = ("site_templates", name)
+            self._collector.warn("S06", path, f"no site uses the site template {name}")
+        for name in sorted(self._document.site_templates):
+            self._template(name, (), ())
+
+    def _template(self, name: str, path: Path, chain: tuple[str, ...]) -> Blueprint | None:
+        """Return the blueprint of a site template, or None after an error."""
+        templates = self._document.site_templates
+        if name not in templates:
+            hint = self._collector.near(name, templates, "add it to `site_templates`")
+            self._collector.error("S08", path, f"there is no site template named {name!r}", hint)
+            return None
+        if name in chain:
+            cycle = " -> ".join((*chain[chain.index(name) :], name))
+            self._collector.error("S08", path, f"site templates inherit from each other in a cycle: {cycle}")
+            return None
+        if name not in self._blueprints:
+            self._check_depth(len(chain), path)
+            self._blueprints[name] = self._blueprint(
+                ("site_templates", name), templates[name], (*chain, name)
+            )
+        return self._blueprints[name]
+
+    def _check_depth(self, depth: int, path: Path) -> None:
+        if depth > limits.NESTING:
+            raise LimitError(path, f"site templates inherit through too many levels (limit {limits.NESTING})")
+
+    def _blueprint(self, path: Path, layer: source.SiteTemplate, chain: tuple[str, ...]) -> Blueprint | None:
+        base = Blueprint() if layer.like is None else self._template(layer.like, (*path, "like"), chain)
+        if base is None:
+            return None
+        self._check_depth(len(base.layers), path)
+        layers = ((path, layer), *base.layers)
+        if not layer.roles and not layer.structure:
+            return Blueprint(layers, base.roles, base.places)
+        self._inherited += len(base.roles) if chain else 0
+        _check_count("roles", self._inherited, limits.ROLES, path)
+        roles = self._roles(path, layer, base)
+        places = {key: place for key, place in base.places.items() if key in roles}
+        return Blueprint(layers, roles, places | dict(self._places(path, layer, roles)))
+
+    def _roles(self, path: Path, layer: source.SiteTemplate, base: Blueprint) -> dict[str, Definition]:
+        roles = dict(base.roles)
+        for key, role in layer.roles.items():
+            inherited, role_path = roles.get(key), (*path, "roles", key)
+            if inherited is None and (role is None or (role.type is None and role.like is None)):
+                hint = self._collector.near(key, base.roles, "to add a role, give it a `type` or `like`")
+                message = f"there is no inherited role named {key!r} to change or remove"
+                self._collector.error(
+                    "S08", role_path, message if base.layers else f"the role {key} has no type", hint
+                )
+            if role is None:
+                roles.pop(key, None)
+            else:
+                roles[key] = Definition(key, ((role_path, role), *(inherited.layers if inherited else ())))
+        return roles
+
+    def _places(
+        self, path: Path, layer: source.SiteTemplate, roles: Mapping[str, Definition]
+    ) -> Iterator[tuple[str, tuple[str, Path]]]:
+        servers: dict[str, str] = {}
+        for server, keys in sorted(layer.structure.items()):
+            for index, key in enumerate(keys):
+                place = (*path, "structure", server, index)
+                if key not in roles:
+                    hint = self._collector.near(key, roles, f"add it to the `roles` of {path[1]}")
+                    self._collector.error("S05", place, f"{path[1]} has no role named {key!r}", hint)
+                elif key in servers:
+                    self._collector.error("S05", place, f"the role {key} is already on server {servers[key]}")
+                elif roles[key].field("run_on") is not None:
+                    self._both_placements(key, place)
+                else:
+                    servers[key] = server
+                    yield key, (server, place)
+
+    def _both_placements(self, key: str, path: Path) -> None:
+        message = f"the role {key} has `run_on`, so it must not be listed in `structure`"
+        self._collector.error("S05", path, message, "remove one of the two")
+
+    def _top_level_role(self, definition: Definition) -> None:
+        if definition.field("run_on") is not None:
+            return
+        if definition.field("name") is not None:
+            message = "`name` applies only to roles of a site and to roles with `run_on`"
+            self._collector.error(
+                "S03", definition.path("name"), message, "rename the key of the role instead"
+            )
+        self._layout.roles[definition.key] = Role(definition.key, definition)
+
+    def _site(self, name: str, blueprint: Blueprint) -> None:
+        labels = {
+            key: text for _path, layer in reversed(blueprint.layers) for key, text in layer.labels.items()
+        }
+        site = self._layout.sites[name] = Site(name, blueprint, labels, _scopes(blueprint.layers))
+        if blueprint.field("type") is None:
+            message, hint = (
+                "the site has no type",
+                "set `type: communication`, or use `like` with a site template",
+            )
+            self._collector.error(
+                "S00", blueprint.layers[-1][0], message, hint, subject=findings.Subject(name)
+            )
+        for key in dict.fromkeys(key for _path, layer in reversed(blueprint.layers) for key in layer.servers):
+            self._server(site, key)
+        default = blueprint.pattern("role", ROLE_PATTERN)
+        for key, definition in blueprint.roles.items():
+            if definition.field("run_on") is None:
+                own = definition.field("name")
+                pattern = default if own is None else (own, definition.path("name"))
+                role = Role(self._name(pattern, site=name, role=key), definition, site, of_site=True)
+                site.roles[key] = role
+                self._add(role)
+        self._place(site)
+
+    def _place(self, site: Site) -> None:
+        missing: dict[str, list[str]] = collections.defaultdict(list)
+        for key, (server_key, path) in site.blueprint.places.items():
+            role, server = site.roles.get(key), site.servers.get(server_key)
+            if role is not None and server is not None:
+                role.server, role.placed_at = server, path
+                server.roles.append(role)
+            elif role is not None and role.definition.field("enabled") is not False:
+                missing[server_key].append(key)
+        for server_key, keys in missing.items():
+            path = site.blueprint.places[keys[0]][1][:-1]
+            users = sum(server_key in other.servers for other in self._document.sites.values())
+            self._collector.error(
+                "S05",
+                ("sites", site.name, "servers") if users and path[0] != "sites" else path,
+                f"the site {site.name} has no server {server_key!r}, which would run {wording.listing(keys)}",
+                f"add `{server_key}: ADDRESS` to the site's `servers`, or place these roles on another server",
+                subject=findings.Subject(site.name),
+            )
+
+    def _server(self, site: Site, key: str) -> None:
+        entries = [
+            ((*path, "servers", key), layer.servers[key])
+            for path, layer in site.blueprint.layers
+            if key in layer.servers
+        ]
+        layers = [
+            (path, source.SiteServer(interfaces={INTERFACE: entry}) if isinstance(entry, str) else entry)
+            for path, entry in entries
+        ]
+        patterns = ((layer.name, (*path, "name")) for path, layer in layers if layer.name is not None)
+        pattern = next(patterns, None) or site.blueprint.pattern("server", SERVER_PATTERN)
+        name = self._name(pattern, site=site.name, server=key)
+        settings = layers[0][1] if len(layers) == 1 else _merged_server([layer for _path, layer in layers])
+        server = site.servers[key] = Server(
+            name, settings, tuple(path for path, _ in layers), _scopes(layers), site
+        )
+        other = self._layout.servers.setdefault(name, server)
+        if other is not server:
+            self._collision("server", name, (pattern[1] or server.paths[0], other.paths[0]), site)
+
+    def _name(self, pattern: tuple[str, Path], **words: str) -> str:
+        name = named(pattern[0], **words)
+        if "{" in name and (unknown := _WORD.search(name)):
+            message = f"a naming pattern cannot use {unknown[0]} here"
+            hint = f"use {' and '.join(f'{{{word}}}' for word in words)}"
+            self._collector.add(findings.Pointed("S03", "error", pattern[1], message, hint, word=unknown[0]))
+        return name
+
+    def _add(self, role: Role) -> None:
+        other = self._layout.roles.setdefault(role.name, role)
+        if other is not role:
+            self._collision(
+                "role", role.name, (role.definition.path("name"), other.definition.layers[0][0]), role.site
+            )
+
+    def _collision(self, thing: str, name: str, paths: tuple[Path, Path], site: Site | None) -> None:
+        if "{" in name:  # the pattern itself has been reported
+            return
+        self._collector.error(
+            "S03",
+            paths[0],
+            f"the generated {thing} name {name} is already used by {findings.dotted(paths[1])}",
+            "rename one of them, or choose a naming pattern that gives each a name of its own",
+            subject=findings.Subject(site.name if site else ""),
+        )
+
+    def _top_level_structure(self) -> None:
+        """Place what the top-level `structure` lists. The static rules report the names that do not exist."""
+        for site_name, servers in sorted(self._document.structure.items()):
+            site = self._layout.sites.get(site_name)
+            for server_name, listed in sorted(servers.items()):
+                server = self._layout.servers.get(server_name)
+                if site is not None and server is not None and server.site is None:
+                    server.site = site
+                    site.servers.setdefault(server_name, server)
+                for index, name in enumerate(listed):
+                    role, path = self._layout.roles.get(name), ("structure", site_name, server_name, index)
+                    if role is None and name in self._document.roles:
+                        self._both_placements(name, path)
+                    elif role is not None and role.server is None and server is not None:
+                        role.site, role.server, role.placed_at = site, server, path
+                        server.roles.append(role)
+
+    def _select(self, definitions: Iterable[Definition], servers: Iterable[Server], *, of_site: bool) -> None:
+        """Generate the copies of the roles with `run_on`. A site's own role replaces a top-level one of its name."""
+        selecting = sorted((d for d in definitions if d.field("run_on") is not None), key=lambda d: d.key)
+        if not selecting:
+            return
+        index = _LabelIndex(list(servers))
+        selections, total = [], len(self._layout.roles)
+        for definition in selecting:
+            selected = index.select(definition.field("run_on"))
+            total += len(selected)
+            _check_count("roles", total, limits.ROLES, definition.path("run_on"))
+            selections.append((definition, selected))
+            if not selected and not of_site:
+                message = f"`run_on` of the role {definition.key} selects no server"
+                self._collector.warn("S06", definition.path("run_on"), message, "check the labels")
+        for definition, selected in selections:
+            pattern = (definition.field("name") or SELECTED_PATTERN, definition.path("name"))
+            placed_at = definition.path("run_on")
+            for server in selected:
+                assert server.site is not None
+                if definition.key not in server.selected:
+                    name = self._name(pattern, site=server.site.name, server=server.name, role=definition.key)
+                    role = server.selected[definition.key] = Role(
+                        name, definition, server.site, server, placed_at, of_site
+                    )
+                    server.roles.append(role)
+                    self._add(role)
+
+
+def _merged_server(layers: Sequence[source.SiteServer]) -> source.SiteServer:
+    """Merge the layers of a server, which are given nearest first."""
+    fields: dict[str, Any] = {}
+    for layer in reversed(layers):
+        for name, value in msgspec.structs.asdict(layer).items():
+            if isinstance(value, dict):
+                fields[name] = {**fields.get(name, {}), **value}
+            elif value is not None:
+                fields[name] = value
+    return source.SiteServer(**fields)
+
+
+class _LabelIndex:
+    """Finds servers by their labels and those of their sites, without a scan of all servers for each role."""
+
+    def __init__(self, servers: Sequence[Server]) -> None:
+        self._servers = servers
+        self._by_label: dict[tuple[str, str, str], set[int]] = collections.defaultdict(set)
+        for position, server in enumerate(servers):
+            for owner, labels in (
+                ("site", server.site.labels if server.site else {}),
+                ("server", server.settings.labels),
+            ):
+                for key, value in labels.items():
+                    self._by_label[owner, key, value].add(position)
+
+    def select(self, run_on: str | source.Selection) -> Sequence[Server]:
+        if isinstance(run_on, str):
+            return self._servers
+        wanted = [("site", *label) for label in run_on.site_labels.items()]
+        wanted += [("server", *label) for label in run_on.server_labels.items()]
+        if not wanted:
+            return self._servers
+        smallest, *others = sorted((self._by_label[label] for label in wanted), key=len)
+        return [self._servers[position] for position in sorted(smallest.intersection(*others))]

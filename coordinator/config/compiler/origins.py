@@ -1,0 +1,107 @@
+"""Maps a path of the flat document back to the place in the source where its value was written."""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import msgspec
+
+from coordinator.config import findings, networks
+from coordinator.config.compiler import layout, source
+
+Path = findings.Path
+
+
+class Origins:
+    """The origins of one compiled document."""
+
+    def __init__(self, document: source.SourceDocument, generated: layout.Layout) -> None:
+        self._document = document
+        self._layout = generated
+        self.templates: dict[str, Path] = {}
+        """The role definitions from which the compiler has created role templates."""
+
+    def of(self, path: Path) -> Path:
+        """Return the source path for a path of the flat document."""
+        section, name, below = path[:1], str(path[1]) if len(path) > 1 else "", path[2:]
+        if section == ("roles",) and name in self._layout.roles:
+            return self.of_role(self._layout.roles[name], below)
+        if section == ("servers",) and name in self._layout.servers:
+            return self.of_server(self._layout.servers[name], below)
+        if section == ("sites",) and name in self._layout.sites:
+            return self._of_site(self._layout.sites[name], below)
+        if section == ("templates",) and name in self.templates:
+            return (*self.templates[name], *below)
+        return self._of_structure(path) if section == ("structure",) else path
+
+    def of_role(self, role: layout.Role, below: Path) -> Path:
+        """Return the source path of a value of a role."""
+        paths = [path for path, _layer in role.definition.layers]
+        like = role.definition.field("like")
+        if below and like in self._document.templates:
+            paths.append(("templates", like))
+        result = self._deepest(paths, below)
+        if below[:2] == ("params", "files") and len(below) > 2:
+            file = result[: len(result) - len(below) + 3]
+            if below[3:] in {(), ("text",)} and self._depth((*file, "template")) > len(file):
+                return (*file, "template")
+        return result
+
+    def of_server(self, server: layout.Server, below: Path) -> Path:
+        """Return the source path of a value of a server."""
+        for path in server.paths:
+            if (
+                below[:1] == ("interfaces",)
+                and below[1:] in {(), (layout.INTERFACE,)}
+                and isinstance(self._at(path), str)
+            ):
+                return path
+            if self._depth((*path, *below)) == len(path) + len(below):
+                return (*path, *below)
+        return (*server.paths[0], *below)
+
+    def _of_site(self, site: layout.Site, below: Path) -> Path:
+        """A finding about a site as a whole concerns its roles, so it goes to the nearest layer that has roles."""
+        layers = site.blueprint.layers
+        if not below:
+            return next((path for path, layer in layers if layer.roles), layers[0][0])
+        return self._deepest(
+            (path for path, _layer in layers), ("network",) if below == ("labels", networks.LABEL) else below
+        )
+
+    def _of_structure(self, path: Path) -> Path:
+        server = self._layout.servers.get(str(path[2])) if len(path) > 2 else None
+        if server is None or self._depth(path) == len(path):
+            return path
+        listed = self._at(path[:3]) or ()
+        generated = sorted((r for r in server.roles if r.placed_at[0] != "structure"), key=lambda r: r.name)
+        return generated[int(path[3]) - len(listed)].placed_at if len(path) > 3 else server.paths[0]
+
+    def _deepest(self, layers: Iterable[Path], below: Path) -> Path:
+        """Choose the nearest of the layers that contain the most of a path."""
+        return (*max(layers, key=lambda layer: self._depth((*layer, *below)) - len(layer)), *below)
+
+    def _depth(self, path: Path) -> int:
+        value: Any = self._document
+        for depth, step in enumerate(path):
+            value = _step(value, step)
+            if value is None:
+                return depth
+        return len(path)
+
+    def _at(self, path: Path) -> Any:  # noqa: ANN401 any part of a document
+        value: Any = self._document
+        for step in path:
+            value = _step(value, step)
+        return value
+
+
+def _step(value: object, step: str | int) -> object:
+    """Return a part of a value, or None if the source does not have it."""
+    if isinstance(value, msgspec.Struct):
+        part = getattr(value, str(step), None)
+        return None if part == {} else part
+    if isinstance(value, Mapping):
+        return value.get(step)
+    if isinstance(value, list | tuple) and isinstance(step, int) and step < len(value):
+        return value[step]
+    return None

@@ -1,0 +1,149 @@
+"""Merges the layers of a role's parameters and finds the values in them that differ from role to role.
+
+This is done once for each role definition, however many roles the definition generates.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import msgspec
+
+from coordinator.config import expansion, findings, references
+from coordinator.config.compiler import placeholders
+
+PROGRAM_TYPES = frozenset({"process"})
+"""The role types whose commands, environment and files the server fills in."""
+ROLE_NAMES, SERVER_NAME = "start_after", "standby_on"
+"""Parameters of a program that contain short names."""
+
+Params = Mapping[str, Any]
+Keys = tuple[str, ...]
+
+
+class FileTemplate(str):
+    """The text of a file in Jinja syntax."""
+
+    __slots__ = ()
+
+
+class Leaf(msgspec.Struct, frozen=True, gc=False):
+    """A text or list in the parameters that has to be filled in for each role."""
+
+    keys: Keys
+    value: Any
+    filler: placeholders.Filler
+    inherited: bool
+    """Whether the value comes from the role template."""
+
+
+def with_file_templates(params: Params) -> Params:
+    """Replace each `template` of a file with a marked `text`, so that either one overrides the other in a merge."""
+    files = params.get("files")
+    if not isinstance(files, dict) or not any(map(_is_template, files.values())):
+        return params
+    return {
+        **params,
+        "files": {name: _marked(file) if _is_template(file) else file for name, file in files.items()},
+    }
+
+
+def _is_template(file: object) -> bool:
+    return isinstance(file, dict) and isinstance(file.get("template"), str) and "text" not in file
+
+
+def _marked(file: Params) -> object:
+    others = {key: value for key, value in file.items() if key != "template"}
+    return {**others, "text": FileTemplate(file["template"])} if others else FileTemplate(file["template"])
+
+
+def layered(base: Params, over: Params) -> Params:
+    """Merge like `expansion.merged`, but keep `None`, which still has to remove a key of the role template."""
+    result = dict(base)
+    for key, value in over.items():
+        below = result.get(key)
+        result[key] = layered(below, value) if isinstance(value, dict) and isinstance(below, dict) else value
+    return result
+
+
+def walk(params: Params, keys: Keys = ()) -> Iterator[tuple[Keys, Any]]:
+    """Yield every value that is not a map. Lists are not entered, because a merge replaces a list as a whole."""
+    for key, value in params.items():
+        if isinstance(value, dict):
+            yield from walk(value, (*keys, key))
+        else:
+            yield (*keys, key), value
+
+
+def contains(value: object, path: findings.Path) -> int:
+    """Return how many steps of a path exist in plain data."""
+    for depth, step in enumerate(path):
+        if not isinstance(value, dict) or step not in value:
+            return depth
+        value = value[step]
+    return len(path)
+
+
+def assigned(params: Params, keys: Keys, value: object) -> dict[str, Any]:
+    """Return a copy of the parameters with a value set, or removed if the value is `msgspec.UNSET`."""
+    result = dict(params)
+    if len(keys) > 1:
+        below = result.get(keys[0])
+        result[keys[0]] = assigned(below if isinstance(below, dict) else {}, keys[1:], value)
+    elif value is msgspec.UNSET:
+        result.pop(keys[0], None)
+    else:
+        result[keys[0]] = value
+    return result
+
+
+def fillers(kind: str, params: Params) -> Iterator[tuple[Keys, Any, placeholders.Filler]]:
+    """Yield each value of merged parameters that may contain placeholders, and who fills in those for the place."""
+    program = kind in PROGRAM_TYPES
+    on_server = (
+        {tuple(step for step in path if isinstance(step, str)) for path, _text in references.texts(params)}
+        if program
+        else set()
+    )
+    for keys, value in walk(params):
+        if keys in on_server:
+            yield keys, value, placeholders.Filler.SERVER
+        elif not (program and keys[0] == "files" and keys[2:] == ("text",)) or isinstance(
+            value, FileTemplate
+        ):
+            yield keys, value, placeholders.Filler.COMPILER
+
+
+class Scanner:
+    """Finds leaves, and parses each distinct text once."""
+
+    def __init__(self) -> None:
+        self._texts: dict[placeholders.Filler, dict[str, placeholders.Text]] = {
+            filler: {} for filler in placeholders.Filler
+        }
+
+    def text(self, text: str, filler: placeholders.Filler) -> placeholders.Text:
+        """Return the parsed text."""
+        known = self._texts[filler]
+        parsed = known.get(text)
+        if parsed is None:
+            parsed = known[text] = placeholders.parse(text, filler)
+        return parsed
+
+    def leaves(self, kind: str, template: Params, own: Params) -> tuple[Leaf, ...]:
+        """Return the leaves of a role's own parameters merged over those of its template."""
+        return tuple(
+            Leaf(keys, value, filler, inherited=contains(own, keys) < len(keys))
+            for keys, value, filler in fillers(kind, expansion.merged(template, own))
+            if self.varies(value, filler)
+            or (kind in PROGRAM_TYPES and keys in {(ROLE_NAMES,), (SERVER_NAME,)})
+        )
+
+    def varies(self, value: object, filler: placeholders.Filler) -> bool:
+        """Return whether a value contains anything for the compiler to fill in."""
+        if isinstance(value, str):
+            return isinstance(value, FileTemplate) or ("{" in value and bool(self.text(value, filler).slots))
+        if isinstance(value, list | dict):
+            return any(
+                self.varies(item, filler) for item in (value.values() if isinstance(value, dict) else value)
+            )
+        return False

@@ -1,0 +1,88 @@
+"""Finds the placeholders in the texts of a source document.
+
+A placeholder is `{word}` or `{kind:argument}`, and an argument may contain placeholders itself. As on the servers,
+`${word}`, `%{word}` and `{{word}}` are plain text.
+"""
+
+import enum
+import re
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+OF_THE_SERVER = ("files", "state", "server", "address", "role", "site", "active")
+"""The placeholders that a server fills in when it starts a program."""
+OF_THE_PLACE = ("site", "server", "role")
+"""The placeholders that the compiler fills in wherever no server does."""
+REFERENCES = ("address", "port")
+PASSED_ON: Mapping[str, str] = {}
+"""The kinds of `{kind:name}` that a server fills in, each with the role parameter that must declare the name.
+
+With the entry `"secret": "secrets"`, the compiler checks `{secret:db}` against `params.secrets` and leaves it in place.
+"""
+VARIABLE = "var"
+LITERAL = "literal"
+
+_PLACEHOLDER = re.compile(
+    r"(?<![$%])\{(?:(?P<kind>[a-z_]{2,20})(?::(?P<argument>(?:[^\s{}]|\{[^\s{}]{1,99}\}){1,200}))?\}"
+    r"|(?P<malformed>(?:var:|(?:address|port):[A-Za-z0-9_-]{0,99}\{)[^{}\n]{0,80}\}?))"
+)
+MALFORMED = "malformed"
+
+
+class Filler(enum.Enum):
+    """Who fills in the placeholders for the place of a role in a text."""
+
+    SERVER = "server"
+    """The commands, the environment and the files of a program."""
+    COMPILER = "compiler"
+
+
+class Slot(msgspec.Struct, frozen=True, gc=False):
+    """One placeholder that the compiler has to fill in or check."""
+
+    word: str
+    """The placeholder as written, with its braces."""
+    kind: str
+    argument: str | None
+
+
+class Text(msgspec.Struct, frozen=True, eq=False, gc=False):
+    """A text that is split at its placeholders."""
+
+    pieces: tuple[str | int, ...]
+    """Plain text, or an index into `slots`."""
+    slots: tuple[Slot, ...]
+    """Each distinct placeholder once."""
+
+
+def parse(text: str, filler: Filler) -> Text:
+    """Split a text. Placeholders that are left to the server without a check count as plain text."""
+    pieces: list[str | int] = []
+    indexes: dict[Slot, int] = {}
+    end = 0
+    for match in matches(text, filler):
+        slot = Slot(match[0], match["kind"] or MALFORMED, match["argument"])
+        if match.start() > end:
+            pieces.append(text[end : match.start()])
+        pieces.append(indexes.setdefault(slot, len(indexes)))
+        end = match.end()
+    if end < len(text):
+        pieces.append(text[end:])
+    return Text(tuple(pieces), tuple(indexes))
+
+
+def matches(text: str, filler: Filler) -> Iterator[re.Match[str]]:
+    """Yield the placeholders that the compiler has to fill in or check."""
+    for match in _PLACEHOLDER.finditer(text):
+        start, end = match.span()
+        if text[start - 1 : start] == "{" and (text[end : end + 1] == "}" or match["malformed"]):
+            continue
+        if filler is Filler.SERVER and match["argument"] is None and match["kind"] in OF_THE_SERVER:
+            continue
+        yield match
+
+
+def known() -> tuple[str, ...]:
+    """Return every bare placeholder and every kind, the latter with its colon."""
+    return (*OF_THE_SERVER, *(f"{kind}:" for kind in (VARIABLE, *REFERENCES, LITERAL, *PASSED_ON)))

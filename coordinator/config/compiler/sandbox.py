@@ -1,0 +1,319 @@
+"""Runs Jinja templates with limits on the work and the memory that they may use.
+
+Jinja's sandbox blocks access to Python's internals but does not limit resources. This module adds a meter: every loop
+iteration, call and intermediate value costs steps. Steps are counted instead of seconds so that a document is valid or
+invalid on every machine alike. Operations whose result can be far larger than their input are checked before they run.
+"""
+
+import contextvars
+import functools
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any
+
+import jinja2
+import jinja2.sandbox
+from jinja2 import nodes, runtime, visitor
+
+from coordinator import limits
+
+FILTERS = (
+    *(
+        "abs",
+        "capitalize",
+        "count",
+        "d",
+        "default",
+        "dictsort",
+        "first",
+        "float",
+        "format",
+        "indent",
+        "int",
+        "items",
+    ),
+    *(
+        "join",
+        "last",
+        "length",
+        "list",
+        "lower",
+        "map",
+        "max",
+        "min",
+        "reject",
+        "rejectattr",
+        "replace",
+        "reverse",
+    ),
+    *("select", "selectattr", "sort", "string", "title", "tojson", "trim", "unique", "upper", "urlencode"),
+)
+METHODS = frozenset(
+    ("items", "keys", "values", "get", "startswith", "endswith", "lower", "upper", "split", "strip", "cycle")
+)
+STEPS = 1_000_000  # under a second; a loop over all roles of the largest system fits
+STEPS_PER_DOCUMENT = 20_000_000  # a short loop in each of the most roles that a document may have
+FILE_NAME = "<file template>"
+_CHARACTERS_PER_STEP = 64
+_LARGEST_NUMBER = 2**63
+_WIDE_FORMAT = re.compile(r"%(\([^%]*\))?[-+ #0]*(\d{0,3}\.)?(\*|\d{4})")
+
+
+class ExceededError(Exception):
+    """A template has used more than its limit of steps or has built too large a value."""
+
+
+class Meter:
+    """The steps that one rendering has used."""
+
+    def __init__(self) -> None:
+        self.steps = 0
+
+    def spend(self, steps: int) -> None:
+        """Raises `ExceededError` above the limit."""
+        self.steps += steps
+        if self.steps > STEPS:
+            raise ExceededError(f"the file template does too much work (limit {STEPS:,} steps)")
+
+
+METER: contextvars.ContextVar[Meter] = contextvars.ContextVar("meter")
+
+
+class Value:
+    """Base of the objects that a template may read. Such an object is printed as its name."""
+
+    name: str
+
+    def __repr__(self) -> str:
+        return self.name
+
+
+class Function:
+    """A function that a template may call."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+
+    def __call__(self, *args: object, **kwargs: object) -> object:
+        return self._function(*args, **kwargs)
+
+    def __repr__(self) -> str:
+        return "<function>"
+
+
+def _check_size(size: int) -> None:
+    if size > limits.STRING_BYTES:
+        raise ExceededError(
+            f"the file template builds too large a value (limit {limits.STRING_BYTES:,} characters)"
+        )
+
+
+def _weighed(value: Any) -> Any:  # noqa: ANN401 any value of a template
+    """Charge for a value by its size, and return it."""
+    if isinstance(value, Iterator):
+        value = list(value)
+    characters, items, waiting = 0, 0, [value]
+    while waiting:
+        item = waiting.pop()
+        items += 1
+        if isinstance(item, str):
+            characters += len(item)
+        elif isinstance(item, list | tuple | dict | type({}.items()) | type({}.values()) | type({}.keys())):
+            waiting += item.items() if isinstance(item, dict) else item
+        elif isinstance(item, int) and abs(item) > _LARGEST_NUMBER:
+            raise ExceededError("the file template computes a number that does not fit into 64 bits")
+        _check_size(characters + items - 1)
+    METER.get().spend(items + characters // _CHARACTERS_PER_STEP)
+    return value
+
+
+def _looped(items: Iterable[object], steps: int) -> Iterator[object]:
+    meter = METER.get()
+    for item in items:
+        meter.spend(steps)
+        yield item
+
+
+def _check_format(text: object, values: object) -> None:
+    if isinstance(text, str):
+        if _WIDE_FORMAT.search(text):
+            raise ExceededError("a format in the file template has too large a width (limit 999)")
+        _check_size(text.count("%(") * len(str(values)))
+
+
+def _check_growth(name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> None:
+    """Reject a call of a filter that multiplies the size of its arguments beyond the limit."""
+    value, *others = (*args, *kwargs.values())
+    if name == "format":
+        _check_format(str(value), others)
+    elif name == "replace":
+        old, new = (
+            kwargs.get("old", args[1] if args[1:] else ""),
+            kwargs.get("new", args[2] if args[2:] else ""),
+        )
+        _check_size(str(value).count(str(old)) * (len(str(new)) - len(str(old))))
+    elif name in {"join", "indent", "tojson"}:
+        width = max((other if isinstance(other, int) else len(str(other)) for other in others), default=0)
+        places = (
+            len(value)
+            if name == "join"
+            else len(str(value).splitlines())
+            if name == "indent"
+            else len(str(value))
+        )
+        _check_size(max(places, 1) * width)
+
+
+def _metered(name: str, function: Any) -> Callable[..., Any]:  # noqa: ANN401 a filter or test of any signature
+    skipped = int(hasattr(function, "jinja_pass_arg"))  # the environment or context that Jinja passes first
+
+    @functools.wraps(function)
+    def metered(*args: Any, **kwargs: Any) -> object:  # noqa: ANN401 any value of a template
+        _weighed((args[skipped:], kwargs))
+        _check_growth(name, args[skipped:], kwargs)
+        return _weighed(function(*args, **kwargs))
+
+    return metered
+
+
+class _Namespace(jinja2.utils.Namespace):
+    def __repr__(self) -> str:
+        return "<namespace>"
+
+
+def _range(*args: int) -> list[int]:
+    numbers = range(*args)
+    _check_size(len(numbers))
+    return list(numbers)
+
+
+class _Metering(visitor.NodeTransformer):
+    """Routes every loop and every value that a template builds, compares or prints through the meter."""
+
+    def generic_visit(self, node: nodes.Node, *args: object, **kwargs: object) -> nodes.Node:
+        if isinstance(node, nodes.Extends | nodes.Include | nodes.Import | nodes.FromImport | nodes.Block):
+            raise jinja2.TemplateSyntaxError(
+                "a file template cannot include, import or extend another", node.lineno
+            )
+        if isinstance(node, nodes.For) and node.recursive:
+            raise jinja2.TemplateSyntaxError("a loop cannot be recursive; use a macro", node.lineno)
+        node = super().generic_visit(node, *args, **kwargs)
+        if isinstance(node, nodes.For):
+            node.iter = _through("_looped", node.iter, nodes.Const(_weight(node)))
+        elif isinstance(node, nodes.Macro | nodes.CallBlock):
+            node.body.insert(0, nodes.ExprStmt(_through("_spend", nodes.Const(_weight(node)))))
+        elif isinstance(node, nodes.Output | nodes.Concat):
+            node.nodes = [_through("_weighed", child) for child in node.nodes]
+        elif isinstance(node, nodes.Operand | nodes.Compare):
+            node.expr = _through("_weighed", node.expr)
+        if isinstance(node, nodes.Concat | nodes.Literal | nodes.Getitem) and _builds_a_value(node):
+            return _through("_weighed", node)
+        return node
+
+
+def _builds_a_value(node: nodes.Expr) -> bool:
+    if isinstance(node, nodes.Getitem):
+        return isinstance(node.arg, nodes.Slice)
+    return not isinstance(node, nodes.Const | nodes.TemplateData) and getattr(node, "ctx", "load") == "load"
+
+
+def _weight(node: nodes.Node) -> int:
+    return 1 + sum(1 for _ in node.find_all(nodes.Node)) // 8
+
+
+def _through(name: str, value: nodes.Node, *args: nodes.Expr) -> nodes.Expr:
+    return nodes.Filter(value, name, list(args), [], None, None, lineno=value.lineno)
+
+
+def _at_run_time(function: Callable[..., object]) -> Callable[..., object]:
+    """Keep Jinja from evaluating a filter while it compiles a template."""
+    return jinja2.pass_context(lambda _context, *args: function(*args))
+
+
+def _printed(value: object) -> object:
+    if value is None:
+        raise jinja2.TemplateRuntimeError("the expression has no value")
+    return str(value).lower() if isinstance(value, bool) else value
+
+
+class _Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
+    intercepted_binops = frozenset(("+", "*", "**", "%"))
+
+    def call_binop(self, context: runtime.Context, operator: str, left: Any, right: Any) -> Any:  # noqa: ANN401 any value of a template
+        if operator == "%":
+            _check_format(left, right)
+        elif operator == "**" and isinstance(right, int) and right > 64:
+            raise ExceededError("the file template computes a number that does not fit into 64 bits")
+        elif operator == "*":
+            for sequence, times in ((left, right), (right, left)):
+                if isinstance(sequence, str | list | tuple) and isinstance(times, int):
+                    _check_size(len(sequence) * times)
+        return _weighed(super().call_binop(context, operator, _weighed(left), _weighed(right)))
+
+    def is_safe_callable(self, obj: object) -> bool:
+        if isinstance(obj, Function | runtime.Macro | runtime.Undefined):
+            return True
+        return getattr(obj, "__name__", "") in METHODS and hasattr(obj, "__self__")
+
+    def is_safe_attribute(self, obj: object, attr: str, value: object) -> bool:
+        return super().is_safe_attribute(obj, attr, value) and (
+            not callable(value) or self.is_safe_callable(value)
+        )
+
+    def wrap_str_format(self, value: object) -> None:  # noqa: ARG002 `str.format` is not among the methods
+        return None
+
+    def call(__self, __context: runtime.Context, __obj: Any, *args: Any, **kwargs: Any) -> Any:  # noqa: ANN401, N805, PYI063 Jinja's signature
+        _weighed(
+            getattr(__obj, "__self__", None) if isinstance(getattr(__obj, "__self__", None), str) else args
+        )
+        return _weighed(super().call(__context, __obj, *args, **kwargs))
+
+
+@functools.cache
+def _environment() -> _Environment:
+    environment = _Environment(
+        undefined=jinja2.StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        keep_trailing_newline=True,
+        optimized=False,
+        finalize=_printed,
+    )
+    environment.filters = {name: _metered(name, environment.filters[name]) for name in FILTERS}
+    environment.filters |= {
+        "_weighed": _at_run_time(_weighed),
+        "_looped": _at_run_time(_looped),
+        "_spend": _at_run_time(lambda steps: METER.get().spend(steps)),
+    }
+    environment.tests = {name: _metered(name, test) for name, test in environment.tests.items()}
+    environment.globals = {"range": Function(_range), "namespace": Function(_Namespace)}
+    return environment
+
+
+def compiled(text: str) -> jinja2.Template:
+    """Compile a template. Raises `jinja2.TemplateSyntaxError`, `ExceededError`."""
+    _check_size(len(text))
+    environment = _environment()
+    try:
+        tree = _Metering().visit(environment.parse(text))
+        code = environment.compile(tree.set_environment(environment), filename=FILE_NAME)
+    except (RecursionError, SyntaxError, MemoryError, ValueError):  # the limits of Python's own compiler
+        raise ExceededError("the file template is nested too deeply or has too long an expression") from None
+    return environment.template_class.from_code(environment, code, environment.globals)
+
+
+def rendered(template: jinja2.Template, names: Mapping[str, object], meter: Meter) -> str:
+    """Render a template. Raises `ExceededError` and whatever the template's expressions raise."""
+    token = METER.set(meter)
+    try:
+        pieces, size = [], 0
+        for piece in template.generate(names):
+            size += len(piece)
+            _check_size(size)
+            pieces.append(piece)
+        return "".join(pieces)
+    except RecursionError:
+        raise ExceededError("macros in the file template call each other too deeply") from None
+    finally:
+        METER.reset(token)

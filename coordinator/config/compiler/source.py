@@ -1,0 +1,126 @@
+"""The `tiercast/2` language: the flat document plus site templates, variables and selection.
+
+Each struct that extends one of `model` inherits its fields, so a field that is added there is available here too.
+"""
+
+# ruff: noqa: RUF012 msgspec gives each instance its own copy of an empty default
+
+from collections.abc import Mapping
+from typing import Annotated, Any, Literal
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import model
+from coordinator.config.model import described
+
+Variables = Mapping[str, Any]
+Labels = Mapping[str, str]
+
+
+class _Struct(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Base of the structs that exist only in a source document."""
+
+
+class Selection(_Struct, frozen=True):
+    """Selects the servers that have all of the listed labels."""
+
+    site_labels: Annotated[Labels, described("Labels that the server's site must have.")] = {}
+    server_labels: Annotated[Labels, described("Labels that the server must have.")] = {}
+
+
+class Names(_Struct, frozen=True):
+    """Patterns for the names of the servers and roles that a site generates."""
+
+    server: Annotated[
+        str | None, described("The pattern for server names. The default is `{site}-{server}`.")
+    ] = None
+    role: Annotated[str | None, described("The pattern for role names. The default is `{site}-{role}`.")] = (
+        None
+    )
+
+
+class SourceRole(model.Role, frozen=True):
+    """A role in a `tiercast/2` document."""
+
+    variables: Annotated[Variables, described("Variables for this role.")] = {}
+    run_on: Annotated[
+        Literal["all"] | Selection | None,
+        described("Runs one copy of the role on every selected server. Use it instead of `structure`."),
+    ] = None
+    name: Annotated[
+        str | None,
+        described("The pattern for the generated name of a role that belongs to a site or has `run_on`."),
+    ] = None
+
+
+class SourceServer(model.Server, frozen=True):
+    """A server in the top-level `servers` section of a `tiercast/2` document."""
+
+    variables: Annotated[Variables, described("Variables for the roles on this server.")] = {}
+
+
+class SiteServer(SourceServer, frozen=True):
+    """A server of a site or site template. An address alone is short for `{interfaces: {lan: ADDRESS}}`."""
+
+    interfaces: Annotated[
+        Mapping[str, str], described("The server's IP addresses, by interface name. They may use variables.")
+    ] = {}
+    name: Annotated[str | None, described("The pattern for the generated name of this server.")] = None
+
+
+class SiteTemplate(_Struct, frozen=True):
+    """The servers, roles and settings that several sites share. A site accepts the same fields."""
+
+    like: Annotated[str | None, described("The site template to inherit from.")] = None
+    type: Annotated[
+        model.SiteType | None, described("The type of the site. It is required unless it is inherited.")
+    ] = None
+    domains: Annotated[tuple[str, ...] | None, described("The domains that the site serves.")] = None
+    description: Annotated[str | None, described("Free text for readers.")] = None
+    labels: Annotated[Labels, described("Labels, which are merged over the inherited ones.")] = {}
+    network: Annotated[
+        Literal["routed", "private"] | None,
+        described("`private` if the site is behind NAT. The default is `routed`."),
+    ] = None
+    names: Annotated[Names, described("Patterns for the generated names.")] = Names()
+    variables: Annotated[Variables, described("Variables for the roles of the site.")] = {}
+    servers: Annotated[Mapping[str, str | SiteServer], described("The site's servers, by short name.")] = {}
+    roles: Annotated[
+        Mapping[str, SourceRole | None],
+        described(
+            "The site's roles, by short name. Each is merged over the inherited one; `null` removes it."
+        ),
+    ] = {}
+    structure: Annotated[
+        Mapping[str, tuple[str, ...]],
+        described(
+            "The roles of each server, by short names. Inherited roles that are not listed stay in place."
+        ),
+    ] = {}
+
+
+class SourceSite(SiteTemplate, frozen=True):
+    """A site in a `tiercast/2` document."""
+
+    former: Annotated[
+        tuple[names.SiteName, ...], described("Previous names. Tiercast sets this while it renames the site.")
+    ] = ()
+
+
+class SourceDocument(model.Document, frozen=True):
+    """A `tiercast/2` document as its author wrote it."""
+
+    sites: Annotated[Mapping[names.SiteName, SourceSite], described("The sites, by name.")] = {}  # type: ignore[assignment]  # compiled to the base's type
+    servers: Annotated[Mapping[names.ServerName, SourceServer], described("The servers, by name.")] = {}
+    roles: Annotated[Mapping[names.RoleName, SourceRole], described("The roles, by name.")] = {}
+    variables: Annotated[Variables, described("Variables for the whole system.")] = {}
+    site_templates: Annotated[Mapping[str, SiteTemplate], described("The site templates, by name.")] = {}
+
+
+def has_key(path: tuple[str | int, ...]) -> bool:
+    """Return whether `tiercast/2` has a key at this path, which `tiercast/1` has rejected as unknown."""
+    if len(path) == 1:
+        return path[0] in SourceDocument.__struct_fields__
+    kind = {"sites": SourceSite, "servers": SourceServer, "roles": SourceRole}.get(str(path[0]))
+    return kind is not None and len(path) == 3 and path[2] in kind.__struct_fields__

@@ -1,0 +1,302 @@
+"""Fills in the variables, references and other placeholders of one role.
+
+A reference is only renamed here, from `{address:pg}` to `{address:b001-pg}`. The server resolves it, so that it
+follows the active instance of a standby group. A placeholder with an error stays as it was written.
+"""
+
+import functools
+from collections.abc import Callable, Collection
+from typing import Any
+
+import msgspec
+
+from coordinator import limits
+from coordinator.config import findings
+from coordinator.config.compiler import layout, parameters, placeholders, source
+
+Path = findings.Path
+Filler = placeholders.Filler
+_ESCAPE = "to pass the braces to the program, write {{literal:{0}}}"
+
+
+class Shared:
+    """The state that all roles of one compilation share."""
+
+    def __init__(
+        self,
+        document: source.SourceDocument,
+        generated: layout.Layout,
+        collector: findings.Findings,
+    ) -> None:
+        self.document = document
+        self.layout = generated
+        self.collector = collector
+        self.scanner = parameters.Scanner()
+        self._joined: dict[tuple[placeholders.Text, tuple[str, ...]], str] = {}
+        self._interned: dict[str, str] = {}
+        self._characters = 0
+        self.template_steps = 0
+
+    def join(self, text: placeholders.Text, values: tuple[str, ...], path: Callable[[], Path]) -> str:
+        """Return the text with its slots filled. Equal results share one string. Raises `LimitError`."""
+        result = self._joined.get((text, values))
+        if result is None:
+            pieces = [values[piece] if isinstance(piece, int) else piece for piece in text.pieces]
+            self._charge(sum(map(len, pieces)), path)
+            result = self._joined[text, values] = "".join(pieces)
+        return result
+
+    def intern(self, text: str, path: Callable[[], Path]) -> str:
+        """Return the shared string that equals a rendered text. Raises `LimitError`."""
+        if text not in self._interned:
+            self._charge(len(text), path)
+            self._interned[text] = text
+        return self._interned[text]
+
+    def _charge(self, characters: int, path: Callable[[], Path]) -> None:
+        """Account for a new text before it is built. Raises `LimitError`."""
+        self._characters += characters
+        if characters > limits.STRING_BYTES:
+            message = f"the text expands to {characters:,} characters (limit {limits.STRING_BYTES:,})"
+            raise layout.LimitError(path(), message, "keep large content outside the document")
+        if (
+            self._characters > 2 * limits.DOCUMENT_BYTES
+        ):  # a text may be counted before and after it is filled in
+            raise too_large(path())
+
+
+def too_large(path: Path) -> layout.LimitError:
+    """Return the error for a document that expands beyond the size limit."""
+    return layout.LimitError(
+        path,
+        f"the document expands to more than the limit of {limits.DOCUMENT_BYTES:,} bytes",
+        "move the lines that differ between roles into a small file, so that the roles can share the rest",
+    )
+
+
+def as_text(value: object) -> str:
+    """Return a scalar as it appears inside a text."""
+    return value if isinstance(value, str) else msgspec.json.encode(value).decode()
+
+
+class Context:
+    """Evaluates texts for one role."""
+
+    def __init__(
+        self, shared: Shared, role: layout.Role, params: parameters.Params, *, quiet: bool = False
+    ) -> None:
+        self.shared = shared
+        self.role = role
+        self.params = params
+        """The merged parameters, before they are filled in."""
+        self.path: Callable[[], Path] = tuple
+        """Returns the place in the source of the value that is being evaluated."""
+        self.used: dict[str, Path] = {}
+        """The variables that were read, with the places of their definitions."""
+        self.quiet = quiet
+        self.is_rendered = False
+        """Whether the current text comes from a file template, which may list roles of other sites on purpose."""
+        self._scopes: layout.Scopes | None = None
+        self._variables: dict[tuple[str, Filler], Any] = {}
+        self._evaluating: list[str] = []
+
+    @property
+    def scopes(self) -> layout.Scopes:
+        """The variables that the role sees, nearest first."""
+        if self._scopes is None:
+            self._scopes = layout.scopes_of(self.role, self.shared.document)
+        return self._scopes
+
+    def value(self, value: Any, filler: Filler, *, typed: bool = False) -> Any:  # noqa: ANN401 plain data
+        """Fill in plain data. If `typed` is set, a text that is only `{var:name}` takes the variable's type."""
+        if isinstance(value, str):
+            return self.text(value, filler, typed=typed) if "{" in value else value
+        if isinstance(value, list):
+            return [self.value(item, filler, typed=typed) for item in value]
+        if isinstance(value, dict):
+            return {key: self.value(item, filler, typed=typed) for key, item in value.items()}
+        return value
+
+    def text(self, text: str, filler: Filler, *, typed: bool = False) -> Any:  # noqa: ANN401 any type if `typed`
+        """Fill in one text."""
+        parsed = self.shared.scanner.text(text, filler)
+        if not parsed.slots:
+            return text
+        if typed and parsed.pieces == (0,) and parsed.slots[0].kind == placeholders.VARIABLE:
+            return self._variable_slot(parsed.slots[0], filler)
+        return self.shared.join(parsed, tuple([self._slot(slot, filler) for slot in parsed.slots]), self.path)
+
+    def variable(self, name: str, filler: Filler) -> Any:  # noqa: ANN401 plain data
+        """Return the filled-in value of a variable, or `msgspec.UNSET` if the role does not see one of this name."""
+        if (name, filler) in self._variables:
+            return self._variables[name, filler]
+        for scope, variables in self.scopes:
+            if name in variables:
+                path = self.used[name] = (*scope, name)
+                result = self._variables[name, filler] = self._evaluated(name, variables[name], path, filler)
+                return result
+        return msgspec.UNSET
+
+    def _evaluated(self, name: str, value: Any, path: Path, filler: Filler) -> Any:  # noqa: ANN401 plain data
+        if not self.shared.scanner.varies(value, filler):
+            return value
+        if name in self._evaluating:
+            cycle = " -> ".join((*self._evaluating[self._evaluating.index(name) :], name))
+            self.error(f"{{var:{name}}}", f"variables refer to each other in a cycle: {cycle}")
+            return ""
+        if len(self._evaluating) >= limits.NESTING:
+            raise layout.LimitError(
+                path, f"variables refer to each other through too many levels (limit {limits.NESTING})"
+            )
+        outer, self.path = self.path, lambda: path
+        self._evaluating.append(name)
+        result = self.value(value, filler)
+        self._evaluating.pop()
+        self.path = outer
+        return result
+
+    def variable_names(self) -> Collection[str]:
+        """Return the names of all variables that the role sees."""
+        return sorted({name for _path, variables in self.scopes for name in variables})
+
+    def find_role(self, name: str) -> layout.Role | None:
+        """Resolve the name of a role: on the role's own server first, then on its site, then in the whole system."""
+        server, site = self.role.server, self.role.site
+        return (
+            (server.selected.get(name) if server else None)
+            or (site.roles.get(name) if site else None)
+            or self.shared.layout.roles.get(name)
+        )
+
+    def full_names(self, key: str, value: Any) -> Any:  # noqa: ANN401 the static rules report other types
+        """Replace the short names in `start_after` or `standby_on`."""
+        if key == parameters.ROLE_NAMES and isinstance(value, list):
+            roles = [self.find_role(name) if isinstance(name, str) else None for name in value]
+            return [role.name if role else name for role, name in zip(roles, value, strict=True)]
+        site = self.role.site
+        if key == parameters.SERVER_NAME and isinstance(value, str) and site and value in site.servers:
+            return site.servers[value].name
+        return value
+
+    def error(self, word: str, message: str, hint: str = "", *, severity: str = "error") -> str:
+        """Report a finding at a word of the current value, and return the word."""
+        if not self.quiet:
+            finding = findings.Pointed("S08", severity, self.path(), message, hint, word=word)
+            self.shared.collector.add(finding, subject_of(self.role))
+        return word
+
+    def _slot(self, slot: placeholders.Slot, filler: Filler) -> str:
+        kind = slot.kind
+        if slot.argument is None:
+            return self._bare(slot)
+        if kind == placeholders.VARIABLE:
+            value = self._variable_slot(slot, filler)
+            if isinstance(value, list | dict):
+                message = f"{slot.word} is a list or map, so it cannot be inserted into a text"
+                return self.error(slot.word, message, "loop over it in a file template")
+            return as_text(value)
+        if kind == placeholders.LITERAL:
+            return self._literal(slot, filler)
+        if kind not in placeholders.REFERENCES and kind not in placeholders.PASSED_ON:
+            return self._unknown(slot, f"{kind}:")
+        if filler is not Filler.SERVER:
+            return self._only_on_server(slot)
+        return self._reference(slot) if kind in placeholders.REFERENCES else self._passed_on(slot)
+
+    def _argument(self, slot: placeholders.Slot) -> str:
+        argument = slot.argument or ""
+        return self.text(argument, Filler.COMPILER) if "{" in argument else argument
+
+    def _bare(self, slot: placeholders.Slot) -> str:
+        if slot.kind == placeholders.MALFORMED:
+            hint = "write it as {var:NAME} or {address:ROLE}, without spaces; for a plain opening brace, write {literal:(}"
+            return self.error(slot.word, f"the placeholder {slot.word} is malformed", hint)
+        if slot.kind in placeholders.OF_THE_PLACE:
+            owner = {"site": self.role.site, "server": self.role.server, "role": self.role}[slot.kind]
+            return owner.name if owner else slot.word
+        if slot.kind in placeholders.OF_THE_SERVER:
+            return self._only_on_server(slot)
+        return self._unknown(slot, slot.kind)
+
+    def _only_on_server(self, slot: placeholders.Slot) -> str:
+        message = f"{slot.word} can be used only in the commands, environment and files of a program"
+        return self.error(slot.word, message, _ESCAPE.format(slot.word[1:-1]))
+
+    def _unknown(self, slot: placeholders.Slot, name: str) -> str:
+        hint = _ESCAPE.format(slot.word[1:-1])
+        if any(name in variables for _path, variables in self.scopes):
+            hint = f"did you mean {{var:{name}}}?"
+        elif similar := _similar_placeholder(name):
+            hint = f"did you mean {{{similar}{slot.argument or ''}}}? Otherwise, {hint}"
+        return self.error(slot.word, f"{slot.word} is not a known placeholder", hint)
+
+    def _literal(self, slot: placeholders.Slot, filler: Filler) -> str:
+        if filler is Filler.SERVER and slot.argument in placeholders.OF_THE_SERVER[:-1]:
+            message = f"the server always fills in {{{slot.argument}}}, so {slot.word} has no effect"
+            return self.error(slot.word, message, "put the text in a file with `placeholders: false`")
+        return "{" if slot.argument == "(" else f"{{{slot.argument}}}"
+
+    def _variable_slot(self, slot: placeholders.Slot, filler: Filler) -> Any:  # noqa: ANN401 plain data
+        name = self._argument(slot)
+        value = self.variable(name, filler)
+        if value is None:
+            hint = 'set it for the site, server or role, or write "" for an empty text'
+            return self.error(slot.word, f"the variable {name!r} has no value", hint)
+        if value is msgspec.UNSET:
+            hint = self.shared.collector.near(name, self.variable_names, "define it under `variables`")
+            return self.error(slot.word, f"there is no variable named {name!r}", hint)
+        return value
+
+    def _reference(self, slot: placeholders.Slot) -> str:
+        name, site = self._argument(slot), self.role.site
+        target = self.find_role(name)
+        if target is None:
+            if "{" in name:  # the placeholder inside has been reported
+                return slot.word
+            hint = self.shared.collector.near(name, self._role_names, _ESCAPE.format(slot.word[1:-1]))
+            return self.error(
+                slot.word, f"{slot.word} refers to the role {name!r}, which does not exist", hint
+            )
+        if target is self.role and slot.kind == "address":
+            return "{address}"
+        if (
+            not self.is_rendered
+            and target.site is not site
+            and target.of_site
+            and site
+            and target.definition.key in site.roles
+        ):
+            key = target.definition.key
+            message = f"{slot.word} refers to another site, although {site.name} has its own {key}"
+            self.error(
+                slot.word, message, f"write {{{slot.kind}:{key}}} for the local role", severity="warning"
+            )
+        return f"{{{slot.kind}:{target.name}}}"
+
+    def _role_names(self) -> Collection[str]:
+        return [*(self.role.site.roles if self.role.site else ()), *self.shared.document.roles]
+
+    def _passed_on(self, slot: placeholders.Slot) -> str:
+        name, parameter = self._argument(slot), placeholders.PASSED_ON[slot.kind]
+        declared = self.params.get(parameter)
+        known = list(declared) if isinstance(declared, dict) else []
+        if name not in known:
+            hint = self.shared.collector.near(
+                name, known, f"add {name} to `{parameter}` in the role's `params`"
+            )
+            return self.error(slot.word, f"{slot.word} is not declared in the role's `{parameter}`", hint)
+        return f"{{{slot.kind}:{name}}}"
+
+
+def subject_of(role: layout.Role) -> findings.Subject:
+    """Return the names by which findings about this role are grouped with those about its siblings."""
+    return findings.Subject(
+        role.site.name if role.site else "", role.server.name if role.server else "", role.name
+    )
+
+
+@functools.lru_cache(1024)
+def _similar_placeholder(name: str) -> str:
+    return findings.nearest(
+        name, [known for known in placeholders.known() if known.endswith(":") == name.endswith(":")]
+    )

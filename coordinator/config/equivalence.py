@@ -1,0 +1,41 @@
+"""Decides whether two flat documents describe the same system, however they divide it into templates and aliases."""
+
+import re
+from collections.abc import Iterable
+
+import msgspec
+
+from coordinator.config import addresses, expansion, model, topology
+
+_SOURCE = re.compile(r"""^[^#\n]*?\bschema["']?\s*:\s*["']?tiercast/2""", re.MULTILINE)
+_EXPANDED = frozenset(("aliases", "templates", "servers", "roles", "structure"))
+"""The sections that are compared after expansion."""
+
+
+def is_source(texts: Iterable[str]) -> bool:
+    """Return whether the files of a valid document declare `schema: tiercast/2`."""
+    return any(model.SOURCE_SCHEMA in text and _SOURCE.search(text) for text in texts)
+
+
+def kept(old: model.Document, new: model.Document, texts: Iterable[str]) -> model.Document:
+    """Return `new` in the notation of `old`, so that another way to write the same system is not a change.
+
+    `texts` are the files of `new`. For `tiercast/1`, only the notation of addresses is ignored.
+    """
+    new = addresses.kept(old, new)
+    return old if new != old and is_source(texts) and same_system(old, new) else new
+
+
+def same_system(old: model.Document, new: model.Document) -> bool:
+    """Return whether both documents have the same settings, servers and roles, with the same final parameters."""
+    if any(
+        getattr(old, name) != getattr(new, name) for name in old.__struct_fields__ if name not in _EXPANDED
+    ):
+        return False
+    if old.roles.keys() != new.roles.keys() or topology.places(old) != topology.places(new):
+        return False
+    return _servers(old) == _servers(new) and expansion.expand(old).roles == expansion.expand(new).roles
+
+
+def _servers(document: model.Document) -> dict[str, model.Server]:
+    return {name: msgspec.structs.replace(server, paths={}) for name, server in document.servers.items()}

@@ -1,0 +1,35 @@
+"""Tells which addresses can reach each other. The addresses of a private site are valid only within that site.
+
+The flat document marks a private site with a reserved label, because released servers reject unknown keys.
+"""
+
+from collections.abc import Mapping
+
+from coordinator import names
+from coordinator.config import model
+
+LABEL = "tiercast.network"
+PRIVATE = "private"
+ROUTED = ""
+"""The network of all sites that are not private."""
+
+
+def of_site(document: model.Document, site: names.SiteName | None) -> str:
+    """Return the name of a site's network: the site's own name if it is private, and `ROUTED` otherwise."""
+    known = None if site is None else document.sites.get(site)
+    return site if site and known is not None and known.labels.get(LABEL) == PRIVATE else ROUTED
+
+
+def private_servers(document: model.Document) -> Mapping[names.ServerName, str]:
+    """Return the network of each server on a private site."""
+    return {
+        server: site
+        for site, servers in document.structure.items()
+        if of_site(document, site)
+        for server in servers
+    }
+
+
+def reaches(document: model.Document, origin: names.SiteName | None, target: names.SiteName | None) -> bool:
+    """Return whether a server on the site `origin` can connect to a server on the site `target`."""
+    return origin == target or of_site(document, target) == ROUTED

@@ -1,0 +1,68 @@
+"""Static rules for sites with a private network: nothing outside such a site may depend on its addresses."""
+
+from coordinator.config import core_params, expansion, findings, networks, references, standby
+from coordinator.config.rules import rule_input
+
+_HINT = "move the role to a site with a routed network, or remove `network: private`"
+
+
+def reachable(scope: rule_input.Scope, collector: findings.Findings) -> None:
+    """S08, S14: the coordinator, every referenced role and every standby instance can be reached."""
+    private = networks.private_servers(scope.document)
+    if not private:
+        return
+    _coordinators(scope, collector)
+    for placed in (*scope.expanded.by_type.get(references.PROCESS, ()), *scope.expanded.seconds):
+        for reference in placed.references:
+            target = scope.expanded.roles[references.role_of(reference)]
+            if reference.startswith("address:") and not networks.reaches(
+                scope.document, placed.site, target.site
+            ):
+                _unreachable(scope, placed, target, collector)
+    for contest in standby.contests(scope.expanded).values():
+        sites = sorted({scope.places.get(instance.server, "") for instance in contest.instances})
+        hidden = [private[instance.server] for instance in contest.instances if instance.server in private]
+        if len(sites) > 1 and hidden:
+            placed = scope.expanded.roles[contest.instances[0].role]
+            field, below = ("group", ()) if contest.grouped else ("params", ("standby_on",))
+            message = (
+                f"the instances of {placed.name} are on several sites, but {hidden[0]} has a private network"
+            )
+            collector.error(
+                "S08", rule_input.written_at(scope, placed, field, below), message, "keep them on one site"
+            )
+
+
+def _unreachable(
+    scope: rule_input.Scope,
+    placed: expansion.PlacedRole,
+    target: expansion.PlacedRole,
+    collector: findings.Findings,
+) -> None:
+    word = f"{{address:{target.name}}}"
+    below = next((path for path, text in references.texts(placed.params) if word in text), ())
+    message = (
+        f"{word} cannot be reached from {placed.site}, because the site {target.site} has a private network"
+    )
+    path = rule_input.written_at(scope, placed, "params", below)
+    collector.add(findings.Pointed("S08", "error", path, message, _HINT, word=word))
+
+
+def _coordinators(scope: rule_input.Scope, collector: findings.Findings) -> None:
+    document = scope.document
+    coordinators = scope.expanded.by_type.get(core_params.MIC, ())
+    for placed in coordinators:
+        if placed.site is not None and networks.of_site(document, placed.site):
+            message = f"the master site {placed.site} cannot have a private network, because all sites connect to it"
+            collector.error(
+                "S14", ("sites", placed.site, "labels", networks.LABEL), message, "remove `network: private`"
+            )
+            return
+    addresses = {placed.address: placed.name for placed in coordinators}
+    for server in networks.private_servers(document).keys() & document.servers.keys():
+        for interface, address in document.servers[server].interfaces.items():
+            if address in addresses:
+                message = f"{address} is also the address of the coordinator {addresses[address]}, which this site could not reach"
+                collector.error(
+                    "S14", ("servers", server, "interfaces", interface), message, "choose another address"
+                )

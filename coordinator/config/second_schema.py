@@ -1,0 +1,28 @@
+"""Lists the parts of a flat document that only `tiercast/2` may use.
+
+The compiler marks its result as `tiercast/1` unless the result contains one of these parts, and rule S01 rejects them
+in a `tiercast/1` document.
+"""
+
+from collections.abc import Iterator, Mapping
+
+from coordinator.config import findings, model
+
+SECTIONS: tuple[str, ...] = ()
+"""Fields of `model.Document`. The compiler passes every such field on as it is written."""
+PARAMETERS: Mapping[str, tuple[str, ...]] = {}
+"""Role parameters, by role type. The compiler fills in their variables and `{site}`, `{server}` and `{role}`."""
+
+
+def features(document: model.Document) -> Iterator[findings.Path]:
+    """Yield the path of every part that requires `tiercast/2`."""
+    yield from ((section,) for section in SECTIONS if getattr(document, section))
+    if not PARAMETERS:
+        return
+    for name, template in document.templates.items():
+        keys = PARAMETERS.get(template.type, ())
+        yield from (("templates", name, "params", key) for key in keys if key in template.params)
+    for role_name, role in document.roles.items():
+        like = document.templates.get(role.like or "")
+        keys = PARAMETERS.get(role.type or (like.type if like else ""), ())
+        yield from (("roles", role_name, "params", key) for key in keys if key in role.params)

@@ -1,0 +1,125 @@
+"""Files in Jinja syntax, and the limits of their sandbox."""
+
+import pytest
+
+from coordinator.config import active_references, expansion, standby
+from coordinator.config.compiler import sandbox
+from tests.support.source_documents import TEXT, check_text, compiled, only_finding, roles, shop
+
+VARIABLES = {"variables": {"zones": {"b": [1, 2], "a": [3]}, "debug": False}}
+
+
+def file(template, **attributes):
+    return shop(files={"a.conf": {"template": template, **attributes}})
+
+
+@pytest.mark.parametrize(
+    ("template", "text"),
+    [
+        (
+            "{% for s in roles(like='shop') %}\n{{ s.name }} {{ s.address }}\n{% endfor %}\n",
+            "b002-shop1 {address}\nb002-shop2 10.1.2.12\n",
+        ),
+        (
+            "{% if site.labels.get('ring') == 'pilot' %}new{% else %}old{% endif %} {{ tax }} {{ vars.debug }}",
+            "new 7 false",
+        ),
+        ("{% for k, v in zones.items() %}{{ k }}={{ v | join(',') }};{% endfor %}", "a=3;b=1,2;"),
+        ("{{ roles(like='pg', site='*') | map(attribute='address') | join(' ') }}", "10.1.1.12 10.1.2.12"),
+        (
+            "{{ site.roles | selectattr('type', 'eq', 'ic') | map(attribute='port') | first }} {files} {var:tax}",
+            "7402 {files} 7",
+        ),
+        ("{% macro m(x) %}<{{ x }}>{% endmacro %}{{ m(server.name) ~ missing | default('!') }}", "<b002-a>!"),
+        (
+            "{% set ns = namespace(n=0) %}{% for i in range(4) %}{% set ns.n = ns.n + i %}{% endfor %}{{ '%03d' % ns.n }}",
+            "006",
+        ),
+    ],
+)
+def test_a_template_is_rendered_for_each_role(template, text):
+    assert roles(file(template), VARIABLES)["b002-shop1"].running_params["files"] == {"a.conf": text}
+
+
+def test_a_template_keeps_the_attributes_of_its_file():
+    assert roles(file("{{ tax }}", mode="0644"))["b002-shop1"].params["files"] == {
+        "a.conf": {"text": "7", "mode": "0644"}
+    }
+
+
+def test_an_address_in_a_template_follows_the_active_instance():
+    expanded = expansion.expand(
+        compiled(
+            file("{{ roles(like='pg')[0].address }}"),
+            "templates: {pg: {params: {standby: [x], standby_on: a}}}",
+        )
+    )
+    active = {"b001-pg": standby.Instance("b001-a", "b001-pg")}
+    role = active_references.following(expanded, expanded.roles["b001-shop2"], active)
+    assert role.running_params["files"] == {"a.conf": "10.1.1.11"}
+
+
+@pytest.mark.parametrize(
+    ("line", "word"),
+    [
+        ("x {{ taxx }}", "taxx }}"),
+        ("x {{ tax | uper }}", "uper }}"),
+        ("{% endif %}", "{% endif %}"),
+        ("{{ 1 / 0 }}", "{{ 1 / 0 }}"),
+    ],
+)
+def test_an_error_points_into_the_template(line, word):
+    text = TEXT.replace(
+        "  shop: {type",
+        f"""  shop:
+    type: process
+    params:
+      command: [shop]
+      files:
+        a.conf:
+          template: |
+            {{{{ tax }}}}
+            {line}
+  unused: {{type""",
+    )
+    (error,) = check_text(text).findings
+    assert text.split("\n")[error.line - 1][error.column - 1 :] == word
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        "{% for a in range(9999) %}{% for b in range(9999) if false %}{% endfor %}{% endfor %}",
+        "{% for a in range(9999) %}0123456789{% endfor %}",
+        "{{ 'x' * 10**10 }}",
+        "{{ 9 ** (9 ** 9) }}",
+        "{{ range(10**10) }}",
+        "{{ '%9999999999d' % 1 }}",
+        "{{ 'x' | indent(10**10, true) }}",
+        "{{ ('x' * 60000) | replace('x', 'y' * 60000) }}",
+        "{{ range(9000) | join('y' * 40000) }}",
+        "{% set n = namespace(s='x') %}{% for i in range(99) %}{% set n.s = n.s ~ n.s %}{% endfor %}",
+        "{% set n = namespace(s=1) %}{% for i in range(99) %}{% set n.s = [n.s, n.s] %}{% endfor %}",
+        "{% macro m() %}{{ m() }}{% endmacro %}{{ m() }}",
+        "{{ " + "(" * 3000 + "1" + ")" * 3000 + " }}",
+    ],
+    ids=lambda template: template[:60],
+)
+def test_a_template_that_needs_too_much_is_rejected(template, monkeypatch):
+    monkeypatch.setattr(sandbox, "STEPS", 100_000)
+    assert only_finding(file(template)).rule == "S19"
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        "{{ site.__class__ }}",
+        "{{ role._context }}",
+        "{{ 'x'.ljust(9) }}",
+        "{{ '{}'.format(1) }}",
+        "{% include 'a' %}",
+        "{{ lipsum() }}",
+    ],
+)
+def test_a_template_can_use_only_what_is_offered(template):
+    assert only_finding(file(template)).rule == "S08"

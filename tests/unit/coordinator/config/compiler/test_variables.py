@@ -1,0 +1,172 @@
+"""Variables, references and other placeholders."""
+
+import pytest
+
+from coordinator.config import equivalence, model, reading, second_schema
+from coordinator.config.compiler import placeholders, upgrade
+from coordinator.config.reading import explanation
+from nodeagent.roles import placeholders as of_the_server
+from tests.support.source_documents import (
+    CATALOGUE,
+    TEXT,
+    check,
+    check_text,
+    compiled,
+    only_finding,
+    roles,
+    shop,
+)
+
+LEVELS = [
+    "variables: {x: system}",
+    "site_templates: {branch: {variables: {x: template}}}",
+    "sites: {b001: {variables: {x: site}}}",
+    "site_templates: {branch: {servers: {a: {variables: {x: server}}}}}",
+    "site_templates: {branch: {roles: {shop1: {variables: {x: role}}}}}",
+]
+
+
+def filled(text, *changes):
+    return roles(shop(environment={"X": text}), *changes)["b001-shop1"].running_params["environment"]["X"]
+
+
+@pytest.mark.parametrize(
+    ("depth", "winner"), list(enumerate(["system", "template", "site", "server", "role"], 1))
+)
+def test_the_nearest_variable_wins(depth, winner):
+    assert filled("{var:x}", *LEVELS[:depth]) == winner
+
+
+@pytest.mark.parametrize(
+    ("text", "result"),
+    [
+        ("{address:{site}-pg}:{port:pg}", "10.1.1.12:5432"),
+        ("{address:{var:db}}", "10.1.1.12"),
+        ("{var:url}", "pg://10.1.1.12/{site}"),
+        ("{address:ws1}", "10.0.0.11"),
+        ("{var:count}", "3"),
+        ('{"tax":{var:tax}}', '{"tax":19}'),
+        ("${var:-x} %{host} {{var:tax}} {} {A}", "${var:-x} %{host} {{var:tax}} {} {A}"),
+        ("awk {literal:print} {literal:port:d}", "awk {print} {port:d}"),
+    ],
+)
+def test_placeholders_are_filled_in_and_other_braces_stay(text, result):
+    assert filled(text, {"variables": {"db": "pg", "count": 3, "url": "pg://{address:pg}/{site}"}}) == result
+
+
+def test_a_variable_keeps_its_type_outside_commands():
+    result = roles("templates: {pg: {params: {ready: {tcp: '{var:port}'}}}}", "variables: {port: 6432}")
+    assert result["b001-pg"].params["ready"] == {"tcp": 6432}
+
+
+@pytest.mark.parametrize("number", ["1.10", "007", "1e3", "7.5"])
+def test_a_number_keeps_its_spelling(number):
+    document = check_text(TEXT.replace('"7"', number)).document
+    assert document.roles["b002-shop1"].params["command"][-1] == number
+
+
+def test_a_value_that_most_roles_share_is_stored_once():
+    document = compiled(shop(files={"a.conf": "{var:v}" + "x" * 1000}), {"variables": {"v": "1"}})
+    assert model.canonical(document).count(b"x" * 1000) == 1
+
+
+@pytest.mark.parametrize(
+    "word",
+    ["{var:taxx}", "{address:pgg}", "{address:pg-{site}}", "{adress}", "{secret:db}", "{var: tax}", "{var:}"],
+)
+def test_an_unknown_word_is_one_error_at_that_word(word):
+    text = TEXT.replace(
+        "  shop: {type",
+        f"""  shop:
+    type: process
+    params:
+      command: [shop]
+      files:
+        a.conf: |
+          fine {{address:pg}}
+          wrong {word}
+  unused: {{type""",
+    )
+    (error,) = check_text(text).findings
+    assert text.split("\n")[error.line - 1][error.column - 1 :] == word
+    assert error.message.endswith("(affects 4 roles on 2 sites)")
+
+
+def test_a_cycle_of_variables_is_an_error():
+    finding = only_finding({"variables": {"tax": "{var:a}", "a": "{var:tax}"}})
+    assert (finding.rule, finding.path) == ("S08", ("variables", "a"))
+
+
+def test_variables_that_multiply_are_rejected_before_the_text_is_built():
+    chain = {f"v{level}": f"{{var:v{level + 1}}}" * 10 for level in range(30)}
+    assert only_finding({"variables": {"tax": "{var:v0}", **chain, "v30": "x"}}).rule == "S19"
+
+
+def test_a_reference_to_the_same_role_of_another_site_is_a_warning():
+    finding = only_finding(
+        "sites: {b002: {roles: {shop1: {params: {environment: {DB: '{address:b001-pg}'}}}}}}"
+    )
+    assert (finding.rule, finding.severity) == ("S08", "warning")
+
+
+def test_the_compiler_knows_the_placeholders_of_the_server():
+    assert set(of_the_server.NAMES) <= set(placeholders.OF_THE_SERVER)
+
+
+def test_a_registered_placeholder_is_checked_and_passed_on(monkeypatch):
+    monkeypatch.setattr(placeholders, "PASSED_ON", {"limit": "limits"})
+    assert filled("{limit:memory}", shop(limits={"memory": "1G"})) == "{limit:memory}"
+    assert only_finding(shop(limits={"memory": "1G"}, environment={"X": "{limit:cpu}"})).rule == "S08"
+
+
+@pytest.mark.parametrize(
+    ("table", "entry", "change"),
+    [
+        ("PARAMETERS", {"process": ("nice",)}, shop(nice=1)),
+        ("SECTIONS", ("rollout",), {"rollout": {"keep": 2}}),
+    ],
+)
+def test_a_registered_feature_requires_tiercast_2(table, entry, change, monkeypatch):
+    monkeypatch.setattr(second_schema, table, entry)
+    assert compiled().schema == "tiercast/1"
+    flat = model.canonical(compiled(change)).decode()
+    assert "tiercast/2" in flat
+    assert [finding.rule for finding in check_text(flat.replace("tiercast/2", "tiercast/1")).findings] == [
+        "S01"
+    ]
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["{print}", "{var:x} {port:d}", "{literal:x}", "{var: x}", "{foo:{site}}", "{address:ws1}", "{var:{var:"],
+)
+def test_an_upgrade_keeps_the_meaning_of_braces(text):
+    flat = compiled()
+    flat.roles["b001-shop1"].params["environment"] = {"X": text}
+    escaped = upgrade.upgraded(flat)
+    result = check_text(model.canonical(escaped).decode())
+    assert result.valid, result.findings
+    assert equivalence.same_system(flat, result.document)
+
+
+def test_a_file_with_only_comments_adds_nothing():
+    files = [reading.Source("a.yaml", TEXT.encode()), reading.Source("closed.yaml", b"# b003: closed\n---\n")]
+    assert reading.check(files, CATALOGUE).document == check().document
+    assert not reading.check(files[1:], CATALOGUE).valid
+
+
+def test_explain_gives_the_line_of_every_value():
+    result = explanation.of_role(reading.traced([reading.Source("a.yaml", TEXT.encode())]), "b002-shop1")
+    lines = {
+        item.name: (item.value, item.line) for item in (*result.values, *result.variables, *result.references)
+    }
+    assert lines == {
+        "site": ("b002", 17),
+        "server": ("b002-a", 13),
+        "address": ("10.1.2.11", 17),
+        "type": ("process", 7),
+        "like": ("shop", 12),
+        "params.command": (["shop", "--db", "10.1.2.12", "--tax", "7"], 7),
+        "tax": ("7", 17),
+        "address:b002-pg": ("10.1.2.12", 17),
+    }
