@@ -2,8 +2,8 @@
 
 import msgspec
 
-from coordinator import names, role
-from coordinator.propagation.protocol import messages
+from coordinator import names
+from coordinator.propagation import role_states
 from nodeagent.servershell import node, node_refresh
 from nodeagent.supervision import machine
 
@@ -79,13 +79,6 @@ _HEALTH = {
 }
 
 
-def _health(ack: messages.RoleAck) -> str:
-    """A role that does not run as wanted is failed, whatever it reports, unless it reports degraded."""
-    if ack.outcome is not messages.Outcome.OK and ack.health != role.Health.DEGRADED:
-        return role.Health.FAILED.value
-    return ack.health or role.Health.PROGRESSING.value
-
-
 def of_node(item: node.Node) -> NodeStatus:
     """The status of a node and its roles, from its last ack."""
     values = {} if item.ack is None else {ack.role: ack for ack in item.ack.roles}
@@ -96,7 +89,7 @@ def of_node(item: node.Node) -> NodeStatus:
         ack = values.get(known.name)
         health = _HEALTH.get(item.process.state, "progressing")
         if ack is not None and item.process.state is machine.State.RUNNING:
-            health = _health(ack)
+            health = role_states.of(ack).health.value
         level = "none" if ack is None else ack.level.word
         code, detail = ("", item.trouble) if ack is None else (ack.code, ack.detail)
         roles.append(RoleStatus(known.name, known.type, health, level, revision, code, detail))

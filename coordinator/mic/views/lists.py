@@ -17,7 +17,7 @@ from coordinator.apitypes import base, views
 from coordinator.mic.request import context, visibility
 from coordinator.mic.servers import unplaced
 from coordinator.mic.views import placement_index, status
-from coordinator.propagation import convergence
+from coordinator.propagation import convergence, role_states
 from coordinator.propagation.protocol import messages
 
 PAGE = 1_000
@@ -117,10 +117,9 @@ def _names_all(place: _Place) -> bool:
 def _state(place: _Place, trouble: messages.RoleAck | None) -> tuple[str, str]:
     """(state, reason) of a role."""
     if trouble is not None:
-        word = trouble.health or (
-            str(trouble.outcome) if trouble.outcome != messages.Outcome.OK else trouble.level.word
-        )
-        return word, f"{trouble.code}: {trouble.detail}" if trouble.detail else trouble.code
+        return role_states.of(
+            trouble
+        ).value, f"{trouble.code}: {trouble.detail}" if trouble.detail else trouble.code
     if place.sync is convergence.Sync.CONVERGED or _names_all(place):
         return READY, ""
     return str(place.sync), ""

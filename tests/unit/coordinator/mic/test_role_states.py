@@ -1,0 +1,26 @@
+"""The coordinator's lists and the server's own status derive the same state from a role's acknowledgement."""
+
+import pytest
+
+from coordinator import names
+from coordinator.mic.views import lists
+from coordinator.propagation import role_states
+from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol.messages import Level, Outcome
+
+
+@pytest.mark.parametrize(
+    ("level", "outcome", "reported", "state", "health"),
+    [
+        (Level.READY, Outcome.OK, "healthy", "healthy", "healthy"),
+        (Level.ACCEPTED, Outcome.OK, "", "progressing", "progressing"),
+        (Level.APPLIED, Outcome.OK, "degraded", "degraded", "degraded"),
+        (Level.APPLIED, Outcome.FAILED, "progressing", "failed", "failed"),  # after `start_timeout`
+        (Level.ACCEPTED, Outcome.FAILED, "stopped", "failed", "failed"),
+        (Level.ACCEPTED, Outcome.REFUSED, "", "refused", "failed"),
+    ],
+)
+def test_every_view_shows_the_same_state(level, outcome, reported, state, health):
+    ack = messages.RoleAck(names.RoleName("shop"), level, outcome, health=reported)
+    assert (role_states.of(ack), role_states.of(ack).health) == (state, health)
+    assert lists._state(None, ack)[0] == state
