@@ -83,6 +83,7 @@ RESTART_BACKOFF_MIN_S = 0.2
 RESTART_BACKOFF_MAX_S = 30.0
 STOP_TIMEOUT_S = 10.0
 NODE_STOP_TIMEOUT_S = 45.0  # longer than a drain plus a role's stop
+SERVER_STOP_TIMEOUT_S = 2 * NODE_STOP_TIMEOUT_S  # once for stopping in `start_after` order, once for the rest
 LOG_ROTATE_BYTES = 10 * 1024 * 1024  # a log and the one before it: 20 MiB of each role
 
 # MIC and its store.

@@ -18,6 +18,7 @@ import msgspec
 from coordinator import errors
 from coordinator.host import lock, settings
 from nodeagent.main import systemd_unit
+from nodeagent.supervision import control_group
 
 SYSTEMCTL_S = 400.0  # longer than the unit's TimeoutStartSec
 
@@ -90,6 +91,9 @@ def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]
         raise errors.NotFoundError(f"no server found in {root}", hint=hint)
     unit = systemd_unit.Unit(program(), str(root), _owner(root, user), machine.version())
     _check_free(machine, wanted)
+    programs = machine.units / control_group.programs_unit(wanted.name)
+    if unit.has_programs_unit and os.path.lexists(programs) and not _is_programs_unit(programs):
+        raise _foreign(programs)
     if wanted.dry_run:
         yield systemd_unit.text(unit).rstrip("\n")
         return
@@ -104,6 +108,9 @@ def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]
         )
     _write(path, systemd_unit.text(unit))
     yield f"wrote    {path}: {unit.program} runs the server in {root} as {unit.user}"
+    if unit.has_programs_unit:
+        _write(programs, systemd_unit.programs_text(unit))
+        yield f"wrote    {programs}: holds the control groups of the programs"
     machine.call("daemon-reload")
     machine.call("enable", wanted.name)
     yield "enabled  the service starts at boot"
@@ -132,6 +139,10 @@ def uninstall(machine: Machine, wanted: Wanted) -> Iterator[str]:
     machine.call("disable", wanted.name)
     machine.call("stop", wanted.name)
     yield "stopped  the server agent; its programs keep running"
+    programs = machine.units / control_group.programs_unit(wanted.name)
+    if _is_programs_unit(programs):
+        machine.call("stop", programs.name)
+        programs.unlink()
     path.unlink()
     machine.call("daemon-reload")
     yield f"removed  {path}; {served} was not changed"
@@ -214,6 +225,13 @@ def _served(path: pathlib.Path) -> str | None:
         return None if path.is_symlink() else systemd_unit.server_of(path.read_text(encoding="utf-8"))
     except (OSError, UnicodeDecodeError):
         return None
+
+
+def _is_programs_unit(path: pathlib.Path) -> bool:
+    try:
+        return not path.is_symlink() and systemd_unit.is_programs_text(path.read_text(encoding="utf-8"))
+    except (OSError, UnicodeDecodeError):
+        return False
 
 
 def _write(path: pathlib.Path, text: str) -> None:

@@ -9,13 +9,15 @@ import re
 import msgspec
 
 from coordinator import errors, limits
+from nodeagent.supervision import control_group
 
 MARK = "# Written by `tiercast server install`. Changes belong into `systemctl edit`, which keeps them."
 _SERVER = "# Server: "
+_PROGRAMS = "# Holds the control groups of the programs. `tiercast server uninstall` removes it."
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9:_.-]{0,199}")
 SUBGROUP_SINCE = 254
 """The first version of systemd with DelegateSubgroup=."""
-STOP_S = limits.NODE_STOP_TIMEOUT_S + 45.0
+STOP_S = limits.SERVER_STOP_TIMEOUT_S + 45.0
 
 
 class Unit(msgspec.Struct, frozen=True):
@@ -43,6 +45,11 @@ class Unit(msgspec.Struct, frozen=True):
                 hint="install Tiercast in another directory",
             )
 
+    @property
+    def has_programs_unit(self) -> bool:
+        """Whether the programs get a companion unit. Only root may move processes from one unit to another."""
+        return self.user == "root" and self.version >= SUBGROUP_SINCE
+
 
 def name(given: str) -> str:
     """The name of the unit's file. Raises `UsageError`."""
@@ -64,12 +71,13 @@ def text(unit: Unit) -> str:
     """The text of the whole file."""
     program, directory = _word(unit.program), _word(unit.directory, dollar="$$")
     subgroup = "DelegateSubgroup=servershell\n" if unit.version >= SUBGROUP_SINCE else ""
+    programs = f" %N{control_group.PROGRAMS_UNIT_SUFFIX}" if unit.has_programs_unit else ""
     return f"""{MARK}
 {_SERVER}{unit.directory}
 [Unit]
 Description=Tiercast server in {_percent(unit.directory)}
-Wants=network-online.target
-After=network-online.target
+Wants=network-online.target{programs}
+After=network-online.target{programs}
 RequiresMountsFor={_word(unit.directory)}
 ConditionPathIsDirectory={_percent(unit.directory)}/identity
 StartLimitIntervalSec=0
@@ -96,6 +104,29 @@ TasksMax=infinity
 [Install]
 WantedBy=multi-user.target
 """
+
+
+def programs_text(unit: Unit) -> str:
+    """Return the text of the companion unit; `nodeagent.supervision.control_group` explains why it exists."""
+    return f"""{MARK}
+{_PROGRAMS}
+[Unit]
+Description=Programs of the Tiercast server in {_percent(unit.directory)}
+
+[Service]
+# systemd keeps the control group of a unit only while the unit has a process.
+ExecStart=sleep infinity
+KillMode=process
+Delegate=yes
+DelegateSubgroup=idle
+OOMPolicy=continue
+TasksMax=infinity
+"""
+
+
+def is_programs_text(text: str) -> bool:
+    """Return whether this is a companion unit that Tiercast wrote."""
+    return text.splitlines()[:2] == [MARK, _PROGRAMS]
 
 
 def _percent(path: str) -> str:

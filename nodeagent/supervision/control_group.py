@@ -1,8 +1,13 @@
-"""A cgroup v2 for the programs of each role, if this machine permits one: it still contains processes that have left
-their session, parent and environment.
+"""Gives each role a cgroup v2 if the machine permits it. The cgroup enforces the role's memory and CPU limits, and it
+still contains processes that have left their session, parent and environment.
 
-It is created below the cgroup that systemd has delegated to the service, or below our own without systemd; elsewhere
-there is none, and `orphans` uses other traces. Law: cgroups that another program manages are never changed.
+Under systemd, the cgroups are created in the companion unit `<unit>-programs.service` if it is running, and otherwise in
+the server agent's own delegated unit. Without systemd, they are created below the cgroup of this process. Cgroups that
+another program manages are never changed.
+
+The companion unit exists because a limit needs its controller enabled in every cgroup above it, and the kernel refuses
+to start a process in a cgroup that has controllers enabled. Recent versions of systemd start a unit's main process in
+the unit's own cgroup, so the server agent could not restart while a program with a limit was running in its unit.
 """
 
 import contextlib
@@ -10,6 +15,8 @@ import functools
 import hashlib
 import os
 import pathlib
+import re
+import subprocess
 from collections.abc import Iterator
 
 from coordinator.support import redaction
@@ -17,14 +24,31 @@ from coordinator.support import redaction
 PROC = pathlib.Path("/proc/self")
 SYSTEMD = pathlib.Path("/run/systemd/system")
 FILE = "control-group"
-"""In a node's directory: the path of its groups."""
+"""The file in a worker process's directory that holds the path of its cgroups."""
+PROGRAMS_UNIT_SUFFIX = "-programs.service"
+SPAWNS_IN_UNIT_SINCE = 258
+"""The first version of systemd that starts the main process in the unit's cgroup despite `DelegateSubgroup=`."""
 _DELEGATED = ("user.delegate", "trusted.delegate")
 PERIOD_US = 100_000
 
 
+def programs_unit(unit: str) -> str:
+    """Return the name of the companion unit of the server agent's unit."""
+    return unit.removesuffix(".service") + PROGRAMS_UNIT_SUFFIX
+
+
 @functools.cache
 def root() -> pathlib.Path | None:
-    """The group below which others can be created; None if that is not permitted."""
+    """Return the cgroup below which the roles' cgroups are created, or None if there is no such cgroup."""
+    own = _own_group()
+    if own is None or not SYSTEMD.exists():
+        return own
+    companion = own.with_name(programs_unit(own.name))
+    return companion if _delegated(companion) and os.access(companion, os.W_OK) else own
+
+
+def _own_group() -> pathlib.Path | None:
+    """Return the delegated cgroup of this process's unit, or without systemd the cgroup of this process."""
     try:
         own = next(
             line[3:]
@@ -46,6 +70,38 @@ def root() -> pathlib.Path | None:
                 None,
             )
     return None
+
+
+def obstacle(controller: str) -> str:
+    """Return why the roles' cgroups cannot use this controller, or an empty string if they can. Changes nothing."""
+    above = root()
+    if above is None or not os.access(above, os.W_OK):
+        return "the server agent may not create cgroups (cgroup v2 is required)"
+    try:
+        if controller not in (above / "cgroup.controllers").read_text(encoding="ascii").split():
+            return f"the {controller} controller is not available in {above}"
+        is_top = not (above / "cgroup.type").exists()  # only the top cgroup may mix processes and controllers
+        if not is_top and (above / "cgroup.procs").read_text(encoding="ascii").strip():
+            return f"controllers cannot be enabled in {above} because it contains processes"
+    except OSError as error:
+        return f"cannot read {above}: {redaction.reason(error)}"
+    if SYSTEMD.exists() and above == _own_group() and not 0 < _systemd_version() < SPAWNS_IN_UNIT_SINCE:
+        return (
+            "a limit inside the server agent's own unit would prevent systemd from restarting the agent; "
+            "run the server as root and repeat `tiercast server install --now`"
+        )
+    return ""
+
+
+@functools.cache
+def _systemd_version() -> int:
+    """Return the version of systemd, or 0 if it is unknown."""
+    try:
+        result = subprocess.run(["systemctl", "--version"], capture_output=True, timeout=5, check=False)  # noqa: S607 its place varies
+    except (OSError, subprocess.TimeoutExpired):
+        return 0
+    match = re.match(rb"systemd (\d+)", result.stdout)
+    return int(match[1]) if match else 0
 
 
 def _delegated(group: pathlib.Path) -> bool:

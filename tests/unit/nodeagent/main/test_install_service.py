@@ -72,7 +72,7 @@ def read(text: str) -> configparser.ConfigParser:
 
 
 def test_the_unit_keeps_programs_over_restarts_and_starts_with_the_machine(world: World) -> None:
-    said = world.install(now=True)
+    said = world.install(user="root", now=True)
     path = world.machine.units / "tiercast.service"
     unit = read(path.read_text(encoding="utf-8"))
     service = dict(unit["Service"])
@@ -89,14 +89,25 @@ def test_the_unit_keeps_programs_over_restarts_and_starts_with_the_machine(world
     assert unit["Install"]["WantedBy"] == "multi-user.target"
     assert path.stat().st_mode & 0o777 == 0o644
     assert world.called() == ["daemon-reload", "enable tiercast.service", "restart tiercast.service"]
-    assert [line.split()[0] for line in said] == ["wrote", "enabled", "started"]
+    assert [line.split()[0] for line in said] == ["wrote", "wrote", "enabled", "started"]
+    assert "%N-programs.service" in unit["Unit"]["Wants"]
+    assert "%N-programs.service" in unit["Unit"]["After"]
+    programs = read((world.machine.units / "tiercast-programs.service").read_text(encoding="utf-8"))[
+        "Service"
+    ]
+    assert (programs["Delegate"], programs["KillMode"]) == ("yes", "process")
 
 
 def test_what_was_installed_is_removed_and_data_stays(world: World) -> None:
-    world.install()
+    world.install(user="root")
     world.log.unlink()
     world.uninstall()
-    assert world.called() == ["disable tiercast.service", "stop tiercast.service", "daemon-reload"]
+    assert world.called() == [
+        "disable tiercast.service",
+        "stop tiercast.service",
+        "stop tiercast-programs.service",
+        "daemon-reload",
+    ]
     assert list(world.machine.units.iterdir()) == []
     assert world.layout.identity.is_dir()
     with pytest.raises(errors.NotFoundError, match="does not exist"):

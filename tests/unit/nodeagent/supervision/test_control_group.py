@@ -65,3 +65,24 @@ def test_under_systemd_only_a_delegated_group_is_used(
     assert look() is None
     monkeypatch.setattr(control_group, "SYSTEMD", tmp_path / "none")
     assert look() == tmp_path / "system.slice" / "tiercast.service" / "main"
+
+
+def test_limits_never_enable_controllers_in_a_unit_that_systemd_could_not_restart(tmp_path, monkeypatch):
+    own, companion = tmp_path / "tiercast.service", tmp_path / "tiercast-programs.service"
+    for unit in (own, companion):
+        unit.mkdir()
+        for name, text in (("controllers", "cpu memory"), ("type", "domain"), ("procs", "")):
+            (unit / f"cgroup.{name}").write_text(text, encoding="ascii")
+    delegated = {own}
+    monkeypatch.setattr(control_group, "SYSTEMD", tmp_path)
+    monkeypatch.setattr(control_group, "_own_group", lambda: own)
+    monkeypatch.setattr(control_group, "_delegated", delegated.__contains__)
+    monkeypatch.setattr(control_group, "root", control_group.root.__wrapped__)
+    monkeypatch.setattr(control_group, "_systemd_version", lambda: 257)
+    assert control_group.obstacle("memory") == ""
+    monkeypatch.setattr(control_group, "_systemd_version", lambda: 258)
+    assert "server install" in control_group.obstacle("memory")
+    delegated.add(companion)
+    assert (control_group.root(), control_group.obstacle("memory")) == (companion, "")
+    (companion / "cgroup.procs").write_text("12\n", encoding="ascii")
+    assert "contains processes" in control_group.obstacle("memory")
