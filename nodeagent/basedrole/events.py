@@ -11,6 +11,7 @@ import msgspec
 
 from coordinator import limits, names, role
 from nodeagent.basedrole import acks
+from nodeagent.supervision import stop_order
 
 
 class WantedRole(msgspec.Struct, frozen=True):
@@ -28,6 +29,11 @@ class WantedRole(msgspec.Struct, frozen=True):
     def place(self) -> tuple[str, ...]:
         """The part that cannot change while the role runs."""
         return (self.type, self.server, self.site, self.address)
+
+    @property
+    def start_after(self) -> tuple[str, ...]:
+        """The roles that start before this role and stop after it."""
+        return stop_order.start_after(self.type, self.params)
 
 
 class GivenUp(msgspec.Struct, frozen=True):
@@ -112,6 +118,12 @@ class RoleFailed(msgspec.Struct, frozen=True):
     detail: str
 
 
+class RoleCancelled(msgspec.Struct, frozen=True):
+    """The `Start` or `Apply` was abandoned after a `Cancel`, and nothing has changed."""
+
+    name: names.RoleName
+
+
 class RoleStopped(msgspec.Struct, frozen=True):
     """No process or task of the role runs."""
 
@@ -126,7 +138,14 @@ class Reported(msgspec.Struct, frozen=True):
 
 
 RoleInput = (
-    RoleStarted | RoleAppliedHot | RoleRestartNeeded | RoleRefused | RoleFailed | RoleStopped | Reported
+    RoleStarted
+    | RoleAppliedHot
+    | RoleRestartNeeded
+    | RoleRefused
+    | RoleFailed
+    | RoleCancelled
+    | RoleStopped
+    | Reported
 )
 Input = Configured | Recalled | Retry | Restart | StopAll | Tick | RoleInput
 
@@ -154,6 +173,12 @@ class Stop(msgspec.Struct, frozen=True):
     """The reason, with the values of `role.Context.stopping`."""
 
 
+class Cancel(msgspec.Struct, frozen=True):
+    """The `Start` or `Apply` in progress is obsolete. The host may answer that operation with `RoleCancelled`."""
+
+    name: names.RoleName
+
+
 class Tell(msgspec.Struct, frozen=True):
     """Call the role's `configured`; not answered."""
 
@@ -178,5 +203,5 @@ class AllStopped(msgspec.Struct, frozen=True):
     """No role of the node runs."""
 
 
-RoleOutput = Start | Apply | Stop | Tell | Remember
+RoleOutput = Start | Apply | Stop | Cancel | Tell | Remember
 Output = RoleOutput | Acked | AllStopped

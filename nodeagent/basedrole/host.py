@@ -13,7 +13,7 @@ import msgspec
 
 from coordinator import effects, names, role
 from coordinator.host import logs
-from nodeagent.basedrole import acks, events, lifecycle, role_runner
+from nodeagent.basedrole import acks, events, lifecycle, role_runner, role_state
 
 log = logs.Log("basedrole.host")
 LOOK_EVERY_S = 1.0  # changes of health that a role does not announce are detected within this time
@@ -64,6 +64,16 @@ class Host:
     def restart(self, name: names.RoleName, told: Callable[[], None] = lambda: None) -> None:
         """Restart this role, whatever its state; `told` is called after the ack that it has stopped."""
         self._put(events.Restart(name, told))
+
+    def dependents(self) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:
+        """Return the `start_after` of the running roles that have one, and those of them that are being changed."""
+        slots = self._machine.slots.values()
+        start_after: dict[str, tuple[str, ...]] = {
+            slot.name: slot.running.start_after for slot in slots if slot.running and slot.running.start_after
+        }
+        return start_after, tuple(
+            slot.name for slot in slots if slot.name in start_after and slot.phase is not role_state.Phase.UP
+        )
 
     async def stop(self) -> None:
         """Stop every role and return once they have stopped. `run` ends then."""

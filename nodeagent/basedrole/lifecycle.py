@@ -13,6 +13,7 @@ from collections.abc import Iterable
 
 from coordinator import names, role
 from nodeagent.basedrole import acks, events, role_state
+from nodeagent.supervision import stop_order
 
 
 class Machine:
@@ -24,6 +25,7 @@ class Machine:
         self._recalled: dict[names.RoleName, events.WantedRole] = {}
         self._reported: acks.NodeAck | None = None
         self._ending = False
+        self._delayed_stops: list[events.Stop] = []
 
     @property
     def deadline(self) -> float | None:
@@ -33,7 +35,7 @@ class Machine:
 
     def handle(self, event: events.Input, now: float) -> tuple[events.Output, ...]:
         """Handle one input; the caller must perform the outputs in order."""
-        outputs = tuple(self._take(event, now))
+        outputs = self._order_stops(self._take(event, now))
         self.slots = {name: slot for name, slot in self.slots.items() if not slot.gone}
         if self._ending:
             return outputs if self.slots else (*outputs, events.AllStopped())
@@ -59,6 +61,22 @@ class Machine:
             case _:
                 slot = self.slots.get(event.name)
                 return () if slot is None else slot.handle(event, now)
+
+    def _order_stops(self, outputs: Iterable[events.Output]) -> tuple[events.Output, ...]:
+        """Delay the stop of a role until the stopping roles that start after it have stopped."""
+        candidates = (*self._delayed_stops, *outputs)
+        if not any(isinstance(output, events.Stop) for output in candidates):
+            return candidates
+        stopping = {
+            name: slot.running.start_after
+            for name, slot in self.slots.items()
+            if slot.running is not None and (slot.wanted is None or slot.phase is role_state.Phase.STOPPING)
+        }
+        free = stop_order.first(stopping)
+        self._delayed_stops = [
+            output for output in candidates if isinstance(output, events.Stop) and output.name not in free
+        ]
+        return tuple(output for output in candidates if output not in self._delayed_stops)
 
     def _configure(self, event: events.Configured, now: float) -> Iterable[events.Output]:
         if self._ending:

@@ -16,12 +16,13 @@ from coordinator import effects, limits, names, role
 from coordinator.host import logs
 from coordinator.support import redaction
 from nodeagent.basedrole import events
-from nodeagent.supervision import machine_errors
+from nodeagent.supervision import machine_errors, role_errors
 
 log = logs.Log("basedrole.lane")
 START_TIMEOUT_S = limits.READY_TIMEOUT_S
 CLEAN_UP_S = 1.0
 REMEMBERED = "last-good"
+Queued = events.Start | events.Apply | events.Stop | events.Tell | events.Remember
 
 
 class Hooks(msgspec.Struct, frozen=True):
@@ -64,12 +65,19 @@ class Lane:
         self.name = name
         self._around = around
         self._life: Life | None = None
-        self._queue: deque[events.RoleOutput] = deque()
+        self._queue: deque[Queued] = deque()
+        self._operation = anyio.CancelScope()
+        """The scope of the latest `Start` or `Apply`, which may still be queued."""
         self._wake = anyio.Event()
         self._last_report: role.Report | None = None
 
     def put(self, operation: events.RoleOutput) -> None:
         """Queue an operation; of several consecutive views the role receives only the newest."""
+        if isinstance(operation, events.Cancel):
+            self._operation.cancel()
+            return
+        if isinstance(operation, events.Start | events.Apply):
+            self._operation = anyio.CancelScope()
         if self._queue and isinstance(operation, events.Tell) and isinstance(self._queue[-1], events.Tell):
             self._queue.pop()
         self._queue.append(operation)
@@ -83,6 +91,8 @@ class Lane:
             report = self._life.instance.report()
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
             report = role.Report(role.Health.FAILED, "exception", _described(error))
+            if report != self._last_report:
+                log.crashed("a role failed to report its health", role=self.name)
         if report != self._last_report:
             self._last_report = report
             self._around.answer(events.Reported(self.name, report))
@@ -95,12 +105,12 @@ class Lane:
             self._wake = anyio.Event()
             await self._wake.wait()
 
-    async def _perform(self, operation: events.RoleOutput) -> None:
+    async def _perform(self, operation: Queued) -> None:
         match operation:
             case events.Start(wanted=wanted):
-                self._answer(await self._bounded(self._start(wanted), self._longest_s(wanted)))
+                self._answer(await self._attempt(self._start(wanted), wanted))
             case events.Apply(old=old, new=new):
-                self._answer(await self._bounded(self._apply(old, new), self._longest_s(new)))
+                self._answer(await self._attempt(self._apply(old, new), new))
             case events.Stop(why=why):
                 self._around.answer(await self._stop(why))
             case events.Tell(view=view):
@@ -127,6 +137,15 @@ class Lane:
             return known.patience_s(known.read(wanted.params))
         except msgspec.ValidationError:
             return limits.READY_TIMEOUT_S
+
+    async def _attempt(
+        self, operation: Awaitable[events.RoleInput], wanted: events.WantedRole
+    ) -> events.RoleInput:
+        """Run a start or a change, which a `Cancel` interrupts if the role's type permits that."""
+        known = self._around.catalogue.get(wanted.type)
+        with self._operation if known is not None and known.cancellable else anyio.CancelScope():
+            return await self._bounded(operation, self._longest_s(wanted))
+        return events.RoleCancelled(self.name)
 
     async def _bounded(self, operation: Awaitable[events.RoleInput], within_s: float) -> events.RoleInput:
         try:
@@ -157,7 +176,9 @@ class Lane:
         try:
             await instance.start(params, context)
         except BaseException:
-            with anyio.move_on_after(CLEAN_UP_S, shield=True):
+            cancelled = self._operation.cancel_called
+            life.stopping = "change" if cancelled else ""
+            with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S if cancelled else CLEAN_UP_S, shield=True):
                 await self._end(life)
             raise
         self._life = life
@@ -252,4 +273,4 @@ class Lane:
 
 
 def _described(error: Exception) -> str:
-    return f"{type(error).__name__}: {error}"
+    return f"the role {role_errors.unexpected(error)} (the log of its worker process has the details)"

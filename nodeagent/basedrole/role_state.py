@@ -16,6 +16,7 @@ import msgspec
 
 from coordinator import limits, names, role
 from coordinator.propagation.protocol import messages
+from coordinator.support import backoff
 from nodeagent.basedrole import events
 
 GOOD_AFTER_S = limits.CRASH_WINDOW_S
@@ -43,6 +44,7 @@ class Action(enum.Enum):
     NOT_STARTED = enum.auto()
     BROKEN = enum.auto()
     GONE = enum.auto()
+    UNCHANGED = enum.auto()
     HEALTH = enum.auto()
 
 
@@ -52,6 +54,7 @@ TABLE: Mapping[Phase, Mapping[type[events.RoleInput], Action]] = {
         events.RoleStarted: Action.RUNS,
         events.RoleRefused: Action.NOT_STARTED,
         events.RoleFailed: Action.NOT_STARTED,
+        events.RoleCancelled: Action.UNCHANGED,
     },
     Phase.UP: {
         events.RoleFailed: Action.BROKEN,
@@ -61,6 +64,7 @@ TABLE: Mapping[Phase, Mapping[type[events.RoleInput], Action]] = {
         events.RoleAppliedHot: Action.RUNS,
         events.RoleRestartNeeded: Action.RESTART,
         events.RoleRefused: Action.KEEP,
+        events.RoleCancelled: Action.UNCHANGED,
         events.RoleFailed: Action.BROKEN,
         events.Reported: Action.HEALTH,
     },
@@ -117,13 +121,14 @@ class Slot:
         self, wanted: events.WantedRole | None, given_up: events.GivenUp | None, now: float
     ) -> tuple[events.RoleOutput, ...]:
         """Set the wanted parameters; None: the role is to stop."""
+        obsolete = self._trying is not None and wanted not in (self.wanted, self._trying)
         if wanted != self.wanted:
             self._rejected, self._verdict = (), None
             self._attempts, self._retry_at = 0, None
         self.wanted = wanted
         if wanted is not None and given_up is not None and self.good not in (None, wanted):
             self._reject(wanted, messages.Outcome.FAILED, given_up.code, given_up.detail)
-        return self._steer(now)
+        return (events.Cancel(self.name),) if obsolete else self._steer(now)
 
     def retry(self, now: float) -> tuple[events.RoleOutput, ...]:
         """Retry rejected parameters; a running role that has failed is restarted."""
@@ -165,8 +170,8 @@ class Slot:
                 self._runs(event)
             case Action.RESTART if self._trying == self.wanted:
                 return self._stop("change")
-            case Action.RESTART:  # outdated, and nothing has changed yet
-                self.phase, self._trying = Phase.UP, None
+            case Action.RESTART | Action.UNCHANGED:  # the operation is obsolete and has changed nothing
+                self.phase, self._trying = Phase.DOWN if self.running is None else Phase.UP, None
             case Action.KEEP:
                 self._keep(event, now)
             case Action.NOT_STARTED:
@@ -259,8 +264,9 @@ class Slot:
         return ()
 
     def _try_later(self, now: float) -> None:
-        doubled: float = limits.RESTART_BACKOFF_MIN_S * 2.0 ** min(self._attempts, 32)
-        self._retry_at = now + min(limits.RESTART_BACKOFF_MAX_S, doubled)
+        self._retry_at = now + backoff.delay_s(
+            self._attempts, limits.RESTART_BACKOFF_MIN_S, limits.RESTART_BACKOFF_MAX_S
+        )
         self._attempts += 1
 
     def _runs(self, event: events.RoleInput) -> None:

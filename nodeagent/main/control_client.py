@@ -14,7 +14,7 @@ from nodeagent.servershell import shell
 
 TIMEOUT_S = 35.0  # longer than a relayed request may take
 
-STOP_S = limits.NODE_STOP_TIMEOUT_S + 15.0  # the time for its nodes, and for the ServerShell itself
+STOP_S = limits.SERVER_STOP_TIMEOUT_S + 15.0  # the time for its nodes, and for the ServerShell itself
 LOOK_S = 0.05
 
 

@@ -32,7 +32,7 @@ cannot return.
 _OUT = (authorization.REVOKED, authorization.EXPELLED)
 
 OUT_S = 10.0  # until its parents have refused the new connection
-STOPS_S = limits.NODE_STOP_TIMEOUT_S + 15.0
+STOPS_S = limits.SERVER_STOP_TIMEOUT_S + 15.0
 LOOK_S = 0.1
 DELETED = ("active.json", "joining", "ledger", "nodes", "run", "snapshots")
 """The entries that are deleted before the identity."""

@@ -21,6 +21,8 @@ class Node:
         self.process = machine.Machine(_POLICY)
         self.planned: topology.Node | None = None
         """The node in the accepted document; None if it is not wanted any more."""
+        self.last_planned: topology.Node | None = None
+        """The node in the last document that wanted it, which determines its place in the stop order."""
         self.ack: messages.AckState | None = None
         self.link: names.LinkId | None = None
         """The newest link of the running process; messages over older ones are ignored."""
@@ -80,7 +82,7 @@ class Node:
         """Set the node of the accepted document."""
         if planned != self.planned:
             self.configured()
-        self.planned = planned
+        self.planned, self.last_planned = planned, planned or self.last_planned
         if self.adopted and self._leaves_references(self.ack):
             self.outdated = True
 

@@ -12,7 +12,7 @@ import msgspec
 from coordinator import limits, names
 from coordinator.config import topology
 from nodeagent.servershell import events, node, node_refresh, reconcile
-from nodeagent.supervision import machine
+from nodeagent.supervision import machine, stop_order
 
 Output = events.SpawnNode | events.SignalNode | events.NodeGone | events.AllStopped
 
@@ -40,11 +40,15 @@ class Crew:
         self._stopping = False
         self._resting = False
         self._looked = 0.0
+        self._stops_began: float | None = None
+        self._stop_order_deadline: float | None = None
+        """While stops are delayed for `start_after`: the time at which all of them proceed regardless."""
 
     @property
     def deadlines(self) -> list[float]:
         """When the nodes need attention."""
-        return [due for item in self.nodes.values() if (due := item.deadline) is not None]
+        times = (self._stop_order_deadline, *(item.deadline for item in self.nodes.values()))
+        return [due for due in times if due is not None]
 
     def plan(self, planned: Iterable[topology.Node]) -> None:
         """Set the nodes that the accepted document wants on this server."""
@@ -54,7 +58,7 @@ class Crew:
         for name, item in by_name.items():
             if name not in self.nodes:
                 self.nodes[name] = node.Node(name)
-                self.nodes[name].planned = item
+                self.nodes[name].planned = self.nodes[name].last_planned = item
 
     def heard(
         self,
@@ -111,6 +115,7 @@ class Crew:
     def steer(self, now: float) -> Steered:
         """Take one step from the running towards the wanted nodes."""
         idle = self._stopping or self._resting
+        self._stop_order_deadline = None
         if not self.began or (self.waits and not idle):
             return Steered((), settled=False)
         held = None if idle else self.refresh.held(self.nodes)
@@ -119,7 +124,7 @@ class Crew:
         )
         actions = reconcile.reconcile(wanted, {n: item.process.state for n, item in self.nodes.items()})
         outputs: list[Output] = []
-        for name in actions.stop:
+        for name in self._in_stop_order(actions.stop, now):
             stop = machine.Want(machine.Wanted.STOPPED)
             outputs += self._supervise(name, self.nodes[name].process.handle(stop, now))
         for name in actions.start:
@@ -134,6 +139,31 @@ class Crew:
         if not actions.settled:
             return Steered(tuple(outputs), settled=False)
         return self._settled(outputs, wanted)
+
+    def _in_stop_order(self, unwanted: tuple[names.NodeName, ...], now: float) -> list[names.NodeName]:
+        """Return the unwanted nodes that may stop now: those that no other unwanted node starts after."""
+        if not unwanted:
+            self._stops_began = None
+            return []
+        if self._stops_began is None:
+            self._stops_began = now
+        deadline = self._stops_began + limits.NODE_STOP_TIMEOUT_S
+        roles = {name: plan.roles if (plan := self.nodes[name].last_planned) else () for name in unwanted}
+        hosts: dict[str, str] = {role.name: name for name, hosted in roles.items() for role in hosted}
+        free = stop_order.first(
+            {
+                name: [
+                    hosts.get(other, "")
+                    for role in hosted
+                    for other in stop_order.start_after(role.type, role.params)
+                ]
+                for name, hosted in roles.items()
+            }
+        )
+        if now >= deadline or len(free) == len(unwanted):
+            return list(unwanted)
+        self._stop_order_deadline = deadline
+        return sorted(free)
 
     def _replace(self, name: names.NodeName, now: float) -> list[Output]:
         """End its process and start one of this release."""

@@ -16,6 +16,7 @@ from coordinator.propagation.child import prepared_body
 from coordinator.propagation.parent import authorization
 from coordinator.propagation.transfer import encoding
 from coordinator.support import redaction
+from nodeagent.supervision import role_errors
 
 FINDINGS = 50  # of one server; more would not be read
 SENTENCE = 400  # characters of a role type's message
@@ -74,9 +75,8 @@ def _of_role(
     try:
         ports, sentences = known.ports(params), known.check(params)
     except Exception as wrong:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
-        yield Trouble(
-            placed.name, "local", f"the role type {placed.type!r} cannot check it ({wrong!r:.{SENTENCE}})"
-        )
+        detail = f"the check of the role type {placed.type!r} {role_errors.unexpected(wrong)}"
+        yield Trouble(placed.name, "local", detail[:SENTENCE])
         return
     for port in ports:
         if (placed.address, port) not in taken and (why := unbindable(placed.address, port)) is not None:

@@ -8,14 +8,15 @@ import msgspec
 
 from coordinator import effects, names, role
 from coordinator.config import expansion
-from coordinator.host import clock, settings
+from coordinator.host import clock, logs, settings
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.parent import authorization
 from coordinator.propagation.transfer import encoding
-from coordinator.support import redaction
 from nodeagent.servershell import prepare_check
+from nodeagent.supervision import role_errors
 
 AT_ONCE = 4
+_LOG = logs.Log("servershell")
 
 
 class Stage(msgspec.Struct, frozen=True):
@@ -57,7 +58,8 @@ async def _rehearsed(stage: Stage, placed: expansion.PlacedRole) -> str:
     try:
         return await kind.rehearse(kind.read(placed.running_params), _context(stage, placed))
     except Exception as wrong:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
-        return f"the role type {placed.type!r} cannot try it out ({redaction.summary(wrong)})"
+        _LOG.crashed("the check of a role raised an exception", role=placed.name)
+        return f"the check of the role type {placed.type!r} {role_errors.unexpected(wrong)}"
 
 
 def _context(stage: Stage, placed: expansion.PlacedRole) -> role.Context:

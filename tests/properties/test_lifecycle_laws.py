@@ -30,6 +30,7 @@ class AnyHistory(RuleBasedStateMachine):
         self.truth: dict[names.RoleName, events.WantedRole] = {}
         self.health: dict[names.RoleName, role.Health] = {}
         self.under_way: dict[names.RoleName, events.RoleOutput] = {}
+        self.cancelled: set[names.RoleName] = set()
         self.ack: acks.NodeAck | None = None
 
     def feed(self, event: events.Input) -> None:
@@ -43,6 +44,10 @@ class AnyHistory(RuleBasedStateMachine):
                     if isinstance(act, events.Apply):
                         assert act.old == self.truth[name]
                     self.under_way[name] = act
+                    self.cancelled.discard(name)
+                case events.Cancel(name=name):
+                    assert isinstance(self.under_way[name], events.Start | events.Apply)
+                    self.cancelled.add(name)
                 case _:
                     pass
 
@@ -59,6 +64,8 @@ class AnyHistory(RuleBasedStateMachine):
         name = data.draw(st.sampled_from(sorted(self.under_way)))
         act = self.under_way.pop(name)
         match act:
+            case events.Start() | events.Apply() if name in self.cancelled and data.draw(st.booleans()):
+                self.feed(events.RoleCancelled(name))
             case events.Start():
                 self.answer_start(act, data.draw(st.sampled_from(("runs", "refused", "failed"))))
             case events.Apply():

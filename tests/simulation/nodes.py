@@ -73,7 +73,7 @@ class NodeProcess(process.Process):
                 self.act(self.machine.answer(link, number, ""))
             case events.Acked(ack):
                 self.act(self.machine.report(ack, self.now))
-            case events.Start() | events.Apply() | events.Stop() | events.Tell():
+            case events.Start() | events.Apply() | events.Stop() | events.Cancel() | events.Tell():
                 if output.name not in self.hosted:
                     self.hosted[output.name] = roles.Hosted(self.ground, self, output.name)
                 self.hosted[output.name].perform(output)

@@ -62,14 +62,19 @@ class Hosted:
         """Rises with the parameters: what they would have led to does not happen under others."""
         self.running = False
         self.starts = 0
+        self._cancelled = False
         self._service: Service | None = None
 
     def perform(self, act: events.RoleOutput) -> None:
         match act:
             case events.Start(_, wanted):
-                self._soon(0.02, 0.4, lambda: self._start(wanted))
+                self._cancelled = False
+                self._soon(0.02, 0.4, lambda: self._unless_cancelled(self._start, wanted))
             case events.Apply(_, _, new):
-                self._soon(0.005, 0.2, lambda: self._apply(new))
+                self._cancelled = False
+                self._soon(0.005, 0.2, lambda: self._unless_cancelled(self._apply, new))
+            case events.Cancel():
+                self._cancelled = True
             case events.Stop():
                 self._soon(0.01, 0.3, self._stop)
             case events.Tell(_, view):
@@ -91,6 +96,13 @@ class Hosted:
         life = self._life
         wait = self._ground.engine.rng.uniform(low, high)
         self._ground.engine.after(wait, lambda: act() if self._home.alive and life == self._life else None)
+
+    def _unless_cancelled(self, act: Callable[[events.WantedRole], None], wanted: events.WantedRole) -> None:
+        """Slow roles stand for the role types that can be cancelled."""
+        if self._cancelled and _mode(wanted) is Mode.SLOW:
+            self._home.answer(events.RoleCancelled(self._name))
+        else:
+            act(wanted)
 
     def _start(self, wanted: events.WantedRole) -> None:
         if _mode(wanted) is Mode.REFUSE:

@@ -11,8 +11,7 @@ QUOTED_ON_PURPOSE = {
     "coordinator/support/decoding.py": "it tells where the text ends, and nothing of it",
     "coordinator/config/": "findings quote the document, which every server may read and which holds no secrets",
     "coordinator/api/etcd/json_messages.py": "the client that sent the field is told what is wrong with it",
-    "nodeagent/basedrole/role_runner.py": "a role says to its operators what it wants",
-    "nodeagent/servershell/prepare_check.py": "as above, of a role type",
+    "nodeagent/supervision/role_errors.py": "a role type decides what it tells its operators",
     "bench/kv/systems.py": "gRPC's text about a store that the bench itself has filled",
 }
 SHOWN_BY = {"str", "repr", "format", "ascii"}

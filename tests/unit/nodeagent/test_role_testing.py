@@ -75,7 +75,7 @@ def free() -> int:
 def test_refusals_and_faults_are_told_apart_and_leave_what_ran(node: testing.Node) -> None:
     with pytest.raises(role.RoleRefusedError, match="not here"):
         node.start({"word": "refuse"})
-    with pytest.raises(testing.FailedError, match="exception: ValueError: odd"):
+    with pytest.raises(testing.FailedError, match="exception: the role failed unexpectedly: odd"):
         node.start({"word": "break"})
     with pytest.raises(role.RoleRefusedError, match="unknown field"):
         node.start({"words": ""})

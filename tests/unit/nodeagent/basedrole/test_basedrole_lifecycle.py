@@ -216,10 +216,19 @@ def test_a_node_that_was_given_up_starts_with_the_remembered_parameters() -> Non
 def test_a_newer_configuration_overtakes_one_under_way_and_nothing_in_between_is_started() -> None:
     node = Node().running(a=1)
     node.feed(configured(2, wanted(a=2)))
-    assert node.feed(configured(3, wanted(a=3)), configured(4, wanted(a=4))) == []
+    assert node.feed(configured(3, wanted(a=3)), configured(4, wanted(a=4))) == [events.Cancel(ONE)] * 2
     assert node.feed(events.RoleAppliedHot(ONE)) == [events.Apply(ONE, wanted(a=2), wanted(a=4))]
     node.feed(events.RoleAppliedHot(ONE), events.Reported(ONE, HEALTHY))
     assert node.says() == (4, "ready", "ok", "")
+
+
+def test_only_an_obsolete_start_is_cancelled_and_the_newest_parameters_start_next() -> None:
+    node = Node()
+    node.feed(configured(1, wanted(a=1)))
+    assert node.feed(configured(2, wanted(a=1))) == []
+    assert node.feed(configured(3, wanted(a=3))) == [events.Cancel(ONE)]
+    assert node.feed(events.RoleCancelled(ONE)) == [events.Start(ONE, wanted(a=3))]
+    assert node.says() == (3, "accepted", "ok", "")
 
 
 def test_a_refusal_of_overtaken_parameters_is_not_held_against_the_wanted_ones() -> None:
@@ -276,7 +285,7 @@ def test_a_role_that_is_not_wanted_any_more_is_stopped_and_leaves_the_ack() -> N
 def test_stopping_the_node_waits_for_what_is_under_way() -> None:
     node = Node().running(a=1)
     node.feed(configured(2, wanted(a=2)))
-    assert node.feed(events.StopAll()) == []
+    assert node.feed(events.StopAll()) == [events.Cancel(ONE)]
     assert node.feed(events.RoleAppliedHot(ONE)) == [events.Stop(ONE, "stop")]
     assert node.feed(configured(3, wanted(a=3))) == []
     assert node.feed(events.RoleStopped(ONE)) == [events.AllStopped()]

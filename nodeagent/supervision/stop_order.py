@@ -1,0 +1,21 @@
+"""Decides which roles or worker processes may stop first, so that they stop in the reverse of their start order."""
+
+from collections.abc import Collection, Mapping
+from typing import TypeVar
+
+_Name = TypeVar("_Name", bound=str)
+
+
+def start_after(role_type: str, params: Mapping[str, object]) -> tuple[str, ...]:
+    """Return the `start_after` of a role from its parameters, which need not be valid."""
+    value = params.get("start_after") if role_type == "process" else None
+    return tuple(name for name in value if isinstance(name, str)) if isinstance(value, list | tuple) else ()
+
+
+def first(stopping: Mapping[_Name, Collection[str]]) -> frozenset[_Name]:
+    """Return those that may stop now. `stopping` maps everything that has yet to exit to what it depends on.
+
+    If all of them depend on each other in a cycle, all of them may stop.
+    """
+    needed = {other for name, dependencies in stopping.items() for other in dependencies if other != name}
+    return frozenset(name for name in stopping if name not in needed) or frozenset(stopping)
