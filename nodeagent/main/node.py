@@ -119,7 +119,10 @@ class Node:
     def _acked(self, ack: acks.NodeAck) -> None:
         facts = {"revision": str(ack.version), "reached": ack.level.word, "outcome": ack.outcome.value}
         _LOG.info("node acks", **facts)
-        self._marks.show(role_ack.role for role_ack in ack.roles if role_ack.level is messages.Level.READY)
+        self._marks.show(
+            (role_ack.role for role_ack in ack.roles if role_ack.level is messages.Level.READY),
+            ready_marks.Progress(ack.version, *self._host.dependents()),
+        )
         self._driver.act(self._follower.report(ack, self._clock.monotonic()))
 
     def _context(self, wanted: events.WantedRole, hooks: role_runner.Hooks) -> role.Context:

@@ -12,7 +12,7 @@ Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 Duration = Annotated[str, msgspec.Meta(pattern=durations.PATTERN, examples=["500ms", "1s", "5m"])]
 Count = Annotated[int, msgspec.Meta(ge=1, le=1000)]
 INTERVAL_MIN_S = 0.1
-KINDS = ("tcp", "exec", "after", "http", "notify")
+KINDS = ("tcp", "exec", "after", "http", "notify", "done")
 
 
 class Http(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -27,7 +27,7 @@ class Http(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """When the program is ready; exactly one of `tcp`, `exec`, `after`, `http`, `notify`."""
+    """When the program is ready; exactly one of `tcp`, `exec`, `after`, `http`, `notify`, `done`."""
 
     tcp: Port | None = None
     """The role's address accepts connections on this port."""
@@ -38,6 +38,8 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
     http: Http | None = None
     notify: Literal[True] | None = None
     """The program sends `READY=1` to `NOTIFY_SOCKET`, as in sd_notify(3)."""
+    done: Literal[True] | None = None
+    """The program has exited with status 0. Use this for a one-off program such as a schema migration."""
     interval: Duration = "2s"
     """Time between two probes, once it is ready."""
     timeout: Duration = "5s"
@@ -59,8 +61,13 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
         for name in ("interval", "timeout"):
             if durations.seconds(getattr(self, name)) < INTERVAL_MIN_S:
                 raise ValueError(f"{name} is too short (got {getattr(self, name)}, have {INTERVAL_MIN_S:g}s)")
-        if self.restart_after is not None and (self.after is not None or self.notify is not None):
+        if self.restart_after is not None and not self.repeats:
             raise ValueError("restart_after wants a probe that is asked again: tcp, exec or http")
+
+    @property
+    def repeats(self) -> bool:
+        """Whether this is a probe that can be run again and again: `tcp`, `exec` or `http`."""
+        return self.exec is not None or self.port is not None
 
     @property
     def port(self) -> int | None:

@@ -1,8 +1,6 @@
 """Parameters of the role type `process`, and the checks that need only them; light to import."""
 
-import pathlib
 import re
-import shutil
 import signal
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Final, Literal
@@ -68,6 +66,7 @@ SINCE: Final[Mapping[int, tuple[str, ...]]] = {
         "umask",
         "user",
     ),
+    4: ("ready.done",),
 }
 """The parameters that programs support only from this protocol version of the hop on; all others are supported since
 1 (rule D13).
@@ -204,6 +203,16 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         ),
     ] = None
 
+    @property
+    def restart_policy(self) -> str:
+        """The effective value of `restart`: a program with `ready.done` is never restarted after it has succeeded."""
+        return "on-failure" if self.ready.done and self.restart == "always" else self.restart
+
+    @property
+    def health_probe(self) -> Ready:
+        """The probe that runs once the program is ready."""
+        return self.health or self.ready
+
     def __post_init__(self) -> None:
         """Raises ValueError."""
         if not self.command[0]:
@@ -245,10 +254,12 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
                     raise ValueError(
                         f"{name} has {{{wrong}}}, and known are {', '.join(f'{{{n}}}' for n in known)}"
                     )
-        if self.health is not None and (self.health.after is not None or self.health.notify is not None):
+        if self.health is not None and not self.health.repeats:
             raise ValueError("health takes tcp, exec or http")
         if durations.seconds(self.start_timeout) > START_TIMEOUT_MAX_S:
             raise ValueError(f"start_timeout is too long (got {self.start_timeout}, have 24h)")
+        if self.ready.done and (self.health is not None or self.standby is not None):
+            raise ValueError("a program with ready.done exits, so it must not have health or standby")
         self._check_standby()
 
     def _check_standby(self) -> None:
@@ -369,19 +380,6 @@ def _templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], s
             yield ("files", name), file
         elif file.placeholders:
             yield ("files", name, "text"), file.text
-
-
-def missing(params: role.Params) -> tuple[str, ...]:
-    """The program or directory that this machine lacks. Paths with placeholders are known only where the role runs."""
-    assert isinstance(params, ProcessParams)
-    result = []
-    for command in commands(params):
-        program = command[0]
-        if program and "{" not in program and shutil.which(program) is None:
-            result.append(f"there is no program {program!r} that can be run")
-    if params.directory and "{" not in params.directory and not pathlib.Path(params.directory).is_dir():
-        result.append(f"there is no directory {params.directory!r}")
-    return tuple(dict.fromkeys(result))
 
 
 def newer(params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:

@@ -15,6 +15,13 @@ def _load() -> Callable[[], role.Role]:
     return process.ProcessRole
 
 
+def _check(params: role.Params) -> tuple[str, ...]:
+    from nodeagent.roles.programs import executables  # noqa: PLC0415 as above
+
+    assert isinstance(params, process_params.ProcessParams)
+    return executables.problems(params)
+
+
 async def _rehearse(params: role.Params, context: role.Context) -> str:
     from nodeagent.roles.programs import judging  # noqa: PLC0415 as above
 
@@ -29,10 +36,11 @@ TYPE = role.RoleType(
     stateful=process_params.stateful,
     ports=process_params.ports,
     hot=process_params.hot,
-    check=process_params.missing,
+    check=_check,
     keeps_data=True,
     patience_s=process_params.patience_s,
     doubts=process_params.doubts,
     newer=process_params.newer,
     rehearse=_rehearse,
+    cancellable=True,
 )

@@ -5,6 +5,7 @@ import os
 import platform
 import resource
 import signal as signals
+import subprocess
 from collections.abc import Callable
 
 from coordinator import effects
@@ -50,6 +51,22 @@ def prepare(bounds: effects.Bounds, starter: int | None) -> Callable[[], None] |
     return run
 
 
+def permits(bounds: effects.Bounds) -> bool:
+    """Return whether a child of this process may set these limits and this priority.
+
+    The answer depends on capabilities and user namespaces, so a short-lived child process simply tries it.
+    """
+
+    def attempt() -> None:
+        try:
+            _bound(bounds)
+        except (OSError, ValueError):
+            os._exit(1)
+        os._exit(0)
+
+    return subprocess.call(["/"], preexec_fn=attempt) == 0  # the child exits before it would execute anything
+
+
 def _reset_signals() -> None:
     for number in _RESET:
         if (
@@ -61,9 +78,8 @@ def _reset_signals() -> None:
 
 def _bound(bounds: effects.Bounds) -> None:
     if bounds.open_files:
-        hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-        hard = max(bounds.open_files, hard) if os.geteuid() == 0 else hard
-        resource.setrlimit(resource.RLIMIT_NOFILE, (min(bounds.open_files, hard), hard))
+        hard = max(bounds.open_files, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
+        resource.setrlimit(resource.RLIMIT_NOFILE, (bounds.open_files, hard))
     if bounds.data_bytes:
         resource.setrlimit(resource.RLIMIT_DATA, (bounds.data_bytes, bounds.data_bytes))
     if bounds.nice:

@@ -39,8 +39,23 @@ class LinuxLauncher:
 
     def spawn(self, command: effects.Command) -> effects.ProcessId:
         """Raises OSError (no such command, not executable, no such directory)."""
+        try:
+            child = self._fork(command)
+        except subprocess.SubprocessError as error:  # a system call of `child_setup` has failed
+            raise OSError(
+                "this server is not permitted to set its user, group, priority or limits"
+            ) from error
+        stat = procfs.stat(child.pid)
+        assert stat is not None, "a child that was not reaped still exists"
+        child.returncode = 0  # it is reaped below through its descriptor; this object only started it
+        process = effects.ProcessId(child.pid, stat.start_ticks, procfs.boot_id())
+        self._children.add(process)
+        self._logs[process] = command.log_path
+        return process
+
+    def _fork(self, command: effects.Command) -> "subprocess.Popen[bytes]":
         with (output.piped if self._bound else output.appended)(command) as log:
-            child = subprocess.Popen(
+            return subprocess.Popen(
                 list(command.argv),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -53,13 +68,6 @@ class LinuxLauncher:
                 # The only way to do it before exec; the function does nothing but a few system calls.
                 preexec_fn=child_setup.prepare(command.bounds, os.getpid() if self._bound else None),  # noqa: PLW1509
             )
-        stat = procfs.stat(child.pid)
-        assert stat is not None, "a child that was not reaped still exists"
-        child.returncode = 0  # it is reaped below through its descriptor; this object only started it
-        process = effects.ProcessId(child.pid, stat.start_ticks, procfs.boot_id())
-        self._children.add(process)
-        self._logs[process] = command.log_path
-        return process
 
     def alive(self, process: effects.ProcessId) -> bool:
         """Whether this process still runs; a reused pid does not count."""

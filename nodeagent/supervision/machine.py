@@ -15,6 +15,7 @@ from collections.abc import Mapping
 import msgspec
 
 from coordinator import effects, limits
+from coordinator.support import backoff
 
 SIGTERM = 15
 SIGKILL = 9
@@ -338,8 +339,7 @@ class Machine:
         return () if dead is None else (Signal(dead, SIGKILL, group=True),)
 
     def _delay(self) -> float:
-        doubled = self.policy.backoff_min_s * 2.0 ** min(self._consecutive, 32)
-        return min(self.policy.backoff_max_s, doubled)
+        return backoff.delay_s(self._consecutive, self.policy.backoff_min_s, self.policy.backoff_max_s)
 
     def _forget_crashes(self) -> None:
         self._crashes, self._consecutive, self._announced = (), 0, False

@@ -1,52 +1,110 @@
-"""Marks on disk for the ready roles of a server, written by their nodes: `nodes/<node>/ready/<role>`.
+"""Lets the worker processes of a server see each other's progress, so that they can honour `start_after`.
 
-Law: a mark is valid as long as the node that wrote it runs.
+A worker process keeps one mark for each of its ready roles in `nodes/<node>/ready/<role>`, and a progress file next to
+the marks. Both are valid only while the process that wrote them is running.
 """
 
 import contextlib
 import pathlib
 import shutil
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from coordinator import effects
+from coordinator import effects, names
 from coordinator.host import procfs
+from nodeagent.supervision import orphans
 
 FOLDER = "ready"
+PROGRESS = ".progress"
+
+
+class Progress(msgspec.Struct, frozen=True):
+    """How far a worker process has come with a revision."""
+
+    version: names.Version
+    start_after: Mapping[str, tuple[str, ...]] = {}
+    """The `start_after` of each role that has one."""
+    changing: tuple[str, ...] = ()
+    """The roles that are still being started or changed."""
 
 
 class Marks:
-    """The marks of one node, which runs in this process."""
+    """Writes the marks of the worker process in which it is created."""
 
     def __init__(self, directory: pathlib.Path) -> None:
         self._folder = directory / FOLDER
-        self._present: frozenset[str] = frozenset()
+        self._ready: frozenset[str] = frozenset()
+        self._progress: Progress | None = None
         shutil.rmtree(self._folder, ignore_errors=True)
         stat = procfs.stat("self")
         assert stat is not None
         self._own = msgspec.json.encode(effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id()))
 
-    def show(self, roles: Iterable[str]) -> None:
-        """Mark exactly these roles as ready. On a full disk marks are missing."""
-        wanted = frozenset(roles)
-        if wanted == self._present:
+    def show(self, roles: Iterable[str], progress: Progress) -> None:
+        """Mark exactly these roles as ready. If the disk is full, marks are missing.
+
+        Outdated marks are removed before the progress is written, so that none counts for the new revision.
+        """
+        ready = frozenset(roles)
+        if ready == self._ready and progress == self._progress:
             return
         with contextlib.suppress(OSError):
             self._folder.mkdir(mode=0o700, exist_ok=True)
-            for role in self._present - wanted:
+            for role in self._ready - ready:
                 (self._folder / role).unlink(missing_ok=True)
-            for role in wanted - self._present:
+            if progress != self._progress:
+                self._write(progress)
+            for role in ready - self._ready:
                 (self._folder / role).write_bytes(self._own)
-        self._present = wanted
+        self._ready = ready
+
+    def _write(self, progress: Progress) -> None:
+        temporary = self._folder / f"{PROGRESS}.new"
+        temporary.write_bytes(msgspec.json.encode(progress))
+        temporary.replace(self._folder / PROGRESS)
+        self._progress = progress
 
 
-def is_ready(nodes: pathlib.Path, role: str) -> bool:
-    """Whether a node below `nodes` has marked the role as ready."""
+def is_ready(nodes: pathlib.Path, role: str, version: names.Version) -> bool:
+    """Return whether a worker process below `nodes` has marked the role as ready in this version.
+
+    A worker process of an older release writes no progress file, and its marks count for every version.
+    """
     for path in nodes.glob(f"*/{FOLDER}/{role}"):
+        progress = _read_progress(path.with_name(PROGRESS))
+        if progress is not None and progress.version != version:
+            continue
         with contextlib.suppress(OSError, msgspec.DecodeError):
-            made = msgspec.json.decode(path.read_bytes(), type=effects.ProcessId)
-            stat = procfs.stat(made.pid) if made.boot_id == procfs.boot_id() else None
-            if stat is not None and stat.running and stat.start_ticks == made.start_ticks:
+            if _is_running(msgspec.json.decode(path.read_bytes(), type=effects.ProcessId)):
                 return True
     return False
+
+
+def has_changing_dependent(nodes: pathlib.Path, role: str, version: names.Version) -> bool:
+    """Return whether a program that starts after `role` is running and may still be stopped for this version."""
+    for path in nodes.glob(f"*/{FOLDER}/{PROGRESS}"):
+        progress = _read_progress(path)
+        if progress is None:
+            continue
+        for dependent, dependencies in progress.start_after.items():
+            undecided = progress.version != version or dependent in progress.changing
+            if (
+                role in dependencies
+                and undecided
+                and any(map(_is_running, orphans.recorded(path.parents[1], dependent)))
+            ):
+                return True
+    return False
+
+
+def _read_progress(path: pathlib.Path) -> Progress | None:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=Progress)
+    except (OSError, msgspec.DecodeError):
+        return None
+
+
+def _is_running(process: effects.ProcessId) -> bool:
+    stat = procfs.stat(process.pid) if process.boot_id == procfs.boot_id() else None
+    return stat is not None and stat.running and stat.start_ticks == process.start_ticks

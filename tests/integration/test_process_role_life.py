@@ -133,7 +133,7 @@ async def test_a_sick_program_is_named_and_started_again_where_the_document_says
         assert (ill.health, ill.code, ill.detail) == (
             "degraded",
             "probe_failed",
-            "/health is answered with status 503",
+            "GET /health returned status 503",
         )
         status.write_text("204", encoding="utf-8")
         await node.reaches("ready")
@@ -162,7 +162,7 @@ async def test_probes_say_nothing_in_the_log_of_the_program(tmp_path: pathlib.Pa
 async def test_files_changed_by_hand_are_named_and_put_right(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(process, "LOOK_AFTER_S", 0.1)
+    monkeypatch.setattr(process, "DRIFT_INTERVAL_S", 0.1)
     port = ports.free()
     conf = tmp_path / "state" / "web1" / "files" / "web1" / "service.conf"
     async with nodes.Node(tmp_path).life() as node:
@@ -373,15 +373,17 @@ async def test_a_daemon_without_a_trace_is_found_by_its_subreaper_where_there_ar
 @asynchronous
 async def test_a_program_waits_for_those_that_are_to_be_ready_before_it(tmp_path: pathlib.Path) -> None:
     (tmp_path / "nodes" / "db").mkdir(parents=True)
-    marks = ready_marks.Marks(tmp_path / "nodes" / "db")
+    marks, version = ready_marks.Marks(tmp_path / "nodes" / "db"), names.Version(1, 1)
     async with nodes.Node(tmp_path).life() as node:
         node.take(sh("exec sleep 1000", start_after=["db"], start_timeout="300ms"))
         ack = await node.reaches("accepted", "refused", "waits_for")
         assert "db is not ready on this server" in ack.detail
-        marks.show(["db"])
+        marks.show(["db"], ready_marks.Progress(names.Version(1, 0)))
+        assert not ready_marks.is_ready(tmp_path / "nodes", "db", version), "that was an earlier revision"
+        marks.show(["db"], ready_marks.Progress(version))
         await node.reaches("ready")
-        marks.show([])
-        assert not ready_marks.is_ready(tmp_path / "nodes", "db")
+        marks.show([], ready_marks.Progress(version))
+        assert not ready_marks.is_ready(tmp_path / "nodes", "db", version)
 
 
 @asynchronous
@@ -389,10 +391,10 @@ async def test_a_program_that_goes_into_the_background_is_told_to_stay(tmp_path:
     async with nodes.Node(tmp_path).life() as node:
         node.take(sh("setsid sleep 1000 & exit 0"))
         ack = await node.reaches("accepted", "failed", "crash_loop")
-        assert "let it run in the foreground" in ack.detail
+        assert "run in the foreground" in ack.detail
         node.take(sh("setsid sleep 1000 & exit 0", restart="on-failure"))
         ack = await node.reaches("accepted", "failed", "ended")
-        assert "let it run in the foreground" in ack.detail
+        assert "run in the foreground" in ack.detail
 
 
 @asynchronous
@@ -410,7 +412,7 @@ async def test_a_file_may_be_the_program_and_its_memory_is_bounded(
         await processes.eventually(lambda: node.output("web1") == "bounded\n")
         node.take(("web1", "process", {**params, "limits": {"cpu": "50%"}}))
         ack = await node.reaches("accepted", "refused", "limit_unavailable")
-        assert "this machine lets us make no cgroup v2" in ack.detail
+        assert "cgroup v2 is required" in ack.detail
 
 
 @asynchronous

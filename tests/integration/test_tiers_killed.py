@@ -90,7 +90,7 @@ def test_a_prepared_revision_is_checked_where_it_will_run_and_activated_by_its_n
     file.write_text(town.document("broken").replace("[python3, -m", "[no-such-program, -m"))
     refused = town.world.run("apply", "--prepare", str(file), "--yes", "--timeout", "60s")
     assert refused.code == 5, refused
-    assert "n2 (north): staysn2: there is no program 'no-such-program' that can be run" in refused.out
+    assert "n2 (north): staysn2: the command 'no-such-program' was not found" in refused.out
     assert town.holders() == before, "nothing of it runs"
     file.write_text(town.document("prepared"))
     good = town.run("apply", "--prepare", str(file), "--yes", "--timeout", "60s")

@@ -63,7 +63,7 @@ from nodeagent.basedrole import events as node_events
 from nodeagent.main import clean, leave_system
 from nodeagent.servershell import local_view, node_folder, status, view_socket
 from nodeagent.servershell import programs as servershell_programs
-from nodeagent.supervision import active_state, exits, spec
+from nodeagent.supervision import active_state, exits, ready_marks, spec
 
 
 class Format(NamedTuple):
@@ -192,6 +192,7 @@ _JSON: dict[str, Any] = {
     "store socket answer": control_socket.Answer,
     "view socket request": view_socket.Asked,
     "exits of a program": exits.History,
+    "progress of a worker process": ready_marks.Progress,
     "counts of a server": measurements.Counts,
     "trace request": stopwatch.Asked,
     "trace of a tier": stopwatch.Took,

@@ -57,6 +57,17 @@ def _named(
         where = f"on {meant.server}" if meant.server else "on no server"
         message = f"{placed.name} does not start on {placed.server} while {other} is {where}"
         collector.warn("S08", path, message, "start_after names roles of the same server")
+    elif meant.type == references.PROCESS and _is_ready_while_running(meant.params):
+        message = f"{placed.name} may start before {other} has finished, because {other} counts as ready while it runs"
+        hint = f"if {other} is a one-off program, set `ready: {{done: true}}` on it"
+        collector.warn("S08", path, message, hint)
+
+
+def _is_ready_while_running(params: Mapping[str, object]) -> bool:
+    """Return whether a program is expected to exit, yet has no readiness probe other than a timer."""
+    ready = params.get("ready")
+    timed = ready is None or (isinstance(ready, Mapping) and ready.get("after") is not None)
+    return timed and params.get("restart") in ("on-failure", "never")
 
 
 def _circle(waiting: Mapping[names.RoleName, Sequence[str | None]]) -> Sequence[names.RoleName]:

@@ -84,6 +84,14 @@ def hand_over(folder: pathlib.Path, root: pathlib.Path, account: Account) -> Non
             raise role.RoleRefusedError("directory_not_reachable", detail)
 
 
+def open_path(folder: pathlib.Path, root: pathlib.Path) -> None:
+    """Let every user pass through the directories from the server's `root` down to `folder`, without listing them."""
+    for path in (folder, *folder.parents):
+        mode = path.stat().st_mode & 0o7777
+        if path.is_relative_to(root) and mode & 0o011 != 0o011:
+            path.chmod(mode | 0o011)
+
+
 def _passes(parent: pathlib.Path, account: Account) -> bool:
     stat = parent.stat()
     if stat.st_uid == account.user:

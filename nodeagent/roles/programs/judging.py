@@ -20,6 +20,7 @@ async def judge(wanted: program.Program, within_s: float = CHECK_TIMEOUT_S) -> N
     with wanted.files.trial() as place:
         wanted.files.fill(place, wanted.texts(place))
         wanted.hand_over(place)
+        wanted.share_files(place)
         command = wanted.command(wanted.params.check, place)
         outcome = await captured.run(wanted.context.launcher, command, within_s)
     if not outcome.good:

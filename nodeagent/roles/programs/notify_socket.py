@@ -1,19 +1,20 @@
-"""The socket over which a program reports its state, as in sd_notify(3): datagrams of `NAME=value` lines.
+"""The socket on which a program reports its state, as in sd_notify(3): datagrams of `NAME=value` lines.
 
-It has an abstract address with a random name, so that a program of any user can reach it. Law: messages are accepted
-only from root, this user and the program's own user.
+The socket has an abstract address with a random name, so that a program of any user can reach it. Messages are
+accepted only from root, from the user of this process and from the program's own user.
 """
 
 import os
 import socket
 import struct
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 import anyio
 
 from coordinator import effects
 
 MESSAGE_BYTES = 4096
+BATCH = 1024  # more than the kernel queues (net.unix.max_dgram_qlen), yet a flood cannot block the event loop
 _CREDENTIALS = struct.Struct("iII")  # pid, uid, gid: unix(7)
 
 
@@ -27,34 +28,41 @@ class Listener:
         self._socket = socket.socket(
             socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
         )
-        self._socket.bind(f"\0{name}")
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+        self._socket.bind(f"\0{name}")
 
     def close(self) -> None:
         self._socket.close()
 
-    async def next(self, user: int) -> Mapping[str, str]:
-        """Wait for the next message from a permitted sender."""
-        while True:
-            await anyio.wait_readable(self._socket)
+    async def wait(self) -> None:
+        """Return once a message is queued."""
+        await anyio.wait_readable(self._socket)
+
+    def receive(self, user: int) -> Iterator[Mapping[str, str]]:
+        """Yield the queued messages of permitted senders without blocking; `user` is the program's user id.
+
+        The buffer for ancillary data has room for the credentials only, so the kernel closes any file descriptor that
+        comes with a message. Closing that descriptor is how a `BARRIER=1` message is answered.
+        """
+        for _ in range(BATCH):
             try:
                 data, ancillary, _flags, _peer = self._socket.recvmsg(
                     MESSAGE_BYTES, socket.CMSG_SPACE(_CREDENTIALS.size)
                 )
             except BlockingIOError:
-                continue
+                return
             if any(_sender(*item) in {0, os.geteuid(), user} for item in ancillary):
-                return _read(data)
+                yield _parse(data)
 
 
-def _sender(level: int, kind: int, given: bytes) -> int | None:
-    """The sender's user id, from the kernel."""
+def _sender(level: int, kind: int, payload: bytes) -> int | None:
+    """Return the sender's user id as the kernel reports it, or None for other ancillary data."""
     if (level, kind) != (socket.SOL_SOCKET, socket.SCM_CREDENTIALS):
         return None
-    user: int = _CREDENTIALS.unpack(given[: _CREDENTIALS.size])[1]
+    user: int = _CREDENTIALS.unpack(payload[: _CREDENTIALS.size])[1]
     return user
 
 
-def _read(data: bytes) -> Mapping[str, str]:
-    lines = (line.partition("=") for line in data.decode(errors="replace").splitlines())
+def _parse(data: bytes) -> Mapping[str, str]:
+    lines = (line.partition("=") for line in data.decode(errors="replace").split("\n"))
     return {name: value for name, equals, value in lines if equals}

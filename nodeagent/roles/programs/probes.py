@@ -1,49 +1,53 @@
-"""Probe a program once: with a connection, an HTTP request or a command."""
+"""Runs one probe against a program: a TCP connection, an HTTP request or a command."""
 
 import re
 
 import anyio
 import anyio.abc
+import anyio.streams.buffered
 
-from coordinator import effects
 from coordinator.support import redaction
 from nodeagent.roles import durations, ports, probe_params
 from nodeagent.roles.programs import captured, program
 
-FIRST_LINE_BYTES = 4096
-_STATUS = re.compile(rb"HTTP/\d\.\d (\d{3})(?: |\r|\n|$)")
+LINE_BYTES = 64 * 1024
+SWITCHING_PROTOCOLS = 101  # the only 1xx status that no other response follows
+_STATUS = re.compile(rb"HTTP/\d\.\d (\d{3})(?: |\r|$)")
 
 
-async def look(now: program.Program, probe: probe_params.Ready, launcher: effects.Launcher) -> str | None:
-    """The problem found, or None."""
-    within_s = durations.seconds(probe.timeout)
-    address = now.context.address
+async def run(target: program.Program, probe: probe_params.Ready) -> str | None:
+    """Return the reason why the probe failed, or None if it succeeded."""
+    timeout_s = durations.seconds(probe.timeout)
+    address = target.context.address
     try:
         if probe.exec is not None:
-            outcome = await captured.run(launcher, now.command(probe.exec), within_s)
-            return None if outcome.good else outcome.describe(probe.exec[0], within_s)
-        port = probe.port
-        assert port is not None
-        with anyio.fail_after(within_s):
-            async with await anyio.connect_tcp(address, port) as stream:
-                return None if probe.http is None else await _ask(stream, probe.http, address)
+            outcome = await captured.run(target.context.launcher, target.command(probe.exec), timeout_s)
+            return None if outcome.good else outcome.describe(probe.exec[0], timeout_s)
+        assert probe.port is not None
+        with anyio.fail_after(timeout_s):
+            async with await anyio.connect_tcp(address, probe.port) as stream:
+                return None if probe.http is None else await _get(stream, probe.http, address)
     except TimeoutError:
-        return f"no answer within {within_s:g} s"
+        return f"the probe timed out after {timeout_s:g} s"
+    except anyio.BrokenResourceError:
+        return f"the connection to {address}:{probe.port} was reset"
     except OSError as error:
-        return redaction.reason(error) if probe.port is None else _unconnected(address, probe.port)
+        if probe.port is None:
+            return f"cannot run the probe: {redaction.reason(error)}"
+        return _connection_failure(address, probe.port)
 
 
-def _unconnected(address: str, port: int) -> str:
-    """With the usual cause: programs listen on 127.0.0.1 unless they are told otherwise."""
-    message, other = f"no connection to {address}:{port}", ports.elsewhere(address, port)
-    return (
-        f"{message}; a program listens on {other}:{port}: give it {{address}} to listen on"
-        if other
-        else message
-    )
+def _connection_failure(address: str, port: int) -> str:
+    """Describe a failed connection, with its usual cause: many programs listen on 127.0.0.1 by default."""
+    message, other = f"cannot connect to {address}:{port}", ports.elsewhere(address, port)
+    if other:
+        return (
+            f"{message}; a program is listening on {other}:{port} instead, so make it listen on {{address}}"
+        )
+    return message
 
 
-async def _ask(stream: anyio.abc.ByteStream, request: probe_params.Http, address: str) -> str | None:
+async def _get(stream: anyio.abc.ByteStream, request: probe_params.Http, address: str) -> str | None:
     host = request.host or (f"[{address}]" if ":" in address else address) + f":{request.port}"
     lines = (
         f"GET {request.path} HTTP/1.1",
@@ -52,15 +56,24 @@ async def _ask(stream: anyio.abc.ByteStream, request: probe_params.Http, address
         "Connection: close",
     )
     await stream.send("".join(f"{line}\r\n" for line in (*lines, "")).encode())
-    data = b""
+    response = anyio.streams.buffered.BufferedByteReceiveStream(stream)
+    while line := await _read_line(response):
+        match = _STATUS.match(line)
+        if match is None:
+            return f"the response to GET {request.path} is not HTTP"
+        status = int(match[1])
+        if status in (request.status or range(200, 400)):
+            return None
+        if status // 100 != 1 or status == SWITCHING_PROTOCOLS:
+            return f"GET {request.path} returned status {status}"
+        while await _read_line(response):  # skip the headers of an interim response (RFC 9110, 15.2)
+            pass
+    return f"GET {request.path} returned no response"
+
+
+async def _read_line(response: anyio.streams.buffered.BufferedByteReceiveStream) -> bytes:
+    """Return the next line without its ending. A line that is too long or incomplete is returned as far as it came."""
     try:
-        while b"\n" not in data and len(data) < FIRST_LINE_BYTES:
-            data += await stream.receive(FIRST_LINE_BYTES)
-    except (anyio.EndOfStream, anyio.BrokenResourceError):
-        pass
-    match = _STATUS.match(data)
-    if match is None:
-        return f"{request.path} is answered with something that is not HTTP"
-    status = int(match[1])
-    good = status in request.status if request.status else 200 <= status < 400
-    return None if good else f"{request.path} is answered with status {status}"
+        return (await response.receive_until(b"\n", LINE_BYTES)).rstrip(b"\r")
+    except (anyio.IncompleteRead, anyio.DelimiterNotFound):
+        return await response.receive(LINE_BYTES) if response.buffer else b""

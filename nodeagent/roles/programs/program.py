@@ -1,12 +1,11 @@
-"""The files, environment and commands of a `process` role, and the checks before it starts.
+"""A program's parameters resolved for this server: its files, user, limits, environment and commands.
 
-Law: `check` changes nothing; every refusal has a stable code and names what is missing.
+`Program` describes how to start a program and knows nothing about supervising it. The `check` methods change nothing,
+and every rejection has a stable code and names what is missing.
 """
 
 import functools
-import os
 import pathlib
-import shutil
 import socket
 from collections.abc import Mapping
 
@@ -14,22 +13,22 @@ import anyio
 
 from coordinator import effects, role
 from nodeagent.roles import placeholders, ports, process_params
-from nodeagent.roles.programs import accounts, interpreters, program_files
+from nodeagent.roles.programs import accounts, executables, program_files, resource_limits
 from nodeagent.supervision import control_group, orphans
 
 PORT_FREE_S, PORT_PAUSE_S = 3.0, 0.05
-SEARCH_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 class Program:
-    """The parameters of a program, with the placeholders of its place replaced."""
+    """The parameters of a program, with their placeholders replaced for this role and server."""
 
-    def __init__(self, params: process_params.ProcessParams, context: role.Context, notify: str = "") -> None:
-        """`notify` is the socket to which it may report its state, as in sd_notify(3)."""
+    def __init__(
+        self, params: process_params.ProcessParams, context: role.Context, notify_address: str = ""
+    ) -> None:
         self.params = params
         self.context = context
-        self._notify = notify
-        self._data_bytes = 0
+        self.notify_address = notify_address
+        """The socket on which the program may report its state, as in sd_notify(3)."""
         self.state = pathlib.Path(context.state_directory)
         self.files = program_files.Files(self.state, context.role)
 
@@ -57,10 +56,10 @@ class Program:
         """Inherits nothing of ours; the marks come last, so that remaining processes can always be found."""
         context = self.context
         own = {name: self._filled(value, files) for name, value in self.params.environment.items()}
-        notify = {"NOTIFY_SOCKET": self._notify} if self._notify else {}
+        notify = {"NOTIFY_SOCKET": self.notify_address} if self.notify_address else {}
         user = {"USER": self.account.name, "LOGNAME": self.account.name} if self.account.name else {}
         return {
-            "PATH": SEARCH_PATH,
+            "PATH": executables.DEFAULT_PATH,
             "LANG": "C.UTF-8",
             "HOME": str(self.directory),
             **user,
@@ -75,14 +74,20 @@ class Program:
         }
 
     def check(self) -> None:
-        """Raises RoleRefusedError: `directory_missing`, `command_missing`, `command_not_executable`, `user_missing`,
-        `group_missing`, `not_root`.
+        """Check that this server has the program's directory, users and commands, and may set its limits.
+
+        Raises `RoleRefusedError`: `directory_missing`, `command_missing`, `command_not_executable`, `user_missing`,
+        `group_missing`, `not_root`, `limit_unavailable`.
         """
-        if not self.directory.is_dir():
-            raise role.RoleRefusedError("directory_missing", f"no such directory: {self.directory}")
-        assert self.account is not None
+        executables.check_directory(self.directory)
+        search_path = self.environment()["PATH"]
+        planned = {
+            self.files.directory / name: executables.Planned(bool(text.mode & 0o111), text.data)
+            for name, text in self.texts().items()
+        }
         for command in process_params.commands(self.params):
-            self._check_command(self._filled(command[0]))
+            executables.check(self._filled(command[0]), search_path, self.directory, planned)
+        resource_limits.check(self.params)
 
     async def check_ports(self, *, taken: frozenset[int] = frozenset()) -> None:
         """Raises RoleRefusedError: `address_missing`, `port_taken`. The program already uses the ports `taken`
@@ -114,26 +119,23 @@ class Program:
         )
 
     def prepare(self) -> None:
-        """Create its folder, assign it to its user, and set its limits. Raises `OSError`, RoleRefusedError: those of
-        `accounts.hand_over`, and `limit_unavailable`.
-        """
+        """Create the program's directories and make its user their owner. Raises like `accounts.hand_over`."""
         self.files.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         for folder in (self.state, self.files.directory.parent, self.files.directory):
             self.hand_over(folder)
-        self._data_bytes = self._limit()
 
-    def _limit(self) -> int:
-        """Limit its control group; if that cannot limit memory, return the limit for each of its processes."""
-        wanted, group = self.params.limits, self._group()
-        memory, cpu = process_params.size_bytes(wanted.memory), wanted.cpu and int(wanted.cpu[:-1])
-        if memory is None and not cpu:
-            return 0
-        problem = "this machine lets us make no cgroup v2"
-        if group is not None:
-            problem = control_group.limit(group, memory, cpu or None)
-        if problem and cpu:
-            raise role.RoleRefusedError("limit_unavailable", f"limits.cpu cannot be kept here: {problem}")
-        return memory or 0 if problem else 0
+    def share_files(self, files: pathlib.Path | None = None) -> None:
+        """If the `mode` or `owner` of a file admits other users, let them pass through the directories above it.
+
+        A program that drops its privileges itself needs this to read the file. Raises `OSError`.
+        """
+        declared = (file for file in self.params.files.values() if isinstance(file, process_params.File))
+        if any(file.owner is not None or int(file.mode, 8) & 0o077 for file in declared):
+            accounts.open_path(files or self.files.directory, pathlib.Path(self.context.server_directory))
+
+    def enforce_limits(self) -> None:
+        """Set the limits of the program's cgroup. Call this before each run. Raises `RoleRefusedError`."""
+        resource_limits.enforce(self.params.limits, self._group())
 
     def _group(self) -> pathlib.Path | None:
         return control_group.place(pathlib.Path(self.context.node_directory), self.context.role)
@@ -158,31 +160,9 @@ class Program:
             nice=params.nice,
             io_priority=process_params.IO_PRIORITIES[params.io_priority],
             open_files=params.limits.open_files or 0,
-            data_bytes=self._data_bytes,
+            data_bytes=resource_limits.data_bytes(params.limits),
             control_group="" if group is None else str(group),
         )
-
-    def _check_command(self, word: str) -> None:
-        path = self.environment()["PATH"]
-        if "/" not in word:
-            if shutil.which(word, path=path) is None:
-                raise role.RoleRefusedError("command_missing", f"no command {word!r} in {path}")
-            return
-        program = self.directory / word
-        ours = self.params.files.get(program.name) if program.parent == self.files.directory else None
-        if ours is not None:
-            if isinstance(ours, process_params.File) and int(ours.mode, 8) & 0o111:
-                interpreters.check(word, ours.text[: interpreters.LINE_BYTES].encode(errors="replace"))
-                return
-            raise role.RoleRefusedError(
-                "command_not_executable",
-                f"the file is not executable, give it a mode such as 0700 or name an interpreter first: {word}",
-            )
-        if not program.is_file():
-            raise role.RoleRefusedError("command_missing", f"no such command: {program}")
-        if not os.access(program, os.X_OK):
-            raise role.RoleRefusedError("command_not_executable", f"not executable: {word}")
-        interpreters.check(word, interpreters.begin(program))
 
     def _filled(self, text: str, files: pathlib.Path | None = None) -> str:
         context = self.context

@@ -48,4 +48,4 @@ class Record:
 
 def unasked(params: process_params.ProcessParams, status: int | None) -> str:
     """The reason of an exit that was not requested."""
-    return exits.DONE if status == 0 and params.restart != "always" else exits.CRASH
+    return exits.DONE if status == 0 and params.restart_policy != "always" else exits.CRASH

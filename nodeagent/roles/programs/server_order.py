@@ -1,24 +1,44 @@
-"""Start order between roles of one server: a program waits until the roles that it depends on are ready.
+"""Orders the starts and restarts of the roles of one server according to `start_after`.
 
-Every node keeps a mark for each of its ready roles (`nodeagent.supervision.ready_marks`); this module reads them.
+A program starts after the roles that it names are ready. If one revision restarts both, the program stops before them.
+Worker processes learn about each other through `nodeagent.supervision.ready_marks`. When whole worker processes stop,
+the server agent orders them instead (`nodeagent.servershell.node_set`).
 """
 
 import pathlib
 
 import anyio
 
-from coordinator import role
+from coordinator import limits, role
+from coordinator.support import wording
 from nodeagent.roles.programs import program
 from nodeagent.supervision import ready_marks
 
 PAUSE_S = 0.2
 
 
-async def wait(now: program.Program, within_s: float) -> None:
-    """Raises RoleRefusedError `waits_for`; also when another configuration has arrived meanwhile."""
-    nodes = pathlib.Path(now.context.server_directory) / "nodes"
-    version, until = now.context.view().version, anyio.current_time() + within_s
-    while missing := [name for name in now.params.start_after if not ready_marks.is_ready(nodes, name)]:
-        if anyio.current_time() >= until or now.context.view().version != version:
-            raise role.RoleRefusedError("waits_for", f"{', '.join(missing)} is not ready on this server")
+async def wait_for_dependencies(target: program.Program, timeout_s: float) -> None:
+    """Wait until every role of `start_after` is ready in the current revision. Raises `RoleRefusedError`."""
+    context, deadline = target.context, anyio.current_time() + timeout_s
+    while missing := [
+        name
+        for name in target.params.start_after
+        if not ready_marks.is_ready(_nodes(context), name, context.view().version)
+    ]:
+        if anyio.current_time() + PAUSE_S >= deadline:
+            verb = "is" if len(missing) == 1 else "are"
+            raise role.RoleRefusedError(
+                "waits_for", f"{wording.listing(missing)} {verb} not ready on this server"
+            )
         await anyio.sleep(PAUSE_S)
+
+
+async def wait_for_dependents(context: role.Context) -> None:
+    """Wait, for a limited time, until the programs that depend on this role and are being restarted have stopped."""
+    with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S):
+        while ready_marks.has_changing_dependent(_nodes(context), context.role, context.view().version):  # noqa: ASYNC110 a file sends no event
+            await anyio.sleep(PAUSE_S)
+
+
+def _nodes(context: role.Context) -> pathlib.Path:
+    return pathlib.Path(context.server_directory) / "nodes"

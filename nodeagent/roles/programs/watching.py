@@ -1,99 +1,119 @@
-"""Probe a program during one run: until it is ready, and then whether it is healthy.
+"""Observes a program for the `readiness` state machine: runs its probes and timers, and reads its notify socket.
 
-Law: only observed states are reported; probes from before the program's start or reload do not count.
+This module makes no decisions. Before it passes on an observation, it checks that the process is still alive, because
+a busy event loop may see a timer or a probe result before it sees the exit that preceded them.
 """
 
-from collections.abc import Awaitable, Callable
+import contextlib
+from collections.abc import Callable
 
 import anyio
-import msgspec
+import anyio.lowlevel
 
-from coordinator import role
-from nodeagent.roles import durations, probe_params
-from nodeagent.roles.programs import notify_socket, probes, program
+from coordinator.support import backoff
+from nodeagent.roles import durations
+from nodeagent.roles.programs import notify_socket, probes, program, readiness
 
 PROBE_FIRST_S = 0.05
 PROBE_SLOWEST_S = 1.0
 UNANSWERED = frozenset({"not_ready", "probe_failed"})
-"""Codes of reports about a program that runs and does not answer its probe."""
-
-
-class Told(msgspec.Struct, frozen=True):
-    """The callbacks of a watch."""
-
-    ready: Callable[[], Awaitable[None]]
-    """The program is ready; returns once that may be reported."""
-    report: Callable[[role.Report], None]
-    restart: Callable[[str], None]
-    """The program must be restarted, for this reason."""
+"""The report codes of a program that is running but does not pass its probe."""
 
 
 class Watch:
-    """Probes one program; `begin` ends the previous watch."""
+    """Observes all runs of one program until its role has stopped."""
 
-    def __init__(self, content: Told, notified: notify_socket.Listener | None) -> None:
-        self._callbacks = content
-        self._notified = notified
-        self._scope: anyio.CancelScope | None = None
+    def __init__(self, current: Callable[[], program.Program], restart: Callable[[], None]) -> None:
+        """`current` returns the program with its current parameters. Raises `OSError`."""
+        self._current = current
+        self._restart = restart
+        self._context = current().context
+        self.machine = readiness.Machine(current().params)
+        self._probing = anyio.CancelScope()
+        self._deadline_changed = anyio.Event()
+        self._listener: notify_socket.Listener | None = None
+        if current().params.ready.notify:
+            self._listener = notify_socket.Listener(self._context.random)
+            self._context.background(self._read_notifications)
+        self._context.background(self._run_timer)
 
-    def end(self) -> None:
-        """Stop; no callback follows."""
-        if self._scope is not None:
-            self._scope.cancel()
-            self._scope = None
+    @property
+    def notify_address(self) -> str:
+        """The value of `NOTIFY_SOCKET`, or an empty string if the program does not use sd_notify(3)."""
+        return "" if self._listener is None else self._listener.address
 
-    def begin(self, now: program.Program, *, ready: bool = False) -> None:
-        """Start with the readiness probe, or, if `ready`, with the health probe."""
-        self.end()
-        scope = self._scope = anyio.CancelScope()
+    def handle(self, event: readiness.Input) -> None:
+        """Pass an event to the state machine and perform the resulting actions."""
+        machine = self.machine
+        report, epoch, deadline = machine.report, machine.epoch, machine.deadline
+        outputs = machine.handle(event, self._context.clock.monotonic())
+        if machine.epoch != epoch:
+            self._probing.cancel()
+        if machine.deadline != deadline:
+            self._deadline_changed.set()
+        for output in outputs:
+            match output:
+                case readiness.Probe():
+                    self._start_probing(output)
+                case readiness.Restart():
+                    self._restart()
+        if machine.report != report:
+            self._context.changed()
 
-        async def watch() -> None:
-            with scope:
-                if not ready:
-                    await self._until_ready(now)
-                    await self._callbacks.ready()
-                await self._while_well(now)
+    def flush_notifications(self) -> None:
+        """Handle the messages that are already queued, so that none counts for the next run or reload."""
+        if self._listener is not None:
+            for message in self._listener.receive(self._current().account.user):
+                self._observe(readiness.Notified(message.get("READY") == "1", message.get("STATUS", "")))
 
-        now.context.background(watch)
+    def _observe(self, event: readiness.Probed | readiness.Notified | readiness.Tick) -> None:
+        process = self.machine.process
+        if process is not None and not self._is_alive():
+            self.handle(readiness.Exited(process))
+        self.handle(event)
 
-    async def _until_ready(self, now: program.Program) -> None:
-        ready, pause = now.params.ready, PROBE_FIRST_S
-        if ready.after is not None:
-            await anyio.sleep(durations.seconds(ready.after))
-            return
-        if ready.notify is not None:
-            await self._until_told(now)
-            return
-        while (problem := await probes.look(now, ready, now.context.launcher)) is not None:
-            self._callbacks.report(role.Report(role.Health.PROGRESSING, "not_ready", problem))
-            await anyio.sleep(pause)
-            pause = min(pause * 2, PROBE_SLOWEST_S)
+    def _is_alive(self) -> bool:
+        assert self.machine.process is not None
+        with contextlib.suppress(OSError):  # without a free file descriptor, rely on the exit event
+            return self._context.launcher.alive(self.machine.process)
+        return True
 
-    async def _until_told(self, now: program.Program) -> None:
-        assert self._notified is not None
-        self._callbacks.report(role.Report(role.Health.PROGRESSING, "not_ready", "has not said READY=1 yet"))
+    async def _read_notifications(self) -> None:
+        """Read for as long as the role lives, because sd_notify(3) blocks once the socket's queue is full."""
+        assert self._listener is not None
+        with contextlib.closing(self._listener):
+            while True:
+                await self._listener.wait()
+                self.flush_notifications()
+
+    async def _run_timer(self) -> None:
         while True:
-            values = await self._notified.next(now.account.user)
-            if values.get("READY") == "1":
-                return
-            if status := values.get("STATUS"):
-                self._callbacks.report(role.Report(role.Health.PROGRESSING, "not_ready", status))
+            self._deadline_changed = anyio.Event()
+            deadline = self.machine.deadline
+            remaining_s = None if deadline is None else max(0.0, deadline - self._context.clock.monotonic())
+            with anyio.move_on_after(remaining_s) as timer:
+                await self._deadline_changed.wait()
+            if timer.cancelled_caught:
+                self._observe(readiness.Tick())
 
-    async def _while_well(self, now: program.Program) -> None:
-        probe: probe_params.Ready = now.params.health or now.params.ready
-        if probe.after is not None or probe.notify is not None:
-            return
-        failures = 0
+    def _start_probing(self, request: readiness.Probe) -> None:
+        scope = self._probing = anyio.CancelScope()
+
+        async def run() -> None:
+            with scope:
+                await (self._probe_readiness if request.readiness else self._probe_health)(request.epoch)
+
+        self._context.background(run)
+
+    async def _probe_readiness(self, epoch: int) -> None:
+        await anyio.lowlevel.checkpoint()
+        for pause_s in backoff.delays_s(PROBE_FIRST_S, PROBE_SLOWEST_S):
+            problem = await probes.run(self._current(), self.machine.params.ready)
+            self._observe(readiness.Probed(epoch, problem))
+            await anyio.sleep(pause_s)
+
+    async def _probe_health(self, epoch: int) -> None:
+        probe = self.machine.params.health_probe
         while True:
             await anyio.sleep(durations.seconds(probe.interval))
-            problem = await probes.look(now, probe, now.context.launcher)
-            if problem is None:
-                failures = 0
-                await self._callbacks.ready()
-                continue
-            failures += 1
-            if probe.restart_after is not None and failures >= probe.restart_after:
-                self._callbacks.restart(problem)
-                return
-            if failures >= probe.failures:
-                self._callbacks.report(role.Report(role.Health.DEGRADED, "probe_failed", problem))
+            self._observe(readiness.Probed(epoch, await probes.run(self._current(), probe)))

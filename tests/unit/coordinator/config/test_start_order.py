@@ -58,3 +58,20 @@ def test_an_order_that_waits_for_a_change_is_a_warning(named: str, message: str)
 
 def test_an_order_that_works_has_no_finding() -> None:
     assert found(app1=["db1", "web1"], db1=["web1"]) == []
+
+
+@pytest.mark.parametrize(
+    ("params", "warned"),
+    [
+        ({"restart": "on-failure"}, True),
+        ({"restart": "never", "ready": {"after": "5s"}}, True),
+        ({"restart": "on-failure", "ready": {"done": True}}, False),
+        ({"restart": "on-failure", "ready": {"tcp": 5432}}, False),
+        ({}, False),
+    ],
+)
+def test_starting_after_a_one_off_program_that_is_ready_while_it_runs_is_a_warning(params, warned) -> None:
+    plain = builders.written(document(app1=["db1"]))
+    plain["roles"]["db1"]["params"].update(params)
+    results = validation.validate(builders.document(**plain), role_types.load())
+    assert [one.severity for one in results if one.rule == "S08"] == ["warning"] * warned

@@ -35,11 +35,12 @@ def params(**given: Any) -> process_params.ProcessParams:
         ({"files": {"": ""}}, "not a plain name"),
         ({"environment": {"A=B": "c"}}, "not a name for an environment variable"),
         ({"reload": "SIGNOTHING"}, "no such signal (got 'SIGNOTHING')"),
-        ({"ready": {}}, "exactly one of tcp, exec, after, http, notify (got none)"),
+        ({"ready": {}}, "exactly one of tcp, exec, after, http, notify, done (got none)"),
         (
             {"ready": {"tcp": 80, "after": "1s"}},
-            "exactly one of tcp, exec, after, http, notify (got tcp, after)",
+            "exactly one of tcp, exec, after, http, notify, done (got tcp, after)",
         ),
+        ({"ready": {"done": True}, "health": {"tcp": 80}}, "must not have health"),
         ({"ready": {"tcp": 65536}}, "`$.ready.tcp`"),
         ({"ready": {"exec": []}}, "ready.exec is empty"),
         ({"ready": {"after": "soon"}}, "`$.ready.after`"),
@@ -189,8 +190,6 @@ def test_a_word_in_braces_that_may_be_meant_as_a_placeholder_is_warned_of() -> N
 
 
 def test_a_job_that_is_started_again_and_again_is_told_how_to_say_that_it_ends() -> None:
-    assert process.ended_often(3, "exited with status 0", gone=False).endswith(
-        "last: exited with status 0, which counts as done with `restart: on-failure`"
-    )
-    for detail, gone in (("exited with status 1", False), ("exited with status 0", True)):
-        assert process.ended_often(3, detail, gone=gone).endswith(f"last: {detail}")
+    assert "ready: {done: true}" in process.describe_crash_loop(3, "exited with status 0", daemonized=False)
+    for detail, daemonized in (("exited with status 1", False), ("exited with status 0", True)):
+        assert "done" not in process.describe_crash_loop(3, detail, daemonized=daemonized)

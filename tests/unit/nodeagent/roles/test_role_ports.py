@@ -11,11 +11,11 @@ def test_a_program_that_listens_on_another_address_is_found_by_its_port() -> Non
         port = listening.getsockname()[1]
         assert ports.elsewhere("127.0.0.2", port) == "127.0.0.1"
         assert ports.elsewhere("127.0.0.1", port) == ""
-        assert probes._unconnected("127.0.0.2", port) == (
-            f"no connection to 127.0.0.2:{port}; a program listens on 127.0.0.1:{port}: give it {{address}} to listen on"
+        assert probes._connection_failure("127.0.0.2", port) == (
+            f"cannot connect to 127.0.0.2:{port}; a program is listening on 127.0.0.1:{port} instead, so make it listen on {{address}}"
         )
     assert ports.elsewhere("127.0.0.2", port) == ""
-    assert probes._unconnected("127.0.0.2", port) == f"no connection to 127.0.0.2:{port}"
+    assert probes._connection_failure("127.0.0.2", port) == f"cannot connect to 127.0.0.2:{port}"
 
 
 def test_one_that_listens_everywhere_is_not_named() -> None:

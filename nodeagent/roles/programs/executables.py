@@ -1,0 +1,80 @@
+"""Finds the executable of a command as the real start does: through the role's own `PATH` and working directory.
+
+The start, a change of parameters and `apply --prepare` all use this resolver, so they accept the same commands.
+"""
+
+import os
+import pathlib
+from collections.abc import Mapping
+
+import msgspec
+
+from coordinator import role
+from nodeagent.roles import process_params
+from nodeagent.roles.programs import interpreters
+
+DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+
+class Planned(msgspec.Struct, frozen=True):
+    """One of the role's own `files`, which may not have been written yet."""
+
+    executable: bool
+    content: bytes
+
+
+def check_directory(directory: pathlib.Path) -> None:
+    """Check a working directory. Raises `RoleRefusedError` (`directory_missing`)."""
+    if not directory.is_dir():
+        raise role.RoleRefusedError("directory_missing", f"the working directory {directory} does not exist")
+
+
+def check(
+    word: str, search_path: str, directory: pathlib.Path, planned: Mapping[pathlib.Path, Planned]
+) -> None:
+    """Check the first word of a command. Raises `RoleRefusedError`: `command_missing`, `command_not_executable`."""
+    if "/" not in word:
+        candidates = (directory / entry / word for entry in search_path.split(":"))
+        if not any(_is_executable(path, planned) for path in candidates):
+            detail = f"the command {word!r} was not found in the role's PATH ({search_path})"
+            raise role.RoleRefusedError("command_missing", detail)
+        return
+    path = directory / word
+    own = planned.get(path)
+    if own is None and not os.path.isfile(path):  # noqa: PTH113 false, not an error, below a closed directory
+        raise role.RoleRefusedError("command_missing", f"the command {path} does not exist")
+    if not _is_executable(path, planned):
+        hint = '; give the file a mode such as "0700", or put an interpreter before it' if own else ""
+        raise role.RoleRefusedError("command_not_executable", f"{word} is not executable{hint}")
+    interpreters.check(
+        word, interpreters.begin(path) if own is None else own.content[: interpreters.LINE_BYTES]
+    )
+
+
+def problems(params: process_params.ProcessParams) -> tuple[str, ...]:
+    """Return what this server lacks, as far as the parameters alone show it.
+
+    Commands that depend on a placeholder or on the role's own directory are left to `Program.check`.
+    """
+    search_path = params.environment.get("PATH", DEFAULT_PATH)
+    directory = pathlib.Path(params.directory)
+    details = []
+    for word in dict.fromkeys(command[0] for command in process_params.commands(params)):
+        places = [word] if "/" in word else search_path.split(":")
+        if "{" in word or any("{" in place or not (directory / place).is_absolute() for place in places):
+            continue
+        try:
+            check(word, search_path, directory, {})
+        except role.RoleRefusedError as refusal:
+            details.append(refusal.detail)
+    try:
+        check_directory(pathlib.Path(params.directory or "/"))
+    except role.RoleRefusedError as refusal:
+        details.append(refusal.detail)
+    return tuple(details)
+
+
+def _is_executable(path: pathlib.Path, planned: Mapping[pathlib.Path, Planned]) -> bool:
+    if path in planned:
+        return planned[path].executable
+    return os.access(path, os.X_OK) and path.is_file()

@@ -1,0 +1,74 @@
+"""Stops every process that a program has started: first with the stop signal, then with SIGKILL.
+
+Each process receives the stop signal once per run, and all of them share one `stop.timeout`.
+"""
+
+import math
+import pathlib
+
+import anyio
+import anyio.to_thread
+
+from coordinator import effects, role
+from nodeagent.roles import durations, process_params
+from nodeagent.supervision import orphans
+
+CHILDREN_DELAY_S = 1.0  # lets the main process stop its children in its own way first
+
+
+class ProcessTree:
+    """The processes of one role, across all of its runs."""
+
+    def __init__(self, context: role.Context, stop: process_params.Stop) -> None:
+        self._context = context
+        self._directory = pathlib.Path(context.node_directory)
+        self._signal = process_params.signal_number(stop.signal)
+        self._timeout_s = durations.seconds(stop.timeout)
+        self._signalled: set[effects.ProcessId] = set()
+        self._stop_began_at: float | None = None
+        self._signalling = anyio.CancelScope()
+
+    @property
+    def stop_requested(self) -> bool:
+        """Whether the current run has been asked to stop."""
+        return self._stop_began_at is not None
+
+    def begin_stop(self, main: effects.ProcessId) -> None:
+        """Note that the caller signals the main process, and signal the other processes shortly afterwards.
+
+        The other processes need their own signal because a shell that waits for its child does not forward signals.
+        """
+        self._stop_began_at = self._context.clock.monotonic()
+        self._signalled.add(main)
+        self._signalling.cancel()
+        scope = self._signalling = anyio.CancelScope()
+
+        async def signal_children() -> None:
+            with scope:
+                await anyio.sleep(CHILDREN_DELAY_S)
+                await self._signal_all(self._timeout_s)
+
+        self._context.background(signal_children)
+
+    def expire(self) -> None:
+        """Treat the stop timeout as over, so that the next `clean_up` kills without waiting."""
+        self._stop_began_at = -math.inf
+
+    def reset(self) -> None:
+        """Forget the previous run. Call this before a new run starts."""
+        self._signalling.cancel()
+        self._signalled, self._stop_began_at = set(), None
+
+    async def clean_up(self) -> bool:
+        """Stop all remaining processes, and return whether the program had left any behind without being stopped."""
+        self._signalling.cancel()
+        began_at = self._stop_began_at
+        elapsed_s = 0.0 if began_at is None else self._context.clock.monotonic() - began_at
+        await self._signal_all(max(0.0, self._timeout_s - elapsed_s))
+        await anyio.to_thread.run_sync(orphans.end, self._directory, self._context.role)
+        daemonized = began_at is None and bool(self._signalled)
+        self.reset()
+        return daemonized
+
+    async def _signal_all(self, timeout_s: float) -> None:
+        await orphans.ask(self._directory, self._context.role, self._signal, timeout_s, self._signalled)

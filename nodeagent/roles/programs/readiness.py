@@ -1,0 +1,271 @@
+"""Decides the health of one program from what was observed of its current run. This is a pure state machine.
+
+The caller (`watching`) runs the probes that the machine asks for and sends `Tick` from `deadline` on.
+
+Invariant: the report is `HEALTHY` only while the process of the current run is alive and has passed its readiness
+probe, or after a program that is not restarted has exited with status 0. Every start, reload, exit and stop begins a
+new *epoch*, and the result of a probe counts only in the epoch in which the probe began.
+"""
+
+import enum
+
+import msgspec
+
+from coordinator import effects, limits, role
+from nodeagent.roles import durations, process_params
+
+STARTING = role.Report(role.Health.PROGRESSING, "starting")
+HEALTHY = role.Report(role.Health.HEALTHY)
+DONE = role.Report(role.Health.HEALTHY, "done", "exited with status 0")
+
+
+class Phase(enum.Enum):
+    """How far the current run has come."""
+
+    DOWN = enum.auto()
+    """No process is running, or the process has been asked to stop."""
+    WAITING = enum.auto()
+    """The process is running and has not passed its readiness probe since its start or last reload."""
+    READY = enum.auto()
+
+
+class Spawned(msgspec.Struct, frozen=True):
+    """The process of a new run has started."""
+
+    process: effects.ProcessId
+    standby: bool = False
+    """A standby may never pass the readiness probe, so it is not restarted for failing that probe."""
+
+
+class Exited(msgspec.Struct, frozen=True):
+    """The process has exited. Its child processes and `post_stop` may still be running."""
+
+    process: effects.ProcessId
+
+
+class Stopping(msgspec.Struct, frozen=True):
+    """The process is about to be asked to stop."""
+
+
+class Reloading(msgspec.Struct, frozen=True):
+    """The process is about to receive its reload signal, after which it must become ready again."""
+
+
+class ReloadReverted(msgspec.Struct, frozen=True):
+    """The process did not accept the last reload and keeps running with its previous files."""
+
+
+class Reconfigured(msgspec.Struct, frozen=True):
+    """The parameters have changed without a restart."""
+
+    params: process_params.ProcessParams
+
+
+class Probed(msgspec.Struct, frozen=True):
+    """A probe has finished; `problem` is None if the probe succeeded."""
+
+    epoch: int
+    problem: str | None
+
+
+class Notified(msgspec.Struct, frozen=True):
+    """The program has sent an sd_notify(3) message."""
+
+    ready: bool
+    status: str = ""
+
+
+class Idle(msgspec.Struct, frozen=True):
+    """No process is running, and `report` explains why: `pre_start` is running, or a restart is delayed."""
+
+    report: role.Report
+
+
+class CrashLooping(msgspec.Struct, frozen=True):
+    """The program crashes repeatedly. It counts as failed until one run has been ready for the crash window."""
+
+    detail: str
+
+
+class Finished(msgspec.Struct, frozen=True):
+    """The program has exited and is not restarted; `problem` is None if it succeeded."""
+
+    problem: str | None
+
+
+class Tick(msgspec.Struct, frozen=True):
+    """Time has passed."""
+
+
+Input = (
+    Spawned | Exited | Stopping | Reloading | ReloadReverted | Reconfigured
+    | Probed | Notified | Idle | CrashLooping | Finished | Tick
+)  # fmt: skip
+
+
+class Probe(msgspec.Struct, frozen=True):
+    """Run the readiness probe or the health probe repeatedly for as long as this epoch lasts."""
+
+    epoch: int
+    readiness: bool
+
+
+class Restart(msgspec.Struct, frozen=True):
+    """Stop the program and start it again."""
+
+
+Output = Probe | Restart
+
+
+class Machine:
+    """The health of one program across all of its runs."""
+
+    def __init__(self, params: process_params.ProcessParams) -> None:
+        self.params = params
+        self.phase = Phase.DOWN
+        self.epoch = 0
+        self.process: effects.ProcessId | None = None
+        """The process of the current run, unless the phase is `DOWN`."""
+        self._report = STARTING
+        self._entered_at = 0.0
+        self._failures = 0
+        self._crash_loop = ""
+        self._standby = False
+        self._last_exited: effects.ProcessId | None = None
+        self._ready_before_reload: role.Report | None = None
+
+    @property
+    def report(self) -> role.Report:
+        """The current health of the program."""
+        if self._crash_loop:
+            return role.Report(role.Health.FAILED, "crash_loop", self._crash_loop)
+        return self._report
+
+    @property
+    def deadline(self) -> float | None:
+        """The time at which the next `Tick` is due."""
+        params = self.params
+        if self.phase is Phase.READY and self._crash_loop:
+            return self._entered_at + limits.CRASH_WINDOW_S
+        if self.phase is not Phase.WAITING:
+            return None
+        if params.ready.after is not None:
+            return self._entered_at + durations.seconds(params.ready.after)
+        if params.health_probe.restart_after is not None and not self._standby:
+            return self._entered_at + durations.seconds(params.start_timeout)
+        return None
+
+    def handle(self, event: Input, now: float) -> tuple[Output, ...]:
+        """Handle one input and return the actions that the caller must perform."""
+        match event:
+            case Spawned() | Exited() | Stopping() | Idle() | CrashLooping() | Finished():
+                return self._follow_run(event, now)
+            case Reloading() | ReloadReverted() | Reconfigured():
+                return self._follow_change(event, now)
+            case Probed(epoch, problem) if epoch == self.epoch:
+                return self._probed(problem, now)
+            case Notified(ready, status) if self.phase is Phase.WAITING and self.params.ready.notify:
+                if ready:
+                    return self._enter(Phase.READY, HEALTHY, now)
+                self._report = _not_ready(status) if status else self._report
+            case Tick() if self.deadline is not None and now >= self.deadline:
+                return self._due(now)
+            case _:
+                pass
+        return ()
+
+    def _follow_run(
+        self, event: Spawned | Exited | Stopping | Idle | CrashLooping | Finished, now: float
+    ) -> tuple[Output, ...]:
+        match event:
+            case Spawned(process, standby) if process != self._last_exited:  # the exit may be seen first
+                self.process, self._standby = process, standby
+                return self._enter(Phase.WAITING, self._first_report(), now)
+            case Exited(process):
+                self._last_exited = process
+                if process == self.process:
+                    detail = "the program has exited, and its cleanup is in progress"
+                    self._enter(Phase.DOWN, role.Report(role.Health.PROGRESSING, "exited", detail), now)
+            case Stopping() if self.phase is not Phase.DOWN:
+                self._enter(Phase.DOWN, role.Report(role.Health.PROGRESSING, "stopping"), now)
+            case Idle(report):
+                self._enter(Phase.DOWN, report, now)
+            case CrashLooping(detail):
+                self._crash_loop = detail
+            case Finished(problem):
+                self._crash_loop = ""
+                report = DONE if problem is None else role.Report(role.Health.FAILED, "ended", problem)
+                self._enter(Phase.DOWN, report, now)
+            case _:
+                pass
+        return ()
+
+    def _follow_change(
+        self, event: Reloading | ReloadReverted | Reconfigured, now: float
+    ) -> tuple[Output, ...]:
+        if isinstance(event, Reconfigured):
+            self.params = event.params
+        if self.phase is Phase.DOWN:
+            return ()
+        match event:
+            case Reloading():
+                self._ready_before_reload = self._report if self.phase is Phase.READY else None
+                return self._enter(Phase.WAITING, role.Report(role.Health.PROGRESSING, "reloading"), now)
+            case ReloadReverted() if self._ready_before_reload is not None:
+                return self._enter(Phase.READY, self._ready_before_reload, now)
+            case _:
+                degraded = self._report.health is role.Health.DEGRADED
+                if degraded and not self.params.health_probe.repeats:  # nothing would ever clear it
+                    self._report = HEALTHY
+                return self._enter(self.phase, self._report, self._entered_at)
+
+    def _first_report(self) -> role.Report:
+        if self.params.ready.notify:
+            return _not_ready("the program has not sent READY=1 yet")
+        if self.params.ready.done:
+            return _not_ready("the program is still running; it is ready once it has exited with status 0")
+        return self._report if self._report.code == "restarting" else STARTING
+
+    def _probed(self, problem: str | None, now: float) -> tuple[Output, ...]:
+        if self.phase is Phase.WAITING:
+            if problem is None:
+                return self._enter(Phase.READY, HEALTHY, now)
+            self._report = _not_ready(problem)
+        elif problem is None:
+            self._failures, self._report = 0, HEALTHY
+        else:
+            probe = self.params.health_probe
+            self._failures += 1
+            if probe.restart_after is not None and self._failures >= probe.restart_after:
+                return self._restart(problem, now)
+            if self._failures >= probe.failures:
+                self._report = role.Report(role.Health.DEGRADED, "probe_failed", problem)
+        return ()
+
+    def _due(self, now: float) -> tuple[Output, ...]:
+        if self.phase is Phase.READY:
+            self._crash_loop = ""
+            return ()
+        if self.params.ready.after is not None:
+            return self._enter(Phase.READY, HEALTHY, now)
+        return self._restart(f"it was not ready within {self.params.start_timeout}", now)
+
+    def _restart(self, problem: str, now: float) -> tuple[Output, ...]:
+        detail = f"the program is being restarted: {problem}"
+        self._enter(Phase.DOWN, role.Report(role.Health.PROGRESSING, "restarting", detail), now)
+        return (Restart(),)
+
+    def _enter(self, phase: Phase, report: role.Report, now: float) -> tuple[Output, ...]:
+        """Begin a new epoch, and return the probe that runs during it."""
+        self.phase, self._report, self._entered_at, self._failures = phase, report, now, 0
+        self.epoch += 1
+        if phase is Phase.DOWN:
+            self.process, self._ready_before_reload = None, None
+            return ()
+        waiting = phase is Phase.WAITING
+        probe = self.params.ready if waiting else self.params.health_probe
+        return (Probe(self.epoch, readiness=waiting),) if probe.repeats else ()
+
+
+def _not_ready(detail: str) -> role.Report:
+    return role.Report(role.Health.PROGRESSING, "not_ready", detail)

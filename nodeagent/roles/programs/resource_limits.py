@@ -1,0 +1,65 @@
+"""Checks and sets the priority and the resource limits of a program.
+
+A limit is either enforced as written or rejected with `limit_unavailable`. It is never lowered silently.
+"""
+
+import os
+import pathlib
+import resource
+
+from coordinator import effects, role
+from nodeagent.roles import process_params
+from nodeagent.supervision import child_setup, control_group
+
+NICE_CEILING = 20  # RLIMIT_NICE permits nice values down to 20 minus the limit: getrlimit(2)
+
+
+def check(params: process_params.ProcessParams) -> None:
+    """Raise `RoleRefusedError` (`limit_unavailable`) if this server may not set one of the program's limits."""
+    current_nice = os.getpriority(os.PRIO_PROCESS, 0)
+    if (
+        params.nice
+        and params.nice < current_nice
+        and not child_setup.permits(effects.Bounds(nice=params.nice))
+    ):
+        lowest = min(current_nice, NICE_CEILING - resource.getrlimit(resource.RLIMIT_NICE)[0])
+        raise _unavailable(
+            f"nice is {params.nice}, but the lowest value that this server may set is {lowest}; "
+            "raise nice, or give the server agent CAP_SYS_NICE"
+        )
+    open_files, data = params.limits.open_files or 0, data_bytes(params.limits)
+    for name, kind, value, unit, bounds in (
+        ("open_files", resource.RLIMIT_NOFILE, open_files, "", effects.Bounds(open_files=open_files)),
+        ("memory", resource.RLIMIT_DATA, data, " bytes", effects.Bounds(data_bytes=data)),
+    ):
+        hard = resource.getrlimit(kind)[1]
+        if hard != resource.RLIM_INFINITY and value > hard and not child_setup.permits(bounds):
+            raise _unavailable(
+                f"limits.{name} is {value}{unit}, but the hard limit on this server is {hard}{unit}; "
+                f"lower limits.{name}, or raise the hard limit of the server agent"
+            )
+    if params.limits.cpu is not None and (obstacle := control_group.obstacle("cpu")):
+        raise _unavailable(f"limits.cpu cannot be enforced on this server: {obstacle}")
+
+
+def data_bytes(limits: process_params.Limits) -> int:
+    """Return the per-process memory limit that applies if no cgroup can limit the whole program, or else 0."""
+    memory = process_params.size_bytes(limits.memory)
+    return memory if memory is not None and control_group.obstacle("memory") else 0
+
+
+def enforce(limits: process_params.Limits, group: pathlib.Path | None) -> None:
+    """Write the limits to the program's cgroup. Raises `RoleRefusedError` (`limit_unavailable`)."""
+    memory = None if data_bytes(limits) else process_params.size_bytes(limits.memory)
+    cpu_percent = None if limits.cpu is None else int(limits.cpu[:-1])
+    if memory is None and cpu_percent is None:
+        return
+    problem = (
+        "its cgroup cannot be created" if group is None else control_group.limit(group, memory, cpu_percent)
+    )
+    if problem:
+        raise _unavailable(f"the program's limits cannot be enforced on this server: {problem}")
+
+
+def _unavailable(detail: str) -> role.RoleRefusedError:
+    return role.RoleRefusedError("limit_unavailable", detail)

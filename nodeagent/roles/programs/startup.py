@@ -1,0 +1,57 @@
+"""The steps before and around a program's start. They do not depend on how the program is supervised afterwards."""
+
+import pathlib
+
+import anyio
+
+from coordinator import effects, role
+from coordinator.support import redaction
+from nodeagent.roles.programs import judging, program
+from nodeagent.supervision import machine, machine_errors, output
+
+TAIL_BYTES = 200
+
+
+async def install(target: program.Program) -> None:
+    """Check that the program can run on this server, then create its directories and write its files.
+
+    Raises `RoleRefusedError`, in which case the program's files are unchanged.
+    """
+    try:
+        target.prepare()
+        target.check()
+        await target.check_ports()
+        await judging.judge(target)
+        target.files.stage(target.texts())
+        target.files.swap(target.texts())
+        target.share_files()
+    except OSError as error:
+        raise write_refusal(error) from error
+
+
+def write_refusal(error: OSError) -> role.RoleRefusedError:
+    """Convert an error that occurred while the program's files were written into a rejection of the change."""
+    code, reason = machine_errors.refusal(error) or ("cannot_write", redaction.reason(error))
+    return role.RoleRefusedError(code, f"cannot write the program's files: {reason}")
+
+
+async def run_hook(target: program.Program, argv: tuple[str, ...], name: str, timeout_s: float) -> None:
+    """Run `pre_start` or `post_stop` with its output in the program's log. Cancelling the call kills the command.
+
+    Raises `OSError` unless the command exits with status 0 in time.
+    """
+    launcher = target.context.launcher
+    process = launcher.spawn(target.command(argv))
+    ended: effects.Exit | None = None
+    try:
+        with anyio.move_on_after(timeout_s):
+            ended = await launcher.wait(process)
+    finally:
+        launcher.kill(process, machine.SIGKILL, group=True)
+        with anyio.CancelScope(shield=True):
+            await launcher.wait(process)
+    if ended is None:
+        raise OSError(f"{name} timed out after {timeout_s:g} s")
+    if ended.status != 0:
+        text = output.last_line(pathlib.Path(target.context.log_path), TAIL_BYTES)
+        raise OSError(f"{name} {machine.describe(ended.status)}" + (f": {text}" if text else ""))

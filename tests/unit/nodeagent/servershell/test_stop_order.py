@@ -1,0 +1,68 @@
+"""Worker processes stop in the reverse of the order that `start_after` gives them."""
+
+import pytest
+
+from coordinator import effects, limits, names
+from coordinator.config import expansion, topology
+from coordinator.host import procfs
+from nodeagent.servershell import events, node_set
+from nodeagent.supervision import orphans, ready_marks, stop_order
+from tests.support import builders
+
+PROCESS = effects.ProcessId(7, 1, "boot")
+
+
+def running_chain():
+    plain = builders.written(builders.document())
+    for name, after in (("db", []), ("shop", ["db"]), ("proxy", ["shop"])):
+        plain["roles"][name] = {"type": "process", "params": {"command": ["run"], "start_after": after}}
+        plain["structure"]["north"]["n1"].append(name)
+    nodes = topology.nodes(expansion.expand(builders.document(**plain)), names.ServerName("n1"))
+    crew = node_set.Crew()
+    crew.began = True
+    crew.plan(node for node in nodes if node.roles[0].name in {"db", "shop", "proxy"})
+    for spawn in crew.steer(1.0).outputs:
+        crew.heard(events.NodeStarted(spawn.name, PROCESS), 1.0)
+    return crew
+
+
+def signalled(crew, now):
+    return [output.name for output in crew.steer(now).outputs if isinstance(output, events.SignalNode)]
+
+
+@pytest.mark.parametrize("stop", [node_set.Crew.stop, lambda crew: crew.plan(())])
+def test_each_worker_process_stops_after_those_that_depend_on_it(stop):
+    crew = running_chain()
+    stop(crew)
+    for role in ("proxy", "shop", "db"):
+        (name,) = signalled(crew, 2.0)
+        assert name.startswith(role)
+        assert signalled(crew, 2.0) == []
+        crew.heard(events.NodeExited(name, effects.Exit(PROCESS, 0)), 2.0)
+
+
+def test_the_order_delays_a_stop_only_for_a_limited_time():
+    crew = running_chain()
+    crew.stop()
+    (first,) = signalled(crew, 2.0)
+    crew.heard(events.NodeExited(first, effects.Exit(PROCESS, 0)), 30.0)
+    signalled(crew, 30.0)
+    assert min(crew.deadlines) == 2.0 + limits.NODE_STOP_TIMEOUT_S
+    assert [name.split("@")[0] for name in signalled(crew, min(crew.deadlines))] == ["db"]
+
+
+def test_a_cycle_does_not_block_the_stop():
+    assert stop_order.first({"a": ["b"], "b": ["a"]}) == {"a", "b"}
+
+
+def test_a_restart_waits_for_a_running_dependent_until_that_is_known_to_stay(tmp_path):
+    old, new = names.Version(1, 1), names.Version(1, 2)
+    stat = procfs.stat("self")
+    orphans.record(tmp_path / "shop", "shop", effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id()))
+    marks = ready_marks.Marks(tmp_path / "shop")
+    for version, changing, waits in ((old, (), True), (new, (), False), (new, ("shop",), True)):
+        marks.show([], ready_marks.Progress(version, {"shop": ("db",)}, changing))
+        assert ready_marks.has_changing_dependent(tmp_path, "db", new) is waits
+        assert not ready_marks.has_changing_dependent(tmp_path, "other", new)
+    orphans.record(tmp_path / "shop", "shop", PROCESS)  # the program has exited
+    assert not ready_marks.has_changing_dependent(tmp_path, "db", new)
