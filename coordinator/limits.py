@@ -1,4 +1,4 @@
-"""Every bound of the system, each with its reason. Bytes, seconds and counts; the unit is part of the name."""
+"""Defines every limit of the system, each with its reason. The unit is part of the name."""
 
 # The document (rule S19): what a 10,000-server system needs, times three.
 DOCUMENT_BYTES = 32 * 1024 * 1024

@@ -44,7 +44,7 @@ def test_too_few_descriptors_are_said_with_the_command_that_helps(monkeypatch: p
         errors.UsageError, match=r"open-file limit is too low: 300 \(one process needs 356\)"
     ) as told:
         checks.check(NEED)
-    assert told.value.hint.startswith("`ulimit -n 356`")
+    assert told.value.hint.startswith("run `ulimit -n 356`")
     assert "descriptors" in refused("propagation", "--servers", "1000", "--sites", "2").message
     assert "descriptors" in refused("herd", "--servers", "1000").message
     assert "descriptors" in refused("growth", "--servers", "10,1000").message
@@ -112,7 +112,7 @@ def test_a_page_that_cannot_be_written_is_said_before_the_run(tmp_path: pathlib.
 def test_growth_of_nothing_and_sites_without_servers_are_refused() -> None:
     nothing = ("growth", "--servers", "none", "--sites", "none", "--document-sizes", "none")
     assert refused(*nothing).message == "no dimension to vary was selected"
-    assert "a site without a server" in refused("growth", "--servers", "5,100", "--sites", "none").message
+    assert "every site needs a server" in refused("growth", "--servers", "5,100", "--sites", "none").message
 
 
 async def cut(after: int, problem: BaseException | None) -> AsyncGenerator[measures.Measure, None]:
