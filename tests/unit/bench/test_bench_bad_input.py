@@ -45,9 +45,9 @@ def test_too_few_descriptors_are_said_with_the_command_that_helps(monkeypatch: p
     ) as told:
         checks.check(NEED)
     assert told.value.hint.startswith("run `ulimit -n 356`")
-    assert "descriptors" in refused("propagation", "--servers", "1000", "--sites", "2").message
-    assert "descriptors" in refused("herd", "--servers", "1000").message
-    assert "descriptors" in refused("growth", "--servers", "10,1000").message
+    assert "open-file limit" in refused("propagation", "--servers", "1000", "--sites", "2").message
+    assert "open-file limit" in refused("herd", "--servers", "1000").message
+    assert "open-file limit" in refused("growth", "--servers", "10,1000").message
 
 
 def test_a_peer_without_tiers_needs_a_descriptor_for_every_agent(monkeypatch: pytest.MonkeyPatch) -> None:
