@@ -7,7 +7,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, routes
-from coordinator.mic.request import context, permissions
+from coordinator.mic.request import context, permissions, program_output
 from coordinator.mic.servers import expel, join, renew_certificate
 from coordinator.support import redaction
 
@@ -26,6 +26,7 @@ def handler(route: routes.Route) -> Handler:
 
 def _verb(route: routes.Route) -> Verb:
     act = handler(route)
+    keys = permissions.area(route.verb) == permissions.area(base.Verb.KV_GET)
 
     async def done(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> msgspec.Struct:
         try:
@@ -36,7 +37,8 @@ def _verb(route: routes.Route) -> Verb:
             raise errors.UsageError(
                 "a number in the request is too large", hint=f"numbers must not exceed {MOST - 1}"
             )
-        return await act(ctx, caller, request)
+        response = await act(ctx, caller, request)
+        return response if keys else program_output.visible_part(ctx, caller, response)
 
     return done
 

@@ -1,0 +1,48 @@
+"""Removes program output from the responses to callers who may not read logs.
+
+Output appears in the exits of a role, and at the end of the status texts that servers report, for example
+`exited with status 1; its log ends with: ...`. Released servers send those texts without marking the output in any other
+way, so the phrases that introduce it are part of the protocol.
+"""
+
+import re
+from typing import TypeVar, cast
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import base, routes
+from coordinator.mic.request import context, permissions
+
+_INTRODUCTION = (
+    r"; its log ends with: |((?:with status \d+|by signal \w+|not ours to read\)|within [\d.]+ s)): "
+)
+_OUTPUT = re.compile(rf"(?:{_INTRODUCTION}).*", re.DOTALL)
+_ANY_OUTPUT = re.compile(rf'{_INTRODUCTION}|"said":\["'.encode())
+_STATUS_FIELDS = frozenset({"reason", "detail", "waits", "message", "problem"})
+_Value = TypeVar("_Value")
+
+
+def visible_part(ctx: context.RequestContext, caller: context.Caller, response: _Value) -> _Value:
+    """Return the response unchanged if the caller may read logs, and without program output otherwise."""
+    try:
+        permissions.check(caller.person, routes.BY_VERB[base.Verb.LOG], ctx.master_domain)
+    except errors.NotAllowedError:
+        # Searching the encoded response is much faster than visiting the status of thousands of servers.
+        if _ANY_OUTPUT.search(msgspec.json.encode(response)):
+            return cast("_Value", without_output(response))
+    return response
+
+
+def without_output(value: object, field: str = "") -> object:
+    """Return a copy of a response, or of its field `field`, without program output."""
+    if field == "said":
+        return ()
+    if isinstance(value, str):
+        return _OUTPUT.sub(r"\1", value) if field in _STATUS_FIELDS else value
+    if isinstance(value, tuple):
+        return tuple(without_output(item, field) for item in value)
+    if isinstance(value, msgspec.Struct):
+        fields = {name: without_output(getattr(value, name), name) for name in value.__struct_fields__}
+        return msgspec.structs.replace(value, **fields)
+    return value
