@@ -29,6 +29,11 @@ class Servers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     not_converged: bool = False
     after: str = ""
     limit: int = 500
+    server: str = ""
+    label: str = ""
+    """Comma-separated conditions on the labels of a server and its site: `key=value`, `key!=value` or `key`."""
+    like: str = ""
+    """Comma-separated templates or patterns. Selects the roles that are based on them, and their servers."""
 
 
 class ServersView(msgspec.Struct, frozen=True):
@@ -44,6 +49,10 @@ class Nodes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     server: str = ""
     after: str = ""
     limit: int = 500
+    label: str = ""
+    """Comma-separated conditions on the labels of a server and its site: `key=value`, `key!=value` or `key`."""
+    like: str = ""
+    """Comma-separated templates or patterns. Selects the roles that are based on them, and their servers."""
 
 
 class NodeRow(msgspec.Struct, frozen=True):
@@ -74,6 +83,10 @@ class Roles(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     type: str = ""
     after: str = ""
     limit: int = 500
+    label: str = ""
+    """Comma-separated conditions on the labels of a server and its site: `key=value`, `key!=value` or `key`."""
+    like: str = ""
+    """Comma-separated templates or patterns. Selects the roles that are based on them, and their servers."""
 
 
 class RoleRow(msgspec.Struct, frozen=True):

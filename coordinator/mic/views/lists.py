@@ -14,6 +14,7 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator.apitypes import base, views
+from coordinator.config import selection
 from coordinator.mic.request import context, visibility
 from coordinator.mic.servers import unplaced
 from coordinator.mic.views import placement_index, status
@@ -37,6 +38,8 @@ class _Place(msgspec.Struct, frozen=True):
     facts: convergence.Facts | None
     speaks: bool = False
     """Whether the server is connected and its last ack refers to the active revision."""
+    only: frozenset[names.RoleName] | None = None
+    """The roles that the request selects, or None for all roles."""
 
     @property
     def sync(self) -> convergence.Sync:
@@ -63,13 +66,22 @@ async def servers(
     the servers of their sites.
     """
     picture, seen = ctx.master.convergence, visibility.sites(ctx, caller.person)
+    selector = _selector(request)
+    unfiltered = selector == selection.Selector()
+    selected = (
+        selection.select(ctx.state.expanded, selector, seen).servers
+        if request.label or request.like
+        else None
+    )
     result: list[tuple[str, names.ServerId | base.ServerView]] = [
         (f"{item.site}/{item.name}", server)
         for server, item in picture.asked.items()
-        if request.site in {"", item.site} and not (request.not_converged and status.good(ctx, server))
+        if selection.matches(item.site, request.site) and selection.matches(item.name, request.server)
+        if (selected is None or item.name in selected)
+        and not (request.not_converged and status.good(ctx, server))
         if seen is None or item.site in seen
     ]
-    if not request.site and not request.not_converged and seen is None:
+    if unfiltered and not request.not_converged and seen is None:
         result += [(f"{LAST}/{server.server}", server) for server in unplaced.views(ctx)]
     result.sort(key=_first)
     page, following = _page(result, _first, request.after, request.limit)
@@ -80,6 +92,10 @@ async def servers(
     return views.ServersView(ctx.state.version, shown, following)
 
 
+def _selector(request: views.Servers | views.Nodes | views.Roles) -> selection.Selector:
+    return selection.Selector(request.site, request.server, request.label, request.like)
+
+
 def _first(entry: tuple[str, object]) -> str:
     return entry[0]
 
@@ -87,17 +103,20 @@ def _first(entry: tuple[str, object]) -> str:
 # --- nodes and roles --------------------------------------------------------------------------------------------------
 
 
-def _places(ctx: context.RequestContext, caller: context.Caller, site: str, server: str) -> list[_Place]:
+def _places(
+    ctx: context.RequestContext, caller: context.Caller, request: views.Nodes | views.Roles
+) -> list[_Place]:
     """Servers of the active document that match the request and that the caller may see, by site and name."""
     picture, seen = ctx.master.convergence, visibility.sites(ctx, caller.person)
+    selected = selection.select(ctx.state.expanded, _selector(request), seen)
     ids = {item.name: server_id for server_id, item in picture.asked.items()}
     result = []
     for laid in placement_index.of(ctx):
-        if site in {"", laid.site} and server in {"", laid.server} and (seen is None or laid.site in seen):
+        if laid.server in selected.servers:
             facts = picture.facts.get(ids[laid.server]) if laid.server in ids else None
             ack = None if facts is None or not facts.links else facts.ack
             speaks = ack is not None and ack.version == picture.version
-            result.append(_Place(laid.site, laid.server, facts, speaks))
+            result.append(_Place(laid.site, laid.server, facts, speaks, selected.roles))
     return result
 
 
@@ -127,10 +146,14 @@ def _state(place: _Place, trouble: messages.RoleAck | None) -> tuple[str, str]:
 
 async def roles(ctx: context.RequestContext, caller: context.Caller, request: views.Roles) -> views.RolesView:
     """Counts by type and state, and one page of names."""
-    places = _places(ctx, caller, request.site, request.server)
+    places = _places(ctx, caller, request)
     counts: dict[str, collections.Counter[str]] = {}
     for place in places:
-        _count_roles(placement_index.on(ctx, place.server), place, request.type, counts)
+        if place.only is None:
+            _count_roles(placement_index.on(ctx, place.server), place, request.type, counts)
+        else:
+            for row in _roles(ctx, place, request.type):
+                counts.setdefault(row.type, collections.Counter())[row.state] += 1
     rows = (row for place in _from(places, request.after) for row in _roles(ctx, place, request.type))
     page, following = _paged(rows, _role_key, request.after, request.limit)
     counted = {kind: dict(some) for kind, some in sorted(counts.items())}
@@ -161,17 +184,17 @@ def _role_key(row: views.RoleRow) -> _Key:
 def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[views.RoleRow]:
     troubles = _troubles(place)
     for role, kind, node in placement_index.on(ctx, place.server).roles:
-        if wanted in {"", kind}:
+        if wanted in {"", kind} and (place.only is None or role in place.only):
             state, reason = _state(place, troubles.get(role))
             yield views.RoleRow(role, kind, node, place.server, place.site, state, reason)
 
 
 async def nodes(ctx: context.RequestContext, caller: context.Caller, request: views.Nodes) -> views.NodesView:
     """Counts by state, and one page of names."""
-    places = _places(ctx, caller, request.site, request.server)
+    places = _places(ctx, caller, request)
     counts: collections.Counter[str] = collections.Counter()
     for place in places:
-        if _troubles(place):
+        if _troubles(place) or place.only is not None:
             counts.update(row.state for row in _nodes(ctx, place))
         else:
             counts[_state(place, None)[0]] += len(placement_index.on(ctx, place.server).nodes)
@@ -191,7 +214,8 @@ def _nodes(ctx: context.RequestContext, place: _Place) -> Iterator[views.NodeRow
         states = [_state(place, troubles.get(role.name))[0] for role in node.roles]
         worst = next((state for state in states if state != READY), READY)
         placed = tuple(role.name for role in node.roles)
-        yield views.NodeRow(node.name, place.server, place.site, worst, placed)
+        if place.only is None or not place.only.isdisjoint(placed):
+            yield views.NodeRow(node.name, place.server, place.site, worst, placed)
 
 
 def _from(places: Sequence[_Place], after: str) -> Iterable[_Place]:
