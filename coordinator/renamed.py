@@ -369,6 +369,9 @@ its present place. Such a module is one of its own, since the present one may us
 
 ATTRIBUTES: dict[str, str] = {
     "coordinator.hop.driver:Ground": "coordinator.hop.driver:DriverEnv",
+    "coordinator.cli.commands.restart:Target": "coordinator.cli.fleet:Target",
+    "coordinator.cli.commands.restart:describe": "coordinator.cli.fleet:describe_role",
+    "coordinator.cli.commands.restart:is_pattern": "coordinator.cli.fleet:is_pattern",
     "coordinator.cli.commands.keys.kv_programs:begun": "coordinator.cli.commands.keys.user_command:spawn",
     "coordinator.mic.people.accounts:counted": "coordinator.support.wording:count",
     "nodeagent.supervision.launcher:end_now": "coordinator.host.process_tree:end_now",

@@ -1,6 +1,7 @@
-"""Shell completion of names, requested from the system with a short timeout.
+"""Completes the names of sites, servers, roles and revisions in a shell by asking the system with a short
+timeout.
 
-Law: completing never fails, never prompts, and prints nothing but names.
+Completion never fails, never prompts, and prints nothing but names.
 """
 
 import contextlib
@@ -48,12 +49,12 @@ def roles(context: click.Context, _parameter: click.Parameter, begun: str) -> li
 
 
 def known_contexts(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
-    """From the file of contexts, without a request."""
-    shown = context.find_object(session.Session)
-    if shown is None:
+    """Complete a context's name from the contexts file, without sending a request."""
+    console = context.find_object(session.Session)
+    if console is None:
         return []
     try:
-        known = contexts.read(contexts.path(shown.environment))
+        known = contexts.read(contexts.path(console.environment))
     except errors.TiercastError:
         return []
     return sorted(name for name in known.contexts if name.startswith(begun))
@@ -74,14 +75,14 @@ def _ask(path: str) -> api_client.Ask:
 def _named(
     context: click.Context, begun: str, result: Callable[[api_client.Client], Iterable[str]]
 ) -> list[str]:
-    shown = context.find_object(session.Session)
-    if shown is None:
+    console = context.find_object(session.Session)
+    if console is None:
         return []
     names: list[str] = []
 
     def look() -> None:
         with contextlib.suppress(errors.TiercastError, msgspec.MsgspecError, OSError):
-            names.extend(name for name in result(shown.client()) if name.startswith(begun))
+            names.extend(name for name in result(console.client()) if name.startswith(begun))
 
     looking = threading.Thread(
         target=look, daemon=True

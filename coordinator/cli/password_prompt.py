@@ -1,7 +1,8 @@
-"""Reads passwords from a prompt without echo or from the first line of stdin; never from an argument or a variable.
+"""Reads passwords from a prompt without echo or from the first line of stdin, never from an argument or a
+variable.
 
-An existing password may have two readings: version 0.1.0 kept the byte-order mark of a file as part of the password,
-so the second reading restores what it stored.
+An existing password can have two spellings, because version 0.1.0 stored a file's byte-order mark as part of the
+password.
 """
 
 import getpass
@@ -21,18 +22,18 @@ from_stdin = click.option(
 )
 
 
-def present(shown: session.Session, *, from_stdin: bool, question: str = "password: ") -> tuple[str, ...]:
-    """The readings of an existing password, to be tried in order. Raises `UsageError` where stdin is no terminal and
-    no password was given.
+def present(console: session.Session, *, from_stdin: bool, question: str = "password: ") -> tuple[str, ...]:
+    """Read an existing password and return its spellings, in the order in which to try them. Raises `UsageError`
+    if there is no terminal and no password on stdin.
     """
     if from_stdin:
-        return _readings(shown, new=False)
-    _somebody(shown)
-    return (_typed(shown, question),)
+        return _readings(console, new=False)
+    _somebody(console)
+    return (_typed(console, question),)
 
 
 def proven(readings: Sequence[str], ask: Callable[[str], api_client.Answer]) -> api_client.Answer:
-    """The answer to the first reading that the system accepts. Raises as `ask` does."""
+    """Try each spelling and return the first successful response. Raises the errors of `ask`."""
     *others, last = readings
     for password in others:
         try:
@@ -43,53 +44,53 @@ def proven(readings: Sequence[str], ask: Callable[[str], api_client.Answer]) -> 
     return ask(last)
 
 
-def chosen(shown: session.Session, *, from_stdin: bool, whose: str) -> str:
+def chosen(console: session.Session, *, from_stdin: bool, whose: str) -> str:
     """Read a new password, twice on a terminal. Raises `UsageError`."""
     if from_stdin:
-        password = _line(shown)
+        password = _line(console)
         if odd := secret_input.oddity(password):
-            shown.message(f"the password: {odd}")
+            console.message(f"the password cannot be used: {odd}")
         return password
-    _somebody(shown)
-    first = _typed(shown, f"new password for {whose}: ")
+    _somebody(console)
+    first = _typed(console, f"new password for {whose}: ")
     if len(first) < limits.PASSWORD_CHARACTERS_MIN:  # the system says so too, after the second prompt
         raise errors.UsageError(
-            f"a password has {limits.PASSWORD_CHARACTERS_MIN} or more characters",
-            hint="nothing was changed; try again: a few words are easy to remember and hard to guess",
+            f"the password must have at least {limits.PASSWORD_CHARACTERS_MIN} characters",
+            hint="nothing was changed; a phrase of several words is easy to remember and hard to guess",
         )
-    if _typed(shown, "again: ") != first:
-        raise errors.UsageError("the two are not the same", hint="nothing was changed; try again")
+    if _typed(console, "again: ") != first:
+        raise errors.UsageError("the two passwords do not match", hint="nothing was changed; try again")
     return first
 
 
-def prompt(shown: session.Session, question: str, otherwise: str = "") -> str:
-    """Read a text with echo. Raises `UsageError` where stdin is no terminal."""
-    _somebody(shown)
-    shown.ask(f"{question} [{otherwise}]: " if otherwise else f"{question}: ")
-    return _line(shown) or otherwise
+def prompt(console: session.Session, question: str, otherwise: str = "") -> str:
+    """Read a line with echo. Raises `UsageError` if stdin is not a terminal."""
+    _somebody(console)
+    console.ask(f"{question} [{otherwise}]: " if otherwise else f"{question}: ")
+    return _line(console) or otherwise
 
 
-def _somebody(shown: session.Session) -> None:
-    if not shown.terminal:
+def _somebody(console: session.Session) -> None:
+    if not console.terminal:
         raise errors.UsageError(
-            "there is no terminal to ask for a password on",
-            hint="say --password-stdin, and the name as an argument",
+            "cannot prompt for a password, because there is no terminal",
+            hint="use --password-stdin, and give the account name as an argument",
         )
 
 
-def _typed(shown: session.Session, question: str) -> str:
-    if shown.stdin is sys.stdin.buffer:
+def _typed(console: session.Session, question: str) -> str:
+    if console.stdin is sys.stdin.buffer:
         return decoding.composed(getpass.getpass(question, stream=sys.stderr))
-    shown.ask(question)
-    return _line(shown)
+    console.ask(question)
+    return _line(console)
 
 
-def _line(shown: session.Session) -> str:
-    return _readings(shown, new=True)[0]
+def _line(console: session.Session) -> str:
+    return _readings(console, new=True)[0]
 
 
-def _readings(shown: session.Session, *, new: bool) -> tuple[str, ...]:
-    line, shown.stdin = secret_input.next_line(shown.stdin)
+def _readings(console: session.Session, *, new: bool) -> tuple[str, ...]:
+    line, console.stdin = secret_input.next_line(console.stdin)
     result = secret_input.readings(line, secret_input.PIPED, new=True)
     if new:
         return result

@@ -1,6 +1,7 @@
-"""The environment of a command: streams, variables, clock, and the client of the system.
+"""Gives a command access to its streams, environment variables, clock and API client.
 
-Law: stdout is for data, stderr for messages; control characters in text from outside are never written to a terminal.
+Data goes to stdout and messages go to stderr. Control characters in text from other sources are never written to
+a terminal.
 """
 
 import contextlib
@@ -59,10 +60,10 @@ class Session:
         self.random = random
         self.sleep = sleep
         self.terminal = terminal
-        """Whether stdin and stderr are a terminal, so that a person can answer."""
+        """Whether stdin and stderr are a terminal, so that the user can answer questions."""
         self.server = ""
         self.named = ""
-        """Of `--server`, where it may be a server of the system or the address of one."""
+        """The value of `--server` if it could be either a server's name or the system's address."""
         self.context = ""
         self.compatible = False
         """Whether to behave like release 0.1.0: the environment asks for it, or the system has responded in that mode."""
@@ -76,6 +77,13 @@ class Session:
     def colour(self) -> bool:
         """Whether stdout is a terminal that may use colour. A NO_COLOR that is not empty turns colour off."""
         return self._takes_colour(self._out)
+
+    @property
+    def width(self) -> int | None:
+        """The number of columns available for output, or None if stdout is a pipe and COLUMNS is not set."""
+        if self._out.isatty() or self.environment.get("COLUMNS"):
+            return _columns(self.environment, 1)
+        return None
 
     def _takes_colour(self, stream: TextIO) -> bool:
         wanted = not self.environment.get("NO_COLOR") and self.environment.get("TERM") != "dumb"
@@ -93,7 +101,7 @@ class Session:
         self._write(self._out, text, paint)
 
     def _write(self, stream: TextIO, text: str, paint: Paint | None) -> None:
-        """`paint` colours each line, on a terminal alone."""
+        """Write text to a stream. `paint` colours each line if the stream is a terminal."""
         text = clean(text).rstrip("\n")
         if paint is not None and self._takes_colour(stream):
             text = "\n".join(map(paint, text.split("\n")))
@@ -106,8 +114,8 @@ class Session:
         self._out.flush()
 
     def data(self, value: bytes, *, alone: bool = False) -> None:
-        """Write bytes unchanged, on lines of their own; with `alone`, without a line end except on a terminal, which
-        gets no control characters.
+        """Write bytes unchanged, followed by a newline. With `alone`, the newline is omitted unless stdout is a
+        terminal. A terminal never receives control characters.
         """
         stream, person = getattr(self._out, "buffer", None), self._out.isatty()
         end = b"" if value.endswith(b"\n") or (alone and not person) else b"\n"
@@ -123,7 +131,9 @@ class Session:
         self._write(self._talk, text, paint)
 
     def tell(self, text: str) -> None:
-        """`message` by its name of 0.1.0, for commands of other packages."""
+        """Print a message. This is the name that `message` had in 0.1.0, which commands of other packages may
+        use.
+        """
         self.message(text)
 
     def progress(self, text: str) -> None:
@@ -131,7 +141,7 @@ class Session:
         if not self._talk.isatty():
             self.message(text)
             return
-        line = clean(text).replace("\n", " ")[: _columns(self.environment) - 1]
+        line = clean(text).replace("\n", " ")[: _columns(self.environment, 2) - 1]
         self._talk.write(f"\r{line.ljust(self._line)}")
         self._talk.flush()
         self._line = len(line)
@@ -143,7 +153,7 @@ class Session:
             self._line = 0
 
     def coloured(self, word: str) -> str:
-        """A state word in its colour; the colour adds no information."""
+        """Return a state in its colour. The colour never carries information that the word does not."""
         code = _COLOURS.get(word.strip())
         return f"\x1b[{code}m{word}\x1b[0m" if code and self.colour else word
 
@@ -155,16 +165,18 @@ class Session:
         self._out.flush()
 
     def ask(self, question: str) -> None:
-        """Print a question; the answer is typed behind it."""
+        """Print a question and leave the cursor after it."""
         self._clear()
         self._talk.write(clean(question))
         self._talk.flush()
 
     def confirmed(self, question: str) -> bool:
-        """Ask the person for confirmation. Raises `UsageError` without a terminal: it never blocks."""
+        """Ask the user for confirmation. Raises `UsageError` if there is no terminal, so that a script never
+        blocks.
+        """
         if not self.terminal:
             raise errors.UsageError(
-                "this changes the system, and there is no terminal for a confirmation",
+                "this command needs confirmation, but there is no terminal to ask on",
                 hint="confirm with --yes",
             )
         self._talk.write(f"{clean(question)} [y/N] ")
@@ -172,35 +184,41 @@ class Session:
         return self.stdin.readline(64).strip().lower() in {b"y", b"yes"}
 
     def catalogue(self) -> role.Catalogue:
-        """The role types installed on this machine."""
+        """Return the role types that are installed on this machine."""
         return self._catalogue(self.message)
 
     def client(self, system: contexts.Context | None = None) -> api_client.Client:
-        """The client for `system`, or for the one named by option, variable or context. Raises `UsageError`."""
+        """Return a client for `system`, or for the system that the options, variables or context select. Raises
+        `UsageError`.
+        """
         return _Noting(self._connect(system or self.system()), self)
 
     def learn(self, url: str) -> None:
-        """Add an address to the context, where the system answers from now on."""
+        """Add the system's new address to the context."""
         if self.server or settings.variable(self.environment, SERVER):
             return
 
         def edited(known: contexts.Contexts) -> contexts.Contexts:
             name = self.context or known.current
-            held = known.contexts.get(name)
-            if held is None or url in held.servers:
+            context = known.contexts.get(name)
+            if context is None or url in context.servers:
                 return known
-            wider = contexts.Context((url, *held.servers), held.ca, held.token)
+            wider = contexts.Context((url, *context.servers), context.ca, context.token)
             return contexts.Contexts(known.current, {**known.contexts, name: wider})
 
         try:
             contexts.change(contexts.path(self.environment), edited)
         except (errors.UsageError, OSError) as problem:
-            self.message(f"the system is moving to {url}, and the context stays: {redaction.reason(problem)}")
+            self.message(
+                f"the system is moving to {url}, but the context could not be updated: {redaction.reason(problem)}"
+            )
         else:
-            self.message(f"the system is moving to {url}; the context has that address now")
+            self.message(f"the system is moving to {url}; that address has been added to the context")
 
     def system(self) -> contexts.Context:
-        """The address by option, variable or context; CA and token by variable or context."""
+        """Return the address, CA and token to use. Options take precedence over variables, and variables over the
+        context.
+        """
         server = self.server or settings.variable(self.environment, SERVER)
         context = self._chosen(needed=not (server and CA in self.environment))
         ca = settings.variable(self.environment, CA)
@@ -221,22 +239,22 @@ class Session:
         server = self.server or settings.variable(self.environment, SERVER)
         if not known.contexts and server:
             raise errors.UsageError(
-                f"the CA of {server} is not known here",
-                hint=f"name its file: {CA}=ca.pem; `tiercast web --ca ca.pem` writes it where a context knows the system",
+                f"no CA certificate is configured for {server}",
+                hint=f"set {CA}=ca.pem; to get that file, run `tiercast web --ca ca.pem` on a machine that has a context for the system",
             )
         if not known.contexts:
             raise errors.UsageError(
-                f"no system is known here (nothing in {place})",
-                hint="`tiercast server init` writes a context; or copy that file from the machine where it ran",
+                f"no system is configured: there is no context in {place}",
+                hint="run `tiercast server init`, or copy that file from the machine on which it was run",
             )
         raise errors.UsageError(
-            f"no such context (got {name!r}, have {', '.join(sorted(known.contexts))})",
+            f"there is no context {name!r} (known contexts: {', '.join(sorted(known.contexts))})",
             hint="tiercast context use NAME",
         )
 
 
 class _Noting:
-    """Wraps a client and reports once when an answer is not current."""
+    """Wraps a client to report, once each, that a response is outdated or that the system has moved."""
 
     def __init__(self, client: api_client.Client, session: Session) -> None:
         self._client = client
@@ -260,7 +278,7 @@ class _Noting:
             revision = version.partition(".")[2] or "unknown"
             ago = durations.written(float(age)) if _SECONDS.fullmatch(age) else "some time"
             self._session.message(
-                f"no coordinator (MIC) answers now: this is as of revision {revision}, {ago} ago"
+                f"the coordinator is not responding; this is cached data from revision {revision}, {ago} ago"
             )
         return answer
 
@@ -274,7 +292,7 @@ def clean(text: str) -> str:
 
 
 def current() -> Session:
-    """The session of the running command."""
+    """Return the session of the running command."""
     session = click.get_current_context().find_object(Session)
     assert session is not None
     return session
@@ -296,7 +314,7 @@ def _installed(report: Callable[[str], None]) -> role.Catalogue:
 
 
 def here() -> Session:
-    """The session of this process."""
+    """Create the session of this process."""
     return Session(
         environment=os.environ,
         stdin=sys.stdin.buffer,
@@ -323,17 +341,17 @@ def _draws(stream: TextIO) -> bool:
 def _file(path: str) -> str:
     try:
         return pem.certificates(pathlib.Path(path).read_bytes())
-    except (OSError, errors.UsageError) as wrong:
+    except (OSError, errors.UsageError) as error:
         raise errors.UsageError(
-            f"cannot read {path}: {redaction.reason(wrong)}", hint=f"{CA} names a PEM file"
+            f"cannot read {path}: {redaction.reason(error)}", hint=f"{CA} must be the path of a PEM file"
         ) from None
 
 
-def _columns(environment: Mapping[str, str]) -> int:
+def _columns(environment: Mapping[str, str], descriptor: int) -> int:
     given = environment.get("COLUMNS", "")
     if given.isdecimal() and int(given) > 1:
         return int(given)
     try:
-        return os.get_terminal_size(2).columns or 80
+        return os.get_terminal_size(descriptor).columns or 80
     except OSError:
         return 80

@@ -1,6 +1,6 @@
-"""The entry point: handles Ctrl-C while the other modules are being imported, without a traceback.
+"""The entry point of `tiercast`, which handles Ctrl-C without a traceback while the other modules are imported.
 
-Law: imports no module of this project before the signal handler is set.
+No module of this project may be imported before the signal handler is set.
 """
 
 import os
@@ -11,7 +11,7 @@ INTERRUPTED = 130
 
 
 def main() -> NoReturn:
-    """The command `tiercast`."""
+    """Run the `tiercast` command."""
     # keep SIGINT ignored where the parent process has set that
     heard = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if heard:

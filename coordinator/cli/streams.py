@@ -1,7 +1,7 @@
-"""Prepares the three standard streams: each is open and can encode every character.
+"""Makes sure that the three standard streams are open and can encode every character.
 
-A stream that was closed before the start is connected to /dev/null. Output to a pipe is UTF-8, as documents and JSON
-are; a terminal that cannot show a character gets its number.
+A stream that was closed at start-up is connected to /dev/null. Output to a pipe is UTF-8. A character that a
+terminal cannot show is printed as an escape sequence.
 """
 
 import io
@@ -30,7 +30,7 @@ def mend() -> None:
 
 
 def finish_output() -> None:
-    """Flush stdout; on an error the exit code reports it, and Python does not try to flush again at exit."""
+    """Flush stdout. If that fails, discard the output so that Python does not report the error again at exit."""
     try:
         sys.stdout.flush()
     except OSError:
@@ -38,7 +38,7 @@ def finish_output() -> None:
 
 
 def close_output() -> None:
-    """The reader has closed the pipe: discard the rest of the output."""
+    """Discard all further output, because the reader has closed the pipe."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, sys.stdout.fileno())
     os.close(nowhere)

@@ -1,4 +1,7 @@
-"""Texts in an editor: files in a folder for their owner alone, findings as remarks above their lines, taken out again."""
+"""Opens the files of a document in the user's editor, in a private temporary folder.
+
+Validation errors are inserted as comments above their lines, and removed again when the files are read back.
+"""
 
 import contextlib
 import os
@@ -21,14 +24,14 @@ FALLBACK = "vi"
 
 
 class Texts:
-    """The files as they were fetched, and as they are now."""
+    """The files being edited, in their original and their current state."""
 
-    def __init__(self, shown: session.Session, files: Sequence[File]) -> None:
-        self._shown = shown
+    def __init__(self, console: session.Session, files: Sequence[File]) -> None:
+        self._console = console
         self._fetched = tuple(files)
         self.files = tuple(files)
         self.folder = pathlib.Path(tempfile.mkdtemp(prefix="tiercast-edit-"))
-        """0700, as `mkdtemp` makes it."""
+        """The temporary folder, which has mode 0700."""
         self._paths = _paths(self.folder, files)
         self._unread = False
 
@@ -38,7 +41,9 @@ class Texts:
         return self._unread or self.files != self._fetched
 
     def edit(self, found: Sequence[faults.Finding]) -> None:
-        """Open them all, with these findings in them. Raises `UsageError` where there is no editor or it fails."""
+        """Open all files with these validation errors inserted. Raises `UsageError` if the editor cannot be
+        started or fails.
+        """
         for file in self.files:
             text = _remarked(file, [one for one in found if one.file == file.name])
             path = self._paths[file.name]
@@ -58,30 +63,34 @@ class Texts:
         self._unread = False
 
     def remove(self) -> None:
-        """They are applied, or as they were."""
+        """Delete the folder. Call this only if the files were applied or are unchanged."""
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def _open(self) -> None:
-        named = self._shown.environment.get("VISUAL") or self._shown.environment.get("EDITOR") or FALLBACK
+        named = self._console.environment.get("VISUAL") or self._console.environment.get("EDITOR") or FALLBACK
         try:
             words = shlex.split(named)
             called = [*words, *map(str, self._paths.values())]
             with _keys_left_to_the_editor():
                 ended = subprocess.run(called, check=False).returncode  # noqa: S603 the user's own editor
-        except (OSError, ValueError) as wrong:
+        except (OSError, ValueError) as error:
             raise errors.UsageError(
-                f"the editor {named!r} cannot be started: {redaction.reason(wrong)}",
-                hint="name another one: EDITOR=nano tiercast edit",
+                f"the editor {named!r} cannot be started: {redaction.reason(error)}",
+                hint="choose another editor: VISUAL=nano tiercast edit",
             ) from None
         if ended:
-            raise errors.UsageError(f"the editor {named!r} ended with {ended}", hint="nothing was applied")
+            raise errors.UsageError(
+                f"the editor {named!r} "
+                + (f"exited with code {ended}" if ended > 0 else f"was killed by signal {-ended}"),
+                hint="nothing was applied",
+            )
 
     def _read(self, name: str) -> str:
         try:
             text = decoding.document(self._paths[name].read_bytes())
-        except (OSError, decoding.NotTextError) as wrong:
+        except (OSError, decoding.NotTextError) as error:
             raise errors.UsageError(
-                f"cannot read {self._paths[name]}: {redaction.reason(wrong)}", hint="nothing was applied"
+                f"cannot read {self._paths[name]}: {redaction.reason(error)}", hint="nothing was applied"
             ) from None
         return "".join(line for line in text.splitlines(keepends=True) if not line.startswith(REMARK))
 
@@ -101,7 +110,9 @@ def _keys_left_to_the_editor() -> Iterator[None]:
 
 
 def _paths(folder: pathlib.Path, files: Sequence[File]) -> Mapping[str, pathlib.Path]:
-    """Under their own names; a name that leads elsewhere, or is that of a folder too, gets a number."""
+    """Return the path of each file. If a name would leave the folder or collide with another name, all files are
+    numbered instead.
+    """
     plain = {file.name: os.path.normpath(file.name) for file in files}
     folders = {str(parent) for name in plain.values() for parent in pathlib.PurePath(name).parents}
     own = set(plain.values())
@@ -114,7 +125,9 @@ def _paths(folder: pathlib.Path, files: Sequence[File]) -> Mapping[str, pathlib.
 
 
 def _remarked(file: File, found: Sequence[faults.Finding]) -> str:
-    """YAML alone has remarks."""
+    """Return a file's text with its validation errors as comments. JSON has no comments and is returned
+    unchanged.
+    """
     if not found or file.name.endswith(".json"):
         return file.text
     lines = file.text.split("\n")

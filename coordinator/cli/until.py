@@ -1,8 +1,8 @@
-"""The end of something, as people write it: `2h`, `18:00`, `2026-12-24`, `2026-12-24 18:00`, `2026-12-24T18:00Z`.
+"""Parses the value of `--until`: `2h`, `18:00`, `2026-12-24`, `2026-12-24 18:00` or `2026-12-24T18:00Z`.
 
-Pure. Without a zone, the time is that of this machine's zone; a time of day that has passed today is tomorrow's. Laws: a
-duration is sent as such, so that it counts by the clock of the system, whatever the clock here says; a number without a unit is
-refused, since `18.30` and `2026` are meant as times.
+A time without a zone is local time, and a time of day that has already passed means tomorrow. A duration is sent
+unchanged, so that it is measured by the coordinator's clock. A number without a unit is rejected, because `18.30`
+and `2026` are probably meant as times.
 """
 
 import datetime as dt
@@ -17,27 +17,29 @@ _HINT = "write 2h, 18:00, 2026-12-24 or 2026-12-24T18:00"
 
 
 def fields(text: str, wall: float) -> dict[str, float]:
-    """`seconds` or `until` of a request. Raises `UsageError`."""
+    """Return the request field `seconds` or `until` for the text. Raises `UsageError`."""
     text = text.strip()
     if clock := _TIME_OF_DAY.fullmatch(text):
         now = dt.datetime.fromtimestamp(wall)  # noqa: DTZ006 by the clock on the wall: tomorrow may have another offset
         end = now.replace(hour=int(clock[1] or 0), minute=int(clock[2] or 0), second=0, microsecond=0)
         return {"until": (end if end > now else end + dt.timedelta(days=1)).timestamp()}
     if _BARE.fullmatch(text):
-        raise errors.UsageError(f"not a time, since its unit is missing (got {text[:40]!r})", hint=_HINT)
+        raise errors.UsageError(
+            f"{text[:40]!r} is not a time or a duration, because it has no unit", hint=_HINT
+        )
     span_s = _span_s(text)
     if span_s == 0:
-        raise errors.UsageError(f"it would end at once (got {text[:40]!r})", hint=_HINT)
+        raise errors.UsageError(f"the duration {text[:40]!r} must be longer than zero", hint=_HINT)
     if span_s is not None:
         return {"seconds": span_s}
     try:
         return {"until": dt.datetime.fromisoformat(text).astimezone().timestamp()}
     except (ValueError, OverflowError, OSError):
-        raise errors.UsageError(f"not a time (got {text[:40]!r})", hint=_HINT) from None
+        raise errors.UsageError(f"{text[:40]!r} is not a time or a duration", hint=_HINT) from None
 
 
 def _span_s(text: str) -> float | None:
-    """None where it is no duration."""
+    """Parse a duration, or return None if the text is not one."""
     try:
         return durations.seconds(text)
     except errors.UsageError:

@@ -1,7 +1,7 @@
 """Suggests what to type instead of a mistyped command line.
 
-Knows the near words of this program, and what people type who know kubectl, nomad or etcdctl. Law: reads the tree of
-commands and the arguments, and runs no command.
+The suggestions cover similar spellings and the habits of kubectl, nomad and etcdctl users. This module never runs
+a command.
 """
 
 import difflib
@@ -42,20 +42,22 @@ _ELSEWHERE = {
     "delete server": "server expel",
     "delete node": "server expel",
 }
-"""Words of other tools, one or two, and the command that does the same here."""
+"""Commands of other tools, and the Tiercast command that does the same."""
 _BY_DOCUMENT = {
     **dict.fromkeys(
         ("drain", "cordon", "evacuate"),
-        "write its roles below another server in the document: {0} edit; while it is away: {0} maintenance SERVER --until 2h",
+        "move its roles to another server in the document with `{0} edit`; while it is offline, use `{0} maintenance SERVER --until 2h`",
     ),
     **dict.fromkeys(
-        ("delete", "remove", "destroy", "rm"), "what the document does not name is removed: {0} edit"
+        ("delete", "remove", "destroy", "rm"), "to remove something, delete it from the document: {0} edit"
     ),
-    **dict.fromkeys(("start", "stop"), "a role with `enabled: false` in the document does not run: {0} edit"),
-    **dict.fromkeys(("create", "run", "deploy"), "a program is a role of the document: {0} apply FILE"),
-    "scale": "each instance is a role of the document: {0} edit",
+    **dict.fromkeys(("start", "stop"), "to start or stop a role, set `enabled` in the document: {0} edit"),
+    **dict.fromkeys(
+        ("create", "run", "deploy"), "to run a program, add a role to the document: {0} apply FILE"
+    ),
+    "scale": "each instance is a role, so add or remove roles in the document: {0} edit",
 }
-"""Words of other tools for what the document does here; `{0}` is this program."""
+"""Commands of other tools whose work is done by editing the document. `{0}` stands for the program's name."""
 _OPTIONS_ELSEWHERE = {
     "-n": ("--tail", "--site"),
     "--lines": ("--tail",),
@@ -65,7 +67,7 @@ _OPTIONS_ELSEWHERE = {
     "--force": ("--yes",),
     "--endpoints": ("--server",),
 }
-"""Options of other tools, and those that mean the same here, where a command has one of them."""
+"""Options of other tools, and their possible equivalents in Tiercast."""
 _OPTION_OF = {
     "rollback": "--to",
     "servers": "--site",
@@ -76,20 +78,23 @@ _OPTION_OF = {
     "token create": "--server",
     "domains export": "-o",
 }
-"""The option that takes a word for which a command has no argument."""
+"""For commands without arguments, the option that an unexpected argument was probably meant for."""
 _ON_THIS_MACHINE = frozenset({"server", "store", "watch"})
 _OF_A_SERVER = re.compile(
     r"((?:tiercast |`)(?:server (?:init|join|run|stop|status|retry|clean|refresh|leave)|store status))\b(?! --)"
 )
-"""A command in a hint that means the server of a directory, and names none."""
+"""Matches a command in a hint that acts on the local server but has no `--dir`."""
+_LISTS = frozenset({"sites", "servers", "nodes", "roles", "events", "history", "audit", "freeze"})
+_LISTING_WORDS = frozenset({"list", "ls", "get", "show", "status"})
+"""Subcommands that users of other tools add to a command that already lists something."""
 _KINDS = frozenset({"role", "roles", "server", "servers", "revision"})
 _EXTRA = re.compile(r"unexpected extra arguments? \((\S+?)[ )]")
 _FILE_OPTIONS = frozenset({"-f", "--file", "--filename"})
 
 
-def command(wrong: click.NoSuchCommand, root: click.Group, path: str, arguments: Sequence[str]) -> str:
-    """For an unknown command: one that is spelt like it, or does the same; else nothing."""
-    word, top = wrong.command_name, click.Context(root, info_name=root.name)
+def command(error: click.NoSuchCommand, root: click.Group, path: str, arguments: Sequence[str]) -> str:
+    """Return a hint for an unknown command, or an empty string if no command is similar or equivalent."""
+    word, top = error.command_name, click.Context(root, info_name=root.name)
     own = path.removeprefix(root.name or "").strip()
     following = _after(arguments, word)
     if word == "help" and following:
@@ -106,7 +111,7 @@ def command(wrong: click.NoSuchCommand, root: click.Group, path: str, arguments:
     if own:
         if root.get_command(top, word) is not None:
             return _meant(f"{root.name} {word}")
-        if word in {"list", "ls"} and not wrong.possibilities and root.get_command(top, f"{own}s"):
+        if word in {"list", "ls"} and not error.possibilities and root.get_command(top, f"{own}s"):
             return _meant(f"{root.name} {own}s")
     elif following and root.get_command(top, following) is not None:
         return _meant(f"{root.name} {following}")
@@ -114,20 +119,20 @@ def command(wrong: click.NoSuchCommand, root: click.Group, path: str, arguments:
         within = list(_within(root, top, word))
         if len(within) == 1:
             return _meant(within[0])
-    return _meant(f"{path} {wrong.possibilities[0]}") if wrong.possibilities else ""
+    return _meant(f"{path} {error.possibilities[0]}") if error.possibilities else ""
 
 
-def option(wrong: click.NoSuchOption, root: click.Group, path: str, arguments: Sequence[str]) -> str:
-    """For an unknown option; else nothing."""
-    name, context = wrong.option_name, wrong.ctx
-    if wrong.possibilities:
-        return f"did you mean {wrong.possibilities[0]}?"
+def option(error: click.NoSuchOption, root: click.Group, path: str, arguments: Sequence[str]) -> str:
+    """Return a hint for an unknown option, or an empty string."""
+    name, context = error.option_name, error.ctx
+    if error.possibilities:
+        return f"did you mean {error.possibilities[0]}?"
     if context is None:
         return ""
     if context.parent is None:
         top = click.Context(root, info_name=root.name)
         used = next((word for word in arguments if root.get_command(top, word) is not None), "COMMAND")
-        return f"options stand behind the command: {root.name} {used} {name} ..."
+        return f"put options after the command: {root.name} {used} {name} ..."
     for here in _OPTIONS_ELSEWHERE.get(_in_full(name, arguments), ()):
         if any(here in one.opts for one in context.command.params):
             return f"did you mean {here}?"
@@ -135,18 +140,20 @@ def option(wrong: click.NoSuchOption, root: click.Group, path: str, arguments: S
         (one for one in context.command.params if isinstance(one, click.Argument) and one.nargs == -1), None
     )
     if name in _FILE_OPTIONS and many is not None:
-        return f"name files without {name}: {path} FILE"
+        return f"give files as arguments, without {name}: {path} FILE"
     if name[1:].isdecimal():
-        return f"write -- before a word that begins with -: {path} ... -- {name}"
+        return f"put -- before an argument that starts with -: {path} ... -- {name}"
     return ""
 
 
-def argument(wrong: click.UsageError, root: click.Group, path: str, arguments: Sequence[str]) -> str:
-    """For an argument too many; else nothing."""
-    found = _EXTRA.search(wrong.message)
+def argument(error: click.UsageError, root: click.Group, path: str, arguments: Sequence[str]) -> str:
+    """Return a hint for an unexpected argument, or an empty string."""
+    found = _EXTRA.search(error.message)
     if found is None:
         return ""
     word, own = found[1], path.removeprefix(root.name or "").strip()
+    if word in _LISTING_WORDS and own in _LISTS:
+        return _meant(path)
     if own in _OPTION_OF:
         return f"did you mean {_OPTION_OF[own]} {word}?"
     kind = next((one for one, after in itertools.pairwise(arguments) if after == word), "")
@@ -154,7 +161,7 @@ def argument(wrong: click.UsageError, root: click.Group, path: str, arguments: S
 
 
 def choice(parameter: click.Parameter | None, value: str) -> str:
-    """For a word that is none of a parameter's; else nothing."""
+    """Return a hint for a value that is not one of a parameter's choices, or an empty string."""
     if parameter is None or not isinstance(parameter.type, click.Choice):
         return ""
     words = [str(one) for one in parameter.type.choices]
@@ -164,9 +171,7 @@ def choice(parameter: click.Parameter | None, value: str) -> str:
 
 
 def in_directory(hint: str, arguments: Sequence[str]) -> str:
-    """The hint of a command for this machine's server, with the `--dir` that it was given: without it, the commands in
-    the hint would mean another server.
-    """
+    """Add the user's `--dir` to the commands in a hint, so that they act on the same local server."""
     if not arguments or arguments[0] not in _ON_THIS_MACHINE or "machine" in hint:
         return hint
     words = [word for one in arguments for word in (one.split("=", 1) if one.startswith("--dir=") else [one])]
@@ -181,13 +186,13 @@ def _meant(words: str) -> str:
 
 
 def _in_full(name: str, arguments: Sequence[str]) -> str:
-    """An option as it was typed: of `-auto-approve`, click names the first letter only."""
+    """Return an option as it was typed. For `-auto-approve`, click reports only the first letter."""
     written = (f"-{one}" for one in arguments if one.startswith(name) and one[:2] != "--")
     return next((one for one in written if one in _OPTIONS_ELSEWHERE), name)
 
 
 def _after(arguments: Sequence[str], word: str) -> str:
-    """The argument behind `word`, unless it is an option."""
+    """Return the argument after `word`, unless it is an option."""
     place = arguments.index(word) + 1 if word in arguments else len(arguments)
     following = arguments[place] if place < len(arguments) else ""
     return "" if following.startswith("-") else following

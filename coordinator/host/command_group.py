@@ -1,6 +1,7 @@
-"""A click group whose help shows a complete clause for every command, on a terminal of any width.
+"""Defines a click group whose help shows a complete summary of every command at any terminal width.
 
-Law: imports click alone. The summary is the beginning of the command's docstring, never cut within a word.
+The summary is the start of the command's docstring and is never cut inside a word. This module imports only
+click.
 """
 
 import re
@@ -15,9 +16,9 @@ CLAUSE_CHARACTERS = 20  # a shorter clause is not enough
 
 
 class Group(click.Group):
-    """click cuts summaries at the width of the terminal; this class wraps them.
+    """A group that wraps command summaries instead of truncating them.
 
-    `alone` is the command that the group carries out without a name; options without a name belong to it too.
+    `alone` is the subcommand that runs if the group is given only options.
     """
 
     group_class = type
@@ -27,13 +28,13 @@ class Group(click.Group):
         self._alone = alone
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """`rollout -o json` is `rollout show -o json`."""
+        """Insert the default subcommand, so that `rollout -o json` means `rollout show -o json`."""
         if self._alone and args and args[0].startswith("-") and args[0] not in ctx.help_option_names:
             args = [self._alone, *args]
         return super().parse_args(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """The commands, each with its summary."""
+        """Write each command with its summary."""
         rows = [
             (name, summary(command))
             for name in self.list_commands(ctx)
@@ -45,7 +46,7 @@ class Group(click.Group):
 
 
 def summary(command: click.Command) -> str:
-    """The first sentence of its help, or of a long one the first clause."""
+    """Return the first sentence of a command's help, or its first clause if the sentence is long."""
     text = " ".join((command.help or "").partition("\n\n")[0].split())
     sentence = _SENTENCE.split(text, maxsplit=1)[0]
     match = _CLAUSE.search(sentence, CLAUSE_CHARACTERS)

@@ -1,8 +1,8 @@
-"""The contexts of the command line: named systems with addresses, the pinned CA and a token, in one private file.
+"""Reads and writes the contexts file, which stores the addresses, CA and token of each system.
 
-Commands write it as JSON, which is valid YAML; a file that a person wrote in YAML keeps its comments and layout. Law:
-the file is 0600 and replaced atomically, also behind a link, which is kept; a file that others can read is refused.
-Concurrent commands change it one after the other, each based on the last result.
+Commands write JSON, which is valid YAML. A file that a user wrote in YAML keeps its comments and layout. The file
+has mode 0600 and is replaced atomically, and a symbolic link to it is preserved. A file that other users can read
+is rejected. Concurrent commands take a lock, so no change is lost.
 """
 
 import contextlib
@@ -24,7 +24,7 @@ from coordinator.support import decoding, redaction
 
 VARIABLE = "TIERCAST_CONTEXT_FILE"
 WAIT_S = 10.0
-"""Timeout for another command that is writing the file, which takes milliseconds."""
+"""How long to wait for another command that is writing the file. A write normally takes milliseconds."""
 _LOOK_S = 0.01
 _NO_LOCKS = frozenset({errno.ENOLCK, errno.ENOTSUP, errno.ENOSYS})
 _FILE = "tiercast/contexts.yaml"
@@ -34,9 +34,9 @@ class Context(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defa
     """One system, with the token to use."""
 
     server: str | tuple[str, ...]
-    """`https://address:port`, or several, which are tried in order."""
+    """One address of the form `https://address:port`, or several that are tried in order."""
     ca: str = ""
-    """PEM; the only trusted CA."""
+    """The only trusted CA, in PEM format."""
     token: str = ""
 
     @property
@@ -73,7 +73,7 @@ def path(environment: Mapping[str, str]) -> pathlib.Path:
 
 
 def parsed(data: bytes) -> object:
-    """Parse a file written by a command or a person; an empty one has no data. Raises `UsageError`."""
+    """Parse the file as JSON or YAML. An empty file has no contexts. Raises `UsageError`."""
     written = decoding.document(data)
     try:
         return msgspec.json.decode(written)
@@ -82,9 +82,9 @@ def parsed(data: bytes) -> object:
 
         try:
             content = yaml.safe_load(written)
-        except yaml.YAMLError as wrong:
+        except yaml.YAMLError as error:
             raise errors.UsageError(
-                redaction.reason(wrong)
+                redaction.reason(error)
             ) from None  # without the library's text, which quotes the file
         return _without_nothing(content) or {}
 
@@ -97,17 +97,17 @@ def _without_nothing(value: object) -> object:
 
 
 def read(place: pathlib.Path, parse: Callable[[bytes], Any] = parsed) -> Contexts:
-    """Read the file; empty contexts if there is none. Raises `UsageError`."""
+    """Read the contexts. A missing file counts as empty. Raises `UsageError`."""
     try:
         mode = stat.S_IMODE(place.stat().st_mode)
         data = place.read_bytes()
     except FileNotFoundError:
         return Contexts()
-    except OSError as wrong:
-        raise errors.UsageError(f"cannot read {place}: {redaction.reason(wrong)}") from wrong
+    except OSError as error:
+        raise errors.UsageError(f"cannot read {place}: {redaction.reason(error)}") from error
     if mode & 0o077:
         raise errors.UsageError(
-            f"{place} can be read by others (got {mode:04o}, have 0600)",
+            f"{place} is readable by other users (mode {mode:04o}, must be 0600)",
             hint=f"chmod 600 {shlex.quote(str(place))}",
         )
     return _contexts(place, data, parse)
@@ -128,49 +128,49 @@ def write_context(
 
 
 def change(place: pathlib.Path, edit: Callable[[Contexts], Contexts]) -> None:
-    """Write the result of `edit` on the present contexts, while no other command can change them.
+    """Apply `edit` to the stored contexts while holding the file's lock.
 
-    Raises `UsageError`, `OSError`, and what `edit` raises; the file is unchanged then.
+    Raises `UsageError`, `OSError` or the errors of `edit`, and leaves the file unchanged in those cases.
     """
     real = pathlib.Path(os.path.realpath(place))
     folder = disk.DirectoryDisk(real.parent)
-    with _held(real):
+    with _file_lock(real):
         known = read(real)
         wanted = edit(known)
         folder.write(real.name, _written(real, known, wanted))
 
 
 def _written(real: pathlib.Path, known: Contexts, wanted: Contexts) -> bytes:
-    """The new bytes: unchanged where nothing differs, JSON where a command wrote the file, else the person's text
-    with the new values.
+    """Return the new content of the file: JSON if a command wrote the file, and otherwise the user's YAML with
+    the new values.
     """
     data = real.read_bytes()
     if data.strip():
         if wanted == known:
             return data
-        held = decoding.document(data)
+        text = decoding.document(data)
         try:
-            msgspec.json.decode(held)
+            msgspec.json.decode(text)
         except msgspec.DecodeError:
-            return _edited(real, held, wanted)
+            return _edited(real, text, wanted)
     return msgspec.json.format(msgspec.json.encode(wanted), indent=2) + b"\n"
 
 
-def _edited(real: pathlib.Path, held: str, wanted: Contexts) -> bytes:
+def _edited(real: pathlib.Path, text: str, wanted: Contexts) -> bytes:
     from coordinator.host import yaml_edit  # noqa: PLC0415 30 ms, as in `parsed`
 
     try:
-        return yaml_edit.changed(held, msgspec.json.decode(msgspec.json.encode(wanted))).encode()
+        return yaml_edit.changed(text, msgspec.json.decode(msgspec.json.encode(wanted))).encode()
     except ValueError:
         raise errors.UsageError(
-            f"{real} was written by hand and cannot be changed without losing something of it",
-            hint=f"change it in an editor, or name another file by {VARIABLE}",
+            f"{real} was written by hand and cannot be updated without losing some of its content",
+            hint=f"change it in an editor, or set {VARIABLE} to another file",
         ) from None
 
 
 @contextlib.contextmanager
-def _held(real: pathlib.Path) -> Iterator[None]:
-    """Lock the file, creating it if it is missing. Every write replaces the locked file, hence the check after
+def _file_lock(real: pathlib.Path) -> Iterator[None]:
+    """Lock the file, creating it if necessary. Every write replaces the file, so its identity is checked after
     locking.
     """
     end = time.monotonic() + WAIT_S
@@ -192,13 +192,13 @@ def _held(real: pathlib.Path) -> Iterator[None]:
 
 
 def _locked(descriptor: int) -> bool:
-    """Whether the lock was acquired; True where the file system has no locks."""
+    """Try to lock the file. Returns True on success, and also if the file system does not support locks."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return False
-    except OSError as wrong:
-        return wrong.errno in _NO_LOCKS
+    except OSError as error:
+        return error.errno in _NO_LOCKS
     return True
 
 
@@ -212,8 +212,8 @@ def _is(real: pathlib.Path, descriptor: int) -> bool:
 def _contexts(place: pathlib.Path, data: bytes, parse: Callable[[bytes], Any]) -> Contexts:
     try:
         return msgspec.convert(parse(data), Contexts)
-    except (ValueError, RecursionError, errors.UsageError) as wrong:  # msgspec's errors are ValueErrors
+    except (ValueError, RecursionError, errors.UsageError) as error:  # msgspec's errors are ValueErrors
         raise errors.UsageError(
-            f"{place} cannot be used: {redaction.reason(wrong)}",
-            hint=f"mend it, or name another by {VARIABLE}",
+            f"{place} cannot be used: {redaction.reason(error)}",
+            hint=f"fix the file, or set {VARIABLE} to another one",
         ) from None

@@ -139,7 +139,7 @@ async def test_a_system_that_cannot_prove_itself_is_not_told_the_token(tmp_path:
         asked.known_as(asked.url, ca_pem=stranger.ca_pem)
         code, _, talk = await asked.run("status")
     assert code == 9
-    assert "is not the system of this context" in talk
+    assert "could not be verified as the system" in talk
     assert asked.mic.calls == []
 
 
@@ -308,7 +308,7 @@ async def test_an_answer_that_is_lost_leaves_a_change_unknown_and_a_question_una
 
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(listener.serve, hangs_up)
-        with pytest.raises(errors.UnknownOutcomeError, match="it may or may not have been done"):
+        with pytest.raises(errors.UnknownOutcomeError, match="may or may not have been made"):
             await anyio.to_thread.run_sync(asked.call, api_client.post("/x", b"{}", "key"))
         with pytest.raises(errors.UnreachableError, match="no answer from"):
             await anyio.to_thread.run_sync(asked.call, api_client.Ask(path="/x"))

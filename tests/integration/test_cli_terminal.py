@@ -99,7 +99,7 @@ async def test_events_are_followed_until_ctrl_c_and_gone_on_with_after_it(tmp_pa
             assert stdout is not None
             lines = [await anyio.to_thread.run_sync(stdout.readline) for _ in range(4)]
             screen.type(CTRL_C)
-            await process.until(lambda: screen.shows("to go on: tiercast events -f --after 3.14"))
+            await process.until(lambda: screen.shows("to resume: tiercast events -f --after 3.14"))
             await anyio.to_thread.run_sync(lambda: running.wait(timeout=process.WITHIN_S))
         assert running.returncode == 130
         assert [msgspec.json.decode(line)["id"] for line in lines] == ["3.11", "3.12", "3.13", "3.14"]

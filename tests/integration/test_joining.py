@@ -125,7 +125,7 @@ def test_a_machine_joins_through_any_server_and_gets_its_name_later(system: join
     assert f"tiercast server accept {server_id} NAME" in ran.talk
     town.until(lambda: system.known(f"unnamed:{server_id}"), "it waits without a name")
     told = system.told("server", "accept", server_id, "n3")
-    assert "parked until a revision names it" in told.talk
+    assert "unassigned until the document lists it" in told.talk
     town.until(lambda: system.own("n3").get("server") == "n3", "it has heard its name")
     system.apply("n2", "n3")
     town.until(lambda: system.greets("n3"), "n3 runs what the revision names")
@@ -144,7 +144,7 @@ def test_who_is_removed_stops_everything_and_is_parked_again(system: joinworld.S
 def test_who_is_expelled_is_out_at_once_everywhere_and_its_name_is_free(system: joinworld.System) -> None:
     town.until(lambda: system.own("n2").get("parent"), "it has a parent")
     ran = system.told("server", "expel", "n2", "--yes", "-m", "stolen")
-    assert "is expelled" in ran.talk
+    assert "expelled" in ran.talk
     town.until(lambda: system.own("n2").get("parent") == "", "its link has ended")
     town.until(lambda: refusers(system) >= {"c1", "c2", "n1"}, lambda: f"all refuse it: {refusers(system)}")
     told = ": this identity is revoked"

@@ -65,7 +65,7 @@ def test_whoever_has_taken_the_last_way_in_comes_back_on_the_machine_of_mic(runn
 
     here = ("server", "rollback", "--local", "--dir", str(running.directory("c1")))
     asked = running.run(*here)
-    assert (asked.code, "no terminal for a confirmation" in asked.talk) == (64, True)
+    assert (asked.code, "needs confirmation" in asked.talk) == (64, True)
     planned = running.run(*here, "--dry-run")
     assert (planned.code, planned.last) == (0, "dry run: nothing was changed")
     assert "ws1" in planned.talk

@@ -75,8 +75,8 @@ def entry(words: tuple[str, ...], command: click.Command) -> str:
 
 
 _SHARED_HELP = {
-    "Address of the system (TIERCAST_SERVER).",
-    "Context to use, see `tiercast context list`.",
+    "Connect to the system at this address (TIERCAST_SERVER).",
+    "Use this context; see `tiercast context list`.",
     "Output format.",
 }
 

@@ -1,1 +1,1 @@
-"""The commands of `tiercast`, by subject."""
+"""The commands of `tiercast`, grouped into modules by subject."""

@@ -1,4 +1,4 @@
-"""`tiercast version` and `tiercast completion`."""
+"""Defines `tiercast version` and `tiercast completion`."""
 
 import platform
 
@@ -14,23 +14,26 @@ from coordinator.cli.output import printing
 @printing.output("table", "json", "yaml")
 def version(form: str) -> int:
     """Print the version."""
-    shown = session.current()
+    console = session.current()
     number = program.VERSION
     python = platform.python_version()
     structured = printing.structured(form, msgspec.json.encode({"tiercast": number, "python": python}))
-    shown.say(structured if structured is not None else f"tiercast {number} (python {python})")
+    console.say(structured if structured is not None else f"tiercast {number} (python {python})")
     return exits.Exit.OK
 
 
 @click.command()
 @click.argument("shell", type=click.Choice(("bash", "zsh", "fish")))
 def completion(shell: str) -> int:
-    """Print the completion script of a shell: eval "$(tiercast completion bash)"."""
+    """Print a shell completion script.
+
+    To use it in bash, run: eval "$(tiercast completion bash)"
+    """
     from click import shell_completion  # noqa: PLC0415 nothing else needs it
 
-    shown = session.current()
+    console = session.current()
     root = click.get_current_context().find_root()
     kind = shell_completion.get_completion_class(shell)
     assert kind is not None
-    shown.raw(kind(root.command, {}, "tiercast", "_TIERCAST_COMPLETE").source())
+    console.raw(kind(root.command, {}, "tiercast", "_TIERCAST_COMPLETE").source())
     return exits.Exit.OK

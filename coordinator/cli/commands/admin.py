@@ -1,4 +1,4 @@
-"""`tiercast admin`: accounts of people and programs, and their API tokens."""
+"""Defines `tiercast admin` (alias `user`), which manages user accounts, service accounts and their API tokens."""
 
 import pathlib
 import shlex
@@ -18,37 +18,48 @@ from coordinator.trust import tokens
 PEOPLE = f"{api_client.ADMIN}/people"
 TOKENS = f"{api_client.ADMIN}/access/tokens"
 ROLES = ("viewer", "operator", "administrator")
-_DOMAIN = click.option("--domain", default="", metavar="NAME", help="Domain [default: your own].")
+_DOMAIN = click.option("--domain", default="", metavar="NAME", help="Use this domain [default: your own].")
 _DONE = ("table", "json", "yaml")
 _FORMS = ("table", "wide", "json", "yaml", "name")
 
 
 @click.group(cls=command_group.Group)
 def admin() -> None:
-    """Accounts of people and programs, and what they may do."""
+    """Manage user accounts, service accounts and API tokens.
+
+    `user` is an alias of this command.
+    """
 
 
 @admin.command()
 @click.argument("name")
 @_DOMAIN
 @click.option(
-    "--role", type=click.Choice(ROLES), default="viewer", show_default=True, help="Role of the account."
+    "--role",
+    type=click.Choice(ROLES),
+    default="viewer",
+    show_default=True,
+    help="Give the account this role.",
 )
-@click.option("--no-password", is_flag=True, help="Create a program, which uses tokens only.")
-@click.option("--note", default="", help="Note shown in the list.")
+@click.option(
+    "--no-password",
+    is_flag=True,
+    help="Create a service account, which has no password and uses only tokens.",
+)
+@click.option("--note", default="", help="Store a note that is shown in the list.")
 @password_prompt.from_stdin
 @options.system
 @printing.output(*_DONE)
 def add(  # noqa: PLR0913 one parameter per option
     *, name: str, domain: str, role: str, note: str, no_password: bool, from_stdin: bool, form: str
 ) -> int:
-    """Add a person (who gets a password) or a program (which gets tokens)."""
-    shown = session.current()
-    client = shown.client()
-    password = "" if no_password else password_prompt.chosen(shown, from_stdin=from_stdin, whose=name)
+    """Add a user account or a service account."""
+    console = session.current()
+    client = console.client()
+    password = "" if no_password else password_prompt.chosen(console, from_stdin=from_stdin, whose=name)
     body = {"name": name, "domain": domain, "role": role, "password": password, "note": note}
-    ask = api_client.post(PEOPLE, msgspec.json.encode(body), shown.random.token(16))
-    return done(shown, client.call(ask), form)
+    ask = api_client.post(PEOPLE, msgspec.json.encode(body), console.random.token(16))
+    return done(console, client.call(ask), form)
 
 
 @admin.command("list")
@@ -56,24 +67,24 @@ def add(  # noqa: PLR0913 one parameter per option
 @options.system
 @printing.output(*_FORMS)
 def list_people(domain: str, form: str) -> int:
-    """List the people and programs that you may see."""
-    shown = session.current()
-    answer = shown.client().call(
+    """List the accounts that you are allowed to see."""
+    console = session.current()
+    answer = console.client().call(
         api_client.Ask(path=f"{PEOPLE}?{urllib.parse.urlencode({'domain': domain})}")
     )
     result = answer.as_(people.PeopleView).people
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif form == "name":
-        shown.say("\n".join(f"{item.name}@{item.domain}" for item in result))
+        console.say("\n".join(f"{item.name}@{item.domain}" for item in result))
     elif result:
         wide = form == "wide"
         head = ("NAME", "DOMAIN", "ROLE", "PASSWORD", "TOKENS", *(("MADE", "BY") if wide else ()), "NOTE")
-        shown.say_coloured(printing.table(head, [_person(item, wide=wide) for item in result]))
+        console.say_coloured(printing.table(head, [_person(item, wide=wide) for item in result]))
     else:
-        shown.message(
-            "no accounts yet: `tiercast login` creates the first one with the secret of `server init`"
+        console.message(
+            "there are no accounts yet; run `tiercast login` to create the first one with the secret from `server init`"
         )
     return exits.Exit.OK
 
@@ -98,14 +109,14 @@ def _person(person: people.PersonView, *, wide: bool) -> tuple[str, ...]:
 @options.system
 @printing.output(*_DONE)
 def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
-    """Remove a person and all their tokens, at once."""
-    shown = session.current()
-    client = shown.client()
-    if not yes and not shown.confirmed(f"remove {name} and every token of theirs?"):
-        shown.message("nothing was changed")
+    """Remove an account and revoke all its tokens immediately."""
+    console = session.current()
+    client = console.client()
+    if not yes and not console.confirmed(f"remove the account {name} and revoke all its tokens?"):
+        console.message("nothing was changed")
         return exits.Exit.OK
     path = _of(client, name, domain)
-    return done(shown, client.call(api_client.Ask(method="DELETE", path=path, headers=_key(shown))), form)
+    return done(console, client.call(api_client.Ask(method="DELETE", path=path, headers=_key(console))), form)
 
 
 @admin.command()
@@ -115,12 +126,12 @@ def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
 @options.system
 @printing.output(*_DONE)
 def role(name: str, role: str, domain: str, form: str) -> int:
-    """Change a person's role; all their tokens follow."""
-    shown = session.current()
-    client = shown.client()
+    """Change the role of an account. The change also applies to its existing tokens."""
+    console = session.current()
+    client = console.client()
     body = msgspec.json.encode({"role": role})
-    ask = api_client.post(f"{_of(client, name, domain)}/role", body, shown.random.token(16))
-    return done(shown, client.call(ask), form)
+    ask = api_client.post(f"{_of(client, name, domain)}/role", body, console.random.token(16))
+    return done(console, client.call(ask), form)
 
 
 @admin.command()
@@ -130,26 +141,29 @@ def role(name: str, role: str, domain: str, form: str) -> int:
 @options.system
 @printing.output(*_DONE)
 def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int:
-    """Set your own password, or, as an administrator, that of NAME; their other logins end.
+    """Change your own password or, as an administrator, the password of NAME.
 
-    With --password-stdin your own needs two lines: the present one, then the new one.
+    The account's other logins are revoked. To change your own password with --password-stdin, give two lines: the
+    current password, then the new one.
     """
-    shown = session.current()
-    client = shown.client()
+    console = session.current()
+    client = console.client()
     account = _account(client)
     own = name in {None, account.name} and domain in {"", account.domain}
     present = (
-        password_prompt.present(shown, from_stdin=from_stdin, question="present password: ") if own else ("",)
+        password_prompt.present(console, from_stdin=from_stdin, question="current password: ")
+        if own
+        else ("",)
     )
     owner = name or account.name
-    new = password_prompt.chosen(shown, from_stdin=from_stdin, whose=owner)
+    new = password_prompt.chosen(console, from_stdin=from_stdin, whose=owner)
     path = f"{_of(client, owner, domain or account.domain)}/password"
 
     def ask(password: str) -> api_client.Answer:
         body = msgspec.json.encode({"password": new, "present": password})
-        return client.call(api_client.post(path, body, shown.random.token(16)))
+        return client.call(api_client.post(path, body, console.random.token(16)))
 
-    return done(shown, password_prompt.proven(present, ask), form)
+    return done(console, password_prompt.proven(present, ask), form)
 
 
 # --- tokens -----------------------------------------------------------------------------------------------------------
@@ -157,7 +171,10 @@ def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int
 
 @admin.group()
 def token() -> None:
-    """API tokens of people and programs (join lines of servers: `tiercast token`)."""
+    """Create, list, renew and revoke API tokens.
+
+    To add a server, use a join token instead: `tiercast token`.
+    """
 
 
 @token.command(
@@ -171,16 +188,19 @@ def token() -> None:
 @_DOMAIN
 @click.option("--ttl", type=options.Duration(), default="90d", show_default=True, help="Lifetime.")
 @click.option(
-    "--role", default="", type=click.Choice(("", *ROLES)), help="Maximum role [default: that of the account]."
+    "--role",
+    default="",
+    type=click.Choice(("", *ROLES)),
+    help="Limit the token to this role [default: the account's role].",
 )
 @click.option(
     "--scope", "scopes", multiple=True, metavar="SCOPE",
-    help="Restrict the token to cfg, cfg:r, kv:/app/:rw, people:operator, audit, ...; may be repeated.",
+    help="Limit the token to a scope such as cfg, cfg:r, kv:/app/:rw, people:operator or audit. Can be repeated.",
 )  # fmt: skip
-@click.option("--note", default="", help="Note shown in the list.")
+@click.option("--note", default="", help="Store a note that is shown in the list.")
 @click.option(
     "--certificate", "folder", metavar="DIR", type=click.Path(path_type=pathlib.Path, file_okay=False),
-    help="Write a client certificate with the token's rights here, and its key: for clients of etcd.",
+    help="Write a client certificate and its key to this directory, for etcd clients. The certificate has the token's permissions.",
 )  # fmt: skip
 @options.system
 @printing.output("table", "json", "yaml", "name")
@@ -195,27 +215,29 @@ def create(  # noqa: PLR0913 one parameter per option
     folder: pathlib.Path | None,
     form: str,
 ) -> int:
-    """Make a token for NAME, or for yourself, and print it. It is shown this once."""
-    shown = session.current()
+    """Create an API token for NAME or for yourself. The token is printed only once."""
+    console = session.current()
     body = {"name": name or "", "domain": domain, "ttl_s": ttl, "role": role, "scopes": scopes, "note": note}
     if folder is not None:
         body["request_pem"] = program_files.request(folder)
-    ask = api_client.post(TOKENS, msgspec.json.encode(body), shown.random.token(16))
-    answer = shown.client().call(ask)
+    ask = api_client.post(TOKENS, msgspec.json.encode(body), console.random.token(16))
+    answer = console.client().call(ask)
     issued = answer.as_(people.Issued)
     if folder is not None:
-        program_files.write(folder, issued, shown.system())
+        program_files.write(folder, issued, console.system())
     structured = printing.structured(form, answer.body)
-    shown.say(issued.token if structured is None else structured)
-    reach = ", ".join(issued.scopes) or "everything that this role may"
-    shown.message(
-        f"token {issued.id} of {issued.name} of {issued.domain}: {issued.role}, for {reach}, "
-        f"until {printing.moment(issued.expires)}; it is not shown again"
+    console.say(issued.token if structured is None else structured)
+    reach = ", ".join(issued.scopes) or "all operations of that role"
+    console.message(
+        f"created token {issued.id} for {issued.name} in domain {issued.domain} (role {issued.role}, {reach}). "
+        f"It expires at {printing.moment(issued.expires)} and is not shown again."
     )
-    shown.message(f"  a program takes it from {session.TOKEN}")
+    console.message(f"  To use it, set {session.TOKEN}.")
     if folder is not None:
         renewed = f"tiercast admin token renew {shlex.quote(str(folder))}"
-        shown.message(f"  its certificate, key and CA are in {folder}; before they end: {renewed}")
+        console.message(
+            f"  Its certificate, key and CA are in {folder}. Renew them before they expire: {renewed}"
+        )
     return exits.Exit.OK
 
 
@@ -225,18 +247,23 @@ def create(  # noqa: PLR0913 one parameter per option
 )
 @printing.output(*_DONE)
 def renew(folder: pathlib.Path, form: str) -> int:
-    """Extend the token and the certificate in DIR by their first lifetime; the token itself is the permission."""
-    shown = session.current()
-    client = shown.client(program_files.system(folder))
+    """Extend the token and the certificate in DIR by their original lifetime.
+
+    The token in DIR authorises the request, so no login is needed.
+    """
+    console = session.current()
+    client = console.client(program_files.system(folder))
     held = (folder / program_files.CERTIFICATE).read_text(encoding="ascii")
     body = msgspec.json.encode({"request_pem": program_files.again(folder), "certificate_pem": held})
-    answer = client.call(api_client.post(f"{TOKENS}/renew", body, shown.random.token(16)))
+    answer = client.call(api_client.post(f"{TOKENS}/renew", body, console.random.token(16)))
     renewed = answer.as_(people.Renewed)
     program_files.replace(folder, renewed)
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
-    shown.message(f"token {renewed.id} and its certificate last until {printing.moment(renewed.expires)}")
+        console.say(structured)
+    console.message(
+        f"token {renewed.id} and its certificate are valid until {printing.moment(renewed.expires)}"
+    )
     return exits.Exit.OK
 
 
@@ -246,16 +273,16 @@ def renew(folder: pathlib.Path, form: str) -> int:
 @options.system
 @printing.output(*_FORMS)
 def list_tokens(name: str | None, domain: str, form: str) -> int:
-    """Tokens, never their passwords."""
-    shown = session.current()
+    """List API tokens, without their secrets."""
+    console = session.current()
     query = urllib.parse.urlencode({"domain": domain, "person": name or ""})
-    answer = shown.client().call(api_client.Ask(path=f"{TOKENS}?{query}"))
+    answer = console.client().call(api_client.Ask(path=f"{TOKENS}?{query}"))
     result = answer.as_(people.TokensView).tokens
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif form == "name":
-        shown.say("\n".join(item.id for item in result))
+        console.say("\n".join(item.id for item in result))
     elif result:
         wide = form == "wide"
         head = (
@@ -269,9 +296,9 @@ def list_tokens(name: str | None, domain: str, form: str) -> int:
             *(("MADE", "BY") if wide else ()),
             "NOTE",
         )
-        shown.say_coloured(printing.table(head, [_token(item, wide=wide) for item in result]))
+        console.say_coloured(printing.table(head, [_token(item, wide=wide) for item in result]))
     else:
-        shown.message("no token")
+        console.message("no token")
     return exits.Exit.OK
 
 
@@ -296,23 +323,23 @@ def _token(token: people.TokenView, *, wide: bool) -> tuple[str, ...]:
 @options.system
 @printing.output(*_DONE)
 def revoke(token_id: str, form: str) -> int:
-    """End a token at once."""
-    shown = session.current()
+    """Revoke an API token immediately."""
+    console = session.current()
     named = tokens.identifier(token_id.strip()) or token_id  # the whole token was named: it is not sent
     path = f"{TOKENS}/{urllib.parse.quote(named, safe='')}"
-    ask = api_client.Ask(method="DELETE", path=path, headers=_key(shown))
-    return done(shown, shown.client().call(ask), form)
+    ask = api_client.Ask(method="DELETE", path=path, headers=_key(console))
+    return done(console, console.client().call(ask), form)
 
 
 # --- common -----------------------------------------------------------------------------------------------------------
 
 
-def done(shown: session.Session, answer: api_client.Answer, form: str) -> int:
-    """Report a completed change on stderr; on stdout only with a structured output format."""
+def done(console: session.Session, answer: api_client.Answer, form: str) -> int:
+    """Report a completed change on stderr. With a structured output format, also print the response on stdout."""
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
-    shown.message(answer.as_(people.Done).detail)
+        console.say(structured)
+    console.message(answer.as_(people.Done).detail)
     return exits.Exit.OK
 
 
@@ -321,10 +348,10 @@ def _account(client: api_client.Client) -> base.Who:
 
 
 def _of(client: api_client.Client, name: str, domain: str) -> str:
-    """The path of an account; in the caller's own domain where none is named."""
+    """Return the API path of an account. An empty `domain` means the caller's own domain."""
     parts = (domain or _account(client).domain, name)
     return "/".join((PEOPLE, *(urllib.parse.quote(part, safe="") for part in parts)))
 
 
-def _key(shown: session.Session) -> dict[str, str]:
-    return {"Idempotency-Key": shown.random.token(16)}
+def _key(console: session.Session) -> dict[str, str]:
+    return {"Idempotency-Key": console.random.token(16)}

@@ -1,4 +1,4 @@
-"""`tiercast audit`: changes and refused requests, by page, followed, or exported to a file."""
+"""Defines `tiercast audit`, which prints, follows or exports the audit log."""
 
 import contextlib
 import pathlib
@@ -31,20 +31,27 @@ _NOBODY = "a stranger"
     )
 )
 @click.option(
-    "--since", type=options.Duration(), default=None, help="Only entries of the last DURATION, such as 2h."
+    "--since",
+    type=options.Duration(),
+    default=None,
+    help="Show only entries that are newer than this, such as 2h.",
 )
-@click.option("--who", default="", help="Only this account: NAME, or NAME@DOMAIN outside the master domain.")
-@click.option("--verb", default="", help="Only this verb, such as cfg.apply.")
 @click.option(
-    "--outcome", default="", help="ok, refused (whatever is not ok), or a code such as not_allowed."
+    "--who", default="", help="Show only this account: NAME, or NAME@DOMAIN outside the master domain."
+)
+@click.option("--verb", default="", help="Show only this API operation, such as cfg.apply.")
+@click.option(
+    "--outcome",
+    default="",
+    help="Show only this outcome: ok, refused (everything except ok), or an error code such as not_allowed.",
 )
 @click.option(
     "-n", "--limit", type=click.IntRange(1, 10_000), default=50, show_default=True, help="Maximum number."
 )
-@click.option("-f", "--follow", is_flag=True, help="Print new entries as they appear, until Ctrl-C.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new entries until you press Ctrl-C.")
 @click.option(
     "--export", "output", type=click.Path(path_type=pathlib.Path, dir_okay=False, allow_dash=True), default=None,
-    help="Write all entries to FILE as JSON lines, oldest first (`-`: stdout).",
+    help="Write all entries to FILE as JSON lines, oldest first. Use `-` for stdout.",
 )  # fmt: skip
 @options.system
 @printing.output("table", "wide", "json", "yaml", "name")
@@ -52,25 +59,25 @@ def audit(  # noqa: PLR0913 one parameter per option
     *, since: float | None, who: str, verb: str, outcome: str, limit: int, follow: bool,
     output: pathlib.Path | None, form: str,
 ) -> int:  # fmt: skip
-    """Show every change and every refusal: account, source, request and result; newest first."""
-    shown = session.current()
-    client = shown.client()
+    """Show the audit log of changes and denied requests, newest first."""
+    console = session.current()
+    client = console.client()
     filters = {"who": who, "verb": verb, "outcome": outcome}
     if since is not None:
-        filters["since"] = str(max(0, int(shown.clock.wall() - since)))
+        filters["since"] = str(max(0, int(console.clock.wall() - since)))
     wanted = {name: value for name, value in filters.items() if value}
     if output is not None:
-        return _export(shown, client, wanted, output)
+        return _export(console, client, wanted, output)
     if follow:
-        with shown.streaming():
-            return _follow(shown, client, wanted, form, limit)
+        with console.streaming():
+            return _follow(console, client, wanted, form, limit)
     result = _newest(client, wanted, limit)
     if form in {"json", "yaml"}:
-        shown.say(printing.structured(form, msgspec.json.encode(result)) or "")
+        console.say(printing.structured(form, msgspec.json.encode(result)) or "")
     else:
-        _print(shown, result.entries, form, head=True)
+        _print(console, result.entries, form, head=True)
         if result.first and result.entries and result.entries[-1].number <= result.first:
-            shown.message(_cut(result.first))
+            console.message(_cut(result.first))
     return exits.Exit.OK
 
 
@@ -80,7 +87,7 @@ def _page(client: api_client.Client, query: dict[str, str], *, patient: bool = T
 
 
 def _newest(client: api_client.Client, wanted: dict[str, str], limit: int) -> people.AuditPage:
-    """The newest `limit` entries, from as many pages as needed."""
+    """Return the newest `limit` entries, fetching as many pages as necessary."""
     page = _page(client, {**wanted, "limit": str(min(limit, PAGE))})
     entries = list(page.entries)
     while page.more and len(entries) < limit:
@@ -90,17 +97,17 @@ def _newest(client: api_client.Client, wanted: dict[str, str], limit: int) -> pe
     return msgspec.structs.replace(page, entries=tuple(entries))
 
 
-def _print(shown: session.Session, entries: tuple[people.AuditView, ...], form: str, *, head: bool) -> None:
+def _print(console: session.Session, entries: tuple[people.AuditView, ...], form: str, *, head: bool) -> None:
     if form == "name":
         if entries:
-            shown.say("\n".join(str(entry.number) for entry in entries))
+            console.say("\n".join(str(entry.number) for entry in entries))
         return
     if not entries and head:
-        shown.message("nothing")
+        console.message("nothing")
         return
     more = ("REQUEST", "DIGEST", "REVISION") if form == "wide" else ()
     lines = printing.table((*_HEAD, *more), [_row(entry, wide=form == "wide") for entry in entries])
-    shown.say_coloured(lines if head else lines[1:])
+    console.say_coloured(lines if head else lines[1:])
 
 
 def _row(entry: people.AuditView, *, wide: bool) -> tuple[str, ...]:
@@ -119,14 +126,14 @@ def _row(entry: people.AuditView, *, wide: bool) -> tuple[str, ...]:
 
 
 def _cut(first: int) -> str:
-    return f"kept from number {first} on; those before it were cut (a program exports them in time: --export)"
+    return f"entries before number {first} have been deleted; to keep a complete log, run `tiercast audit --export FILE` regularly"
 
 
 # --- export and follow --------------------------------------------------------------------------------------------------
 
 
 def _oldest(client: api_client.Client, wanted: dict[str, str]) -> Iterator[people.AuditPage]:
-    """Every page from the oldest to the newest."""
+    """Yield all pages, from the oldest to the newest."""
     after = -1
     while True:
         query = {**wanted, "oldest_first": "true", "limit": str(PAGE)}
@@ -138,34 +145,36 @@ def _oldest(client: api_client.Client, wanted: dict[str, str]) -> Iterator[peopl
 
 
 def _export(
-    shown: session.Session, client: api_client.Client, wanted: dict[str, str], output: pathlib.Path
+    console: session.Session, client: api_client.Client, wanted: dict[str, str], output: pathlib.Path
 ) -> int:
     count, first, numbers = 0, 0, list[int]()
-    with _opened(shown, output) as write:
+    with _opened(console, output) as write:
         for page in _oldest(client, wanted):
             for entry in page.entries:
                 write(msgspec.json.encode(entry) + b"\n")
             count += len(page.entries)
             numbers += [item.number for item in page.entries]
             first = max(first, page.first)
-    text = f", from number {numbers[0]} to {numbers[-1]}" if numbers else ""
-    shown.message(f"{count} entries{text}, in {output}")
+    text = f" (numbers {numbers[0]} to {numbers[-1]})" if numbers else ""
+    console.message(f"wrote {count} entries{text} to {output}")
     if first:
-        shown.message(_cut(first))
+        console.message(_cut(first))
     return exits.Exit.OK
 
 
 @contextlib.contextmanager
-def _opened(shown: session.Session, output: pathlib.Path) -> Iterator[Callable[[bytes], object]]:
-    """Open a new private file; never replaces one. Raises `UsageError`, `InUseError`."""
+def _opened(console: session.Session, output: pathlib.Path) -> Iterator[Callable[[bytes], object]]:
+    """Create a file that only its owner can read. Raises `InUseError` if the file exists, and `UsageError` if it
+    cannot be written.
+    """
     if str(output) == "-":
-        yield lambda data: shown.raw(data.decode())
+        yield lambda data: console.raw(data.decode())
         return
     try:
         with new_file.created(output) as file:
             yield file.write
     except FileExistsError as problem:
-        raise errors.InUseError(f"{output} exists already", hint="name another file") from problem
+        raise errors.InUseError(f"{output} already exists", hint="choose another file name") from problem
     except OSError as problem:
         if errors.lacking(problem):
             raise
@@ -173,11 +182,11 @@ def _opened(shown: session.Session, output: pathlib.Path) -> Iterator[Callable[[
 
 
 def _follow(
-    shown: session.Session, client: api_client.Client, wanted: dict[str, str], form: str, limit: int
+    console: session.Session, client: api_client.Client, wanted: dict[str, str], form: str, limit: int
 ) -> int:
     """Print the newest entries, then new ones as they appear; retries while no coordinator answers."""
     result = _newest(client, wanted, limit)
-    _each(shown, result.entries[::-1], form, head=True)
+    _each(console, result.entries[::-1], form, head=True)
     after = result.last
     while True:
         query = {**wanted, "oldest_first": "true", "after": str(after), "wait": f"{WAIT_S}s"}
@@ -192,20 +201,20 @@ def _follow(
                 "no_quorum",
             }:
                 raise
-            shown.progress(f"no answer from {client.place}, retrying: {error.message}")
-            shown.sleep(PAUSE_S)
+            console.progress(f"no answer from {client.place}, retrying: {error.message}")
+            console.sleep(PAUSE_S)
             continue
-        _each(shown, page.entries, form, head=False)
+        _each(console, page.entries, form, head=False)
         after = page.next
 
 
-def _each(shown: session.Session, entries: tuple[people.AuditView, ...], form: str, *, head: bool) -> None:
-    """Print entries singly: structured formats have one object a line."""
+def _each(console: session.Session, entries: tuple[people.AuditView, ...], form: str, *, head: bool) -> None:
+    """Print entries one by one. Structured formats use one object per line."""
     if form == "json":
         for entry in entries:
-            shown.say(msgspec.json.encode(entry).decode())
+            console.say(msgspec.json.encode(entry).decode())
     elif form == "yaml":
         for entry in entries:
-            shown.say("---\n" + (printing.structured("yaml", msgspec.json.encode(entry)) or ""))
+            console.say("---\n" + (printing.structured("yaml", msgspec.json.encode(entry)) or ""))
     elif entries:
-        _print(shown, entries, form, head=head)
+        _print(console, entries, form, head=head)

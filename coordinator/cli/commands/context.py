@@ -1,4 +1,4 @@
-"""`tiercast whoami`, and the contexts of the command line."""
+"""Defines `tiercast whoami` and `tiercast context`."""
 
 from typing import BinaryIO
 
@@ -19,55 +19,55 @@ CA_BYTES = 64 * 1024  # one of ours has 600 bytes
 @options.system
 @printing.output("table", "json", "yaml", "name")
 def whoami(form: str) -> int:
-    """Show the account of this context's token."""
-    shown = session.current()
-    answer = shown.client().call(api_client.Ask(path=f"{api_client.ADMIN}/whoami"))
+    """Show the account that you are logged in as."""
+    console = session.current()
+    answer = console.client().call(api_client.Ask(path=f"{api_client.ADMIN}/whoami"))
     account = answer.as_(base.Who)
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     else:
-        shown.say(account.name if form == "name" else _description(account))
+        console.say(account.name if form == "name" else _description(account))
         if account.first and form == "table":
-            shown.message(
-                "this is the one-time secret of `server init`: `tiercast login` creates an account with it"
+            console.message(
+                "this context holds the one-time secret from `server init`; run `tiercast login` to create an account with it"
             )
     return exits.Exit.OK
 
 
 def _description(account: base.Who) -> str:
     domain = f" of {account.domain}" if account.domain else ""
-    reach = f", for {', '.join(account.scopes)} alone" if account.scopes else ""
-    until = f", until {printing.moment(account.expires)}" if account.expires else ""
-    return f"{account.name}, {account.role}{domain}, of cluster {account.cluster}{reach}{until}"
+    reach = f", limited to {', '.join(account.scopes)}" if account.scopes else ""
+    until = f", valid until {printing.moment(account.expires)}" if account.expires else ""
+    return f"{account.name}, {account.role}{domain}, cluster {account.cluster}{reach}{until}"
 
 
 @click.group(cls=command_group.Group)
 def context() -> None:
-    """The systems that this machine knows, and the one that commands use."""
+    """Manage contexts, which store the address, CA and token of each system."""
 
 
 @context.command("list")
 @printing.output("table", "json", "yaml", "name")
 def list_contexts(form: str) -> int:
-    """All contexts; tokens are not shown."""
-    shown = session.current()
-    known = contexts.read(contexts.path(shown.environment))
+    """List all contexts, without their tokens."""
+    console = session.current()
+    known = contexts.read(contexts.path(console.environment))
     plain = [
         {"name": name, "current": name == known.current, "servers": list(item.servers)}
         for name, item in sorted(known.contexts.items())
     ]
     structured = printing.structured(form, msgspec.json.encode(plain))
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif form == "name":
-        shown.say("\n".join(sorted(known.contexts)))
+        console.say("\n".join(sorted(known.contexts)))
     else:
         rows = [
             ("*" if name == known.current else " ", name, ", ".join(item.servers))
             for name, item in sorted(known.contexts.items())
         ]
-        shown.say_coloured(printing.table((" ", "NAME", "SERVERS"), rows))
+        console.say_coloured(printing.table((" ", "NAME", "SERVERS"), rows))
     return exits.Exit.OK
 
 
@@ -75,83 +75,92 @@ def list_contexts(form: str) -> int:
 @click.argument("name", shell_complete=completion.known_contexts)
 def use_context(name: str) -> int:
     """Make this context the current one."""
-    shown = session.current()
-    place = contexts.path(shown.environment)
+    console = session.current()
+    place = contexts.path(console.environment)
     _known(contexts.read(place), name)
     contexts.change(place, lambda known: msgspec.structs.replace(known, current=name))
-    shown.message(f"now asked: {name}")
+    console.message(f"switched to context {name}")
     return exits.Exit.OK
 
 
 @context.command("servers")
 @click.argument("servers", nargs=-1, required=True, metavar="URL...")
 @click.option(
-    "--context", "name", default="", metavar="NAME", help="Context to change [default: the current one]."
+    "--context", "name", default="", metavar="NAME", help="Change this context [default: the current one]."
 )
 def set_servers(servers: tuple[str, ...], name: str) -> int:
-    """Set the servers of a system, in the order in which commands try them; any server with a ws will do."""
+    """Set the addresses of a system, in the order in which commands try them.
+
+    Any server that runs a role of type ws can be used.
+    """
     from coordinator.cli.http import https  # noqa: PLC0415 30 ms that nothing else here needs
 
-    shown = session.current()
-    chosen, _held = _chosen(shown, name)
+    console = session.current()
+    chosen, _held = _chosen(console, name)
     for server in servers:
         https.address(server)
-    _change(shown, chosen, server=servers)
-    shown.message(f"{chosen} is asked at {', '.join(servers)}")
+    _change(console, chosen, server=servers)
+    console.message(f"context {chosen} now connects to {', '.join(servers)}")
     return exits.Exit.OK
 
 
 @context.command("ca")
 @click.argument("file", type=click.File("rb"), metavar="FILE")
 @click.option(
-    "--context", "name", default="", metavar="NAME", help="Context to change [default: the current one]."
+    "--context", "name", default="", metavar="NAME", help="Change this context [default: the current one]."
 )
 def set_ca(file: BinaryIO, name: str) -> int:
-    """Trust the CA in FILE (`-`: standard input) for this system, and no other, once a server has shown a certificate
-    of it.
+    """Replace the CA of a context with the one in FILE.
+
+    The context is changed only if one of its servers presents a certificate signed by that CA. Use `-` for
+    standard input.
     """
     from coordinator.cli.http import https  # noqa: PLC0415 as above
 
-    shown = session.current()
-    chosen, known = _chosen(shown, name)
+    console = session.current()
+    chosen, known = _chosen(console, name)
     try:
         ca = pem.certificates(file.read(CA_BYTES))
-    except errors.UsageError as wrong:
+    except errors.UsageError as error:
         raise errors.UsageError(
-            f"the CA in {file.name} cannot be read: {wrong.message}", hint=wrong.hint
+            f"the CA in {file.name} cannot be read: {error.message}", hint=error.hint
         ) from None
     try:
         where = https.shows(known.servers, ca)
-    except errors.IdentityError as wrong:
+    except errors.IdentityError as error:
         raise errors.IdentityError(
-            wrong.message,
-            hint="is it the CA of this system? During a rotation a server shows it some seconds later: repeat the command",
-        ) from wrong
-    _change(shown, chosen, ca=ca)
-    shown.message(f"{chosen} is known by that CA alone; {where} shows a certificate of it")
+            error.message,
+            hint="check that this is the CA of this system; during a CA rotation, wait a few seconds and run the command again",
+        ) from error
+    _change(console, chosen, ca=ca)
+    console.message(f"context {chosen} now trusts only that CA; {where} presented a certificate signed by it")
     return exits.Exit.OK
 
 
-def _chosen(shown: session.Session, name: str) -> tuple[str, contexts.Context]:
-    """The chosen context with its name. Raises `UsageError`."""
-    known = contexts.read(contexts.path(shown.environment))
+def _chosen(console: session.Session, name: str) -> tuple[str, contexts.Context]:
+    """Look up a context. Raises `UsageError` if it does not exist."""
+    known = contexts.read(contexts.path(console.environment))
     chosen = name or known.current
     return chosen, _known(known, chosen)
 
 
 def _known(known: contexts.Contexts, name: str) -> contexts.Context:
-    """The chosen context with its name. Raises `UsageError`."""
+    """Look up a context. Raises `UsageError` if it does not exist."""
     if name not in known.contexts:
         have = ", ".join(sorted(known.contexts)) or "none"
-        raise errors.UsageError(f"no such context (got {name!r}, have {have})", hint="tiercast context list")
+        raise errors.UsageError(
+            f"there is no context {name!r} (known contexts: {have})", hint="tiercast context list"
+        )
     return known.contexts[name]
 
 
-def _change(shown: session.Session, chosen: str, **changes: object) -> None:
-    """Change the context as stored at this moment: another command may have added a token meanwhile."""
+def _change(console: session.Session, chosen: str, **changes: object) -> None:
+    """Apply a change to the context as it is stored now, because another command may have added a token since it
+    was read.
+    """
 
     def changed(known: contexts.Contexts) -> contexts.Contexts:
         held = msgspec.structs.replace(_known(known, chosen), **changes)
         return msgspec.structs.replace(known, contexts={**known.contexts, chosen: held})
 
-    contexts.change(contexts.path(shown.environment), changed)
+    contexts.change(contexts.path(console.environment), changed)

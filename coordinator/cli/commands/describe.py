@@ -1,4 +1,4 @@
-"""The command `describe`: what one server says of its nodes and roles, or how one role is and how its program ended."""
+"""Defines `tiercast describe`, which shows the details of one server or one role."""
 
 import urllib.parse
 from collections.abc import Iterator, Sequence
@@ -7,9 +7,10 @@ import click
 
 from coordinator import errors
 from coordinator.apitypes import base, programs
-from coordinator.cli import completion, exits, options, session
+from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing, role_text
+from coordinator.config import findings, selection
 from coordinator.host import durations
 
 
@@ -22,84 +23,94 @@ def _names(context: click.Context, parameter: click.Parameter, begun: str) -> li
 @options.system
 @printing.output("table", "json", "yaml")
 def describe(name: str, form: str) -> int:
-    """Show the nodes and roles that a server reports, or a role with its restarts and the last exits of its program."""
-    shown = session.current()
-    answer, is_server = _asked(shown.client(), urllib.parse.quote(name, safe=""))
+    """Show the details of a server or a role.
+
+    For a server, this lists its worker processes and roles. If the server is offline, its last known state is
+    shown with its age. For a role, this shows its restarts and how its program last exited.
+    """
+    console = session.current()
+    answer, is_server = _lookup(console.client(), name)
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif is_server:
-        shown.say_coloured(list(_described(shown, answer.as_(base.Described))))
+        console.say_coloured(list(_server_lines(console, answer.as_(base.Described))))
     else:
-        shown.say_coloured(list(role_text.described(shown, answer.as_(programs.RoleDescribed))))
+        console.say_coloured(list(role_text.described(console, answer.as_(programs.RoleDescribed))))
     return exits.Exit.OK
 
 
-def _asked(asked: api_client.Client, name: str) -> tuple[api_client.Answer, bool]:
-    """The server of that name, else the role. Raises what was said of the server where there is neither."""
-    try:
-        return asked.call(api_client.Ask(path=f"{api_client.CFG}/servers/{name}")), True
-    except errors.TiercastError as no_server:
-        if api_client.code_of(no_server) != "not_found":
-            raise
+def _lookup(client: api_client.Client, name: str) -> tuple[api_client.Answer, bool]:
+    """Return the description of the server or role with this name, and whether it is a server."""
+    not_found = {}
+    for kind in ("servers", "roles"):
         try:
-            return asked.call(api_client.Ask(path=f"{api_client.CFG}/roles/{name}")), False
-        except errors.TiercastError as no_role:
-            if api_client.code_of(no_role) != "not_found":
+            path = f"{api_client.CFG}/{kind}/{urllib.parse.quote(name, safe='')}"
+            return client.call(api_client.Ask(path=path)), kind == "servers"
+        except errors.TiercastError as error:
+            if api_client.code_of(error) != "not_found":
                 raise
-            better = (
-                no_role
-                if "did you mean" in no_role.hint and "did you mean" not in no_server.hint
-                else no_server
-            )
-            raise better from None
+            not_found[kind] = error
+    servers = [server.server for server in fleet.servers(client, selection.Selector())]
+    roles = [row["role"] for row in fleet.pages(client, "roles", selection.Selector())["roles"]]
+    meant = "roles" if findings.nearest(name, [*servers, *roles]) in roles else "servers"
+    raise errors.NotFoundError(f"there is no server or role {name}", hint=not_found[meant].hint)
 
 
-def _described(shown: session.Session, view: base.Described) -> Iterator[str]:
-    one = view.server
-    revision = f"{one.revision or '-'} ({one.level or 'nothing yet'})"
+def _server_lines(console: session.Session, view: base.Described) -> Iterator[str]:
+    server = view.server
     facts = {
-        "site": one.site or "-",
+        "site": server.site or "-",
         "address": view.address or "-",
-        "revision": revision,
-        "link": _link(one),
+        "online": "yes" if server.linked else "no",
+        "revision": f"{server.revision} ({server.level})" if server.revision else "none yet",
+        "version": server.program,
     }
     if not view.reason:
         facts["revision"] += f", accepted {view.accepted or '-'}"
         facts |= {"parent": view.parent or "-", "boot": str(view.boot)}
-    yield f"{session.clean(one.server)}  {shown.coloured(one.sync)}" + (
-        f"  {session.clean(one.reason)}" if one.reason else ""
-    )
-    yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items())
+    yield f"{session.clean(server.server)}  {console.coloured(server.sync)}  {session.clean(server.reason)}"
+    yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items() if value)
     if view.reason:
-        yield f"  {session.clean(view.reason)}; this is what is known of it here"
+        yield ""
+        yield from _last_known(view)
     if view.nodes:
         yield ""
-        yield from _roles(shown, view.nodes)
+        yield from _roles(console, view.nodes)
 
 
-def _link(one: base.ServerView) -> str:
-    return "up" if one.linked else f"none {printing.since(one.since_s)}".rstrip()
+def _last_known(view: base.Described) -> Iterator[str]:
+    """Yield what the coordinator remembers of a server that did not respond."""
+    server = view.server
+    if not server.revision:
+        yield "This server has not reported any revision yet."
+        return
+    if server.linked or server.since_s is None:
+        yield "The server did not respond. This is its last reported state."
+    else:
+        yield f"The server is offline. This is its last known state, from {durations.written(server.since_s)} ago."
 
 
-def _roles(shown: session.Session, nodes: Sequence[base.NodeView]) -> Iterator[str]:
-    """Each node, and below it its roles, as narrow as they are."""
-    now = shown.clock.wall()
+def _roles(console: session.Session, nodes: Sequence[base.NodeView]) -> Iterator[str]:
+    """Yield one table of all roles, grouped by worker process."""
+    now = console.clock.wall()
     rows = [_role_row(role, now) for node in nodes for role in node.roles]
-    head = ("ROLE", "TYPE", "HEALTH", "LEVEL", "REVISION", "RESTARTS", "DETAIL")
-    lines = iter(printing.painted(shown, printing.table(head, rows), 2))
-    yield f"  {next(lines)}"
+    head = ("ROLE", "HEALTH", "TYPE", "LEVEL", "REVISION", "RESTARTS", "DETAIL")
+    [header], *row_lines = printing.table_rows(head, rows, indent=2)
+    remaining = iter(row_lines)
+    yield f"  {header}"
     for node in nodes:
-        told = [node.state, f"pid {node.pid}" if node.pid else "", printing.count(node.restarts, "restart")]
-        yield f"{session.clean(node.node)}  {session.clean(', '.join(part for part in told if part))}"
-        yield from (f"  {next(lines)}" for _ in node.roles)
+        state = [node.state, f"pid {node.pid}" if node.pid else "", printing.count(node.restarts, "restart")]
+        yield f"{session.clean(node.node)}  {session.clean(', '.join(filter(None, state)))}"
+        for _ in node.roles:
+            yield from (f"  {line}" for line in printing.painted(console, [header, *next(remaining)], 1)[1:])
 
 
 def _role_row(role: base.RoleView, now: float) -> tuple[str, ...]:
     return (
         role.role,
-        role.type,
         role.health,
+        role.type,
         role.level,
         role.revision,
         _restarts(role.program, now),
@@ -108,7 +119,7 @@ def _role_row(role: base.RoleView, now: float) -> tuple[str, ...]:
 
 
 def _restarts(program: base.ProgramView | None, now: float) -> str:
-    """`3, last 5 m ago: crash`."""
+    """Format the restarts of a program, as in `3, last 5 m ago: crash`."""
     if program is None or not program.restarts:
         return "" if program is None else "0"
     ago = durations.written(max(0.0, now - program.ended))

@@ -1,8 +1,8 @@
-"""`tiercast server enroll`: creates the identity of another server as a file to copy there.
+"""Defines `tiercast server enroll`, which creates the identity of another server as a file to copy there.
 
-The private key is generated here and never sent: the system gets a signing request. The key is on disk before the
-request, so that after any failure the same command repeats the same request and yields the same identity; a failed
-run does not use up the name.
+The private key is generated locally, and only a signing request is sent. The key is saved before the request is
+sent. After a failure, the same command therefore repeats the same request and gets the same identity, and the
+name is not used up.
 """
 
 import pathlib
@@ -23,7 +23,7 @@ KEY_SUFFIX = ".key"
 
 
 class Enrolled(msgspec.Struct, frozen=True):
-    """The answer of the system; bytes are base64 in JSON."""
+    """The coordinator's response. Bytes are encoded as base64 in JSON."""
 
     server_id: str
     certificate_pem: str
@@ -32,7 +32,7 @@ class Enrolled(msgspec.Struct, frozen=True):
     admission: bytes
     cluster: str
     parents: tuple[tuple[str, str, int], ...]
-    """(server, address, port) of each parent to subscribe to first."""
+    """The server name, address and port of each parent that the new server connects to first."""
 
 
 @click.command()
@@ -42,18 +42,21 @@ class Enrolled(msgspec.Struct, frozen=True):
     "--output",
     required=True,
     type=click.Path(path_type=pathlib.Path, dir_okay=False),
-    help="File to write; it contains a private key.",
+    help="Write the identity to this file. It contains a private key.",
 )
 @options.system
 def enroll(name: str, output: pathlib.Path) -> int:
-    """Create the identity of the server NAME; the server stays parked until a revision names it."""
+    """Create an identity file for the new server NAME.
+
+    The server stays unassigned (`parked`) until the document lists it.
+    """
     from coordinator.host import disk  # noqa: PLC0415 cryptography takes time that no other command of the group needs
     from coordinator.trust import authority, certificates  # noqa: PLC0415
 
-    shown = session.current()
+    console = session.current()
     if output.exists():
         raise errors.InUseError(
-            f"{output} exists already", hint="an identity is never overwritten; name another file"
+            f"{output} already exists", hint="an identity is never overwritten; choose another file name"
         )
     try:
         folder = disk.DirectoryDisk(output.absolute().parent)
@@ -64,10 +67,11 @@ def enroll(name: str, output: pathlib.Path) -> int:
             folder.write(kept, key_pem)
     except OSError as problem:
         raise errors.UsageError(
-            f"{output} cannot be written: {redaction.reason(problem)}", hint="name another file with -o"
+            f"{output} cannot be written: {redaction.reason(problem)}",
+            hint="choose another file name with -o",
         ) from problem
     request = {"name": name, "request_pem": certificates.signing_request(key_pem, name).decode()}
-    issued = _issued(shown, msgspec.json.encode(request))
+    issued = _issued(console, msgspec.json.encode(request))
     server_id, cluster = names.ServerId(issued.server_id), names.ClusterId(issued.cluster)
     certificate, root = issued.certificate_pem.encode(), issued.ca_pem.encode()
     identity = authority.Identity(server_id, cluster, key_pem, certificate, root)
@@ -75,22 +79,26 @@ def enroll(name: str, output: pathlib.Path) -> int:
     bundle = authority.bundle(identity, issued.trust, issued.admission, parents)
     folder.write(output.name, bundle)
     folder.remove(kept)
-    shown.message(f"{name} is {server_id} of cluster {cluster}; its identity is in {output}, keep it private")
-    shown.message(f"on that machine: tiercast server run --identity {shlex.quote(output.name)}")
+    console.message(
+        f"enrolled {name} as {server_id} in cluster {cluster}; its identity is in {output}, which you must keep private"
+    )
+    console.message(
+        f"copy the file to that machine and run: tiercast server run --identity {shlex.quote(output.name)}"
+    )
     return exits.Exit.OK
 
 
-def _issued(shown: session.Session, body: bytes) -> Enrolled:
-    client = shown.client()
-    ask = api_client.post(f"{api_client.ADMIN}/servers", body, shown.random.token(16))
-    end = shown.clock.monotonic() + AGAIN_S
+def _issued(console: session.Session, body: bytes) -> Enrolled:
+    client = console.client()
+    ask = api_client.post(f"{api_client.ADMIN}/servers", body, console.random.token(16))
+    end = console.clock.monotonic() + AGAIN_S
     while True:
         try:
             return client.call(ask).as_(Enrolled)
         except errors.TiercastError as error:
             if api_client.code_of(error) not in {"unknown_outcome", "no_coordinator", "lost"}:
                 raise
-            if shown.clock.monotonic() >= end:
+            if console.clock.monotonic() >= end:
                 raise
-            shown.progress(f"no answer from {client.place}, retrying: {error.message}")
-            shown.sleep(AGAIN_PAUSE_S)
+            console.progress(f"no answer from {client.place}, retrying: {error.message}")
+            console.sleep(AGAIN_PAUSE_S)

@@ -1,6 +1,6 @@
-"""The command `events`; with `-f` what happens, as it happens, over restarts of whatever answers.
+"""Defines `tiercast events`. With `-f`, it follows the event stream and reconnects if the stream ends.
 
-Law: an event is printed once; missed events are reported, never skipped silently.
+Each event is printed once, and a gap in the stream is always reported.
 """
 
 import urllib.parse
@@ -27,53 +27,70 @@ _OURS = frozenset({"state", "reset", "coordinator"})
         "tiercast events --since 8h --on n7", "tiercast events --site north", "tiercast events -f"
     )
 )
-@click.option("--since", type=options.Duration(), default=None, help="Maximum age, such as 8h.")
 @click.option(
-    "--site", default="", metavar="S", help="Only servers of this site.", shell_complete=completion.sites
+    "--since",
+    type=options.Duration(),
+    default=None,
+    help="Show only events that are newer than this, such as 8h.",
+)
+@click.option(
+    "--site",
+    default="",
+    metavar="S",
+    help="Show only the servers of this site.",
+    shell_complete=completion.sites,
 )
 @click.option(
     "-n", "--limit", type=click.IntRange(1, 1000), default=200, show_default=True, help="Maximum number."
 )
-@click.option("-f", "--follow", is_flag=True, help="Print events as they happen, until Ctrl-C.")
-@click.option("--after", default="", metavar="ID", help="With -f: continue after this event.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new events until you press Ctrl-C.")
+@click.option("--after", default="", metavar="ID", help="With -f, resume after this event.")
 @options.system_or_server
 @printing.output("table", "json")
 def events(  # noqa: PLR0913 one parameter per option
     since: float | None, site: str, limit: int, after: str, on: str, form: str, *, follow: bool
 ) -> int:
-    """Print what has happened: revisions and how they ended, servers in trouble and out of it; with -f what happens.
+    """Show events: new revisions, finished rollouts, and servers that failed or recovered.
 
-    As JSON, one event a line.
+    With `-o json`, each event is printed on its own line.
     """
-    shown = session.current()
+    console = session.current()
     if not follow:
         if after:
-            raise errors.UsageError("--after goes with -f", hint="name a time: tiercast events --since 8h")
-        oldest = 0 if since is None else int(shown.clock.wall() - since)
-        return past_events.say(shown, form, on, {"since": oldest, "site": site, "limit": limit})
+            raise errors.UsageError(
+                "--after can only be used with -f",
+                hint="to list past events, use --since: tiercast events --since 8h",
+            )
+        oldest = 0 if since is None else int(console.clock.wall() - since)
+        return past_events.say(console, form, on, {"since": oldest, "site": site, "limit": limit})
     if on or site or since is not None:
-        raise errors.UsageError("-f tells everything", hint="without -f: tiercast events --since 8h --on n7")
-    shown.server = shown.server or shown.named
-    report = _Told(shown, form, after)
+        raise errors.UsageError(
+            "-f cannot be combined with --since, --site or --on",
+            hint="omit -f to filter past events: tiercast events --since 8h --on n7",
+        )
+    console.server = console.server or console.named
+    report = _EventPrinter(console, form, after)
     try:
-        with shown.streaming():
-            report.follow(shown.client())
+        with console.streaming():
+            report.follow(console.client())
     except KeyboardInterrupt:
-        shown.message(f"to go on: tiercast events -f --after {report.last}" if report.last else "interrupted")
+        console.message(
+            f"to resume: tiercast events -f --after {report.last}" if report.last else "interrupted"
+        )
         return exits.Exit.INTERRUPTED
 
 
-class _Told:
+class _EventPrinter:
     """Prints events and remembers the last one."""
 
-    def __init__(self, shown: session.Session, form: str, after: str) -> None:
-        self._shown = shown
+    def __init__(self, console: session.Session, form: str, after: str) -> None:
+        self._console = console
         self._form = form
         self.last = after
         self._waits = ""
 
     def follow(self, client: api_client.Client) -> NoReturn:
-        """Follow the stream for ever. Raises `TiercastError` for errors that retrying cannot resolve."""
+        """Follow the stream until interrupted. Raises `TiercastError` for errors that a retry cannot resolve."""
         while True:
             try:
                 for number, kind, data in events_of(client.follow(self._ask())):
@@ -86,8 +103,8 @@ class _Told:
                 why = problem.message
             if why != self._waits:
                 self._waits = why
-                self._shown.message(f"{why}; trying again")
-            self._shown.sleep(AGAIN_S)
+                self._console.message(f"{why}; retrying")
+            self._console.sleep(AGAIN_S)
 
     def _ask(self) -> api_client.Ask:
         query = f"?{urllib.parse.urlencode({'after': self.last})}" if self.last else ""
@@ -103,23 +120,23 @@ class _Told:
             return
         if kind == "coordinator":
             state = msgspec.json.decode(data, type=dict[str, Any]).get("state", "")
-            self._shown.message(f"coordinator (MIC): {state}")
+            self._console.message(f"coordinator: {state}")
             return
         if kind == "reset":
-            self._shown.message("some events have been removed; the present state:")
+            self._console.message("some events are no longer stored; the current state is:")
         self.last = number
         view = msgspec.json.decode(data, type=base.StatusView)
-        self._shown.message(session.clean(status.plain_headline(view)))
+        self._console.message(session.clean(status.plain_headline(view)))
 
     def _print(self, data: bytes) -> None:
         if self._form == "json":
-            self._shown.say(data.decode())
+            self._console.say(data.decode())
         else:
-            self._shown.say_coloured([line(self._shown, msgspec.json.decode(data, type=views.Event))])
+            self._console.say_coloured([line(self._console, msgspec.json.decode(data, type=views.Event))])
 
 
 def events_of(lines: Iterator[bytes]) -> Iterator[tuple[str, str, bytes]]:
-    """(id, kind, data) of each event of a server-sent event stream; comments are skipped."""
+    """Yield the id, kind and data of each server-sent event, skipping comments."""
     fields: dict[bytes, bytes] = {}
     for raw in lines:
         if raw:
@@ -132,8 +149,8 @@ def events_of(lines: Iterator[bytes]) -> Iterator[tuple[str, str, bytes]]:
         fields = {}
 
 
-def line(shown: session.Session, event: views.Event) -> str:
-    """One event as a line of text."""
+def line(console: session.Session, event: views.Event) -> str:
+    """Format an event as one line."""
     moment = printing.moment(event.wall)
     clean = session.clean
     match event.kind:
@@ -142,12 +159,16 @@ def line(shown: session.Session, event: views.Event) -> str:
             text = f"revision {event.version} by {event.author}{why}"
             return f"{moment}  {clean(text)}"
         case "rollout":
-            numbers = f"ready {event.ready} of reachable {event.reachable} of asked {event.asked}"
-            return f"{moment}  rollout {clean(event.rollout)}  {shown.coloured(clean(event.now))}: {numbers}"
+            numbers = f"{event.ready}/{event.asked} servers ready" + (
+                f", {event.asked - event.reachable} offline" if event.asked > event.reachable else ""
+            )
+            return (
+                f"{moment}  rollout {clean(event.rollout)}  {console.coloured(clean(event.now))}: {numbers}"
+            )
         case "server":
             was = f"{clean(event.before)} -> " if event.before else ""
             reason = f": {clean(event.reason)}" if event.reason else ""
-            return f"{moment}  {clean(event.server)} ({clean(event.site)})  {was}{shown.coloured(clean(event.now))}{reason}"
+            return f"{moment}  {clean(event.server)} ({clean(event.site)})  {was}{console.coloured(clean(event.now))}{reason}"
         case "site":
             counts = ", ".join(f"{number} {state}" for state, number in event.counts.items())
             return f"{moment}  site {clean(event.site)}: {clean(counts)}"

@@ -1,4 +1,4 @@
-"""`maintenance`, `freeze` and `thaw`: servers that are away on purpose, and times without changes."""
+"""Defines `tiercast maintenance`, `freeze` and `thaw` (alias `unfreeze`)."""
 
 import shlex
 import urllib.parse
@@ -10,13 +10,18 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import holds
-from coordinator.cli import completion, exits, options, session, until
+from coordinator.cli import completion, exits, fleet, options, session, until
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.config import selection
 
 HEAD = ("KIND", "FOR", "UNTIL", "BY", "REASON")
 UNTIL = click.option(
-    "--until", "end", default="", metavar="WHEN", help="2h, 18:00, 2026-12-24 or 2026-12-24T18:00Z."
+    "--until",
+    "end",
+    default="",
+    metavar="WHEN",
+    help="Set the end as a duration or a time: 2h, 18:00, 2026-12-24 or 2026-12-24T18:00Z.",
 )
 
 
@@ -30,30 +35,45 @@ UNTIL = click.option(
 )
 @click.argument("names", nargs=-1, metavar="[SERVER or SITE]...", shell_complete=completion.servers)
 @UNTIL
-@click.option("--end", "ended", is_flag=True, help="End it before its time.")
+@click.option("--end", "ended", is_flag=True, help="End the maintenance now.")
 @options.message
 @options.system
 @printing.output("table", "json", "yaml")
-def maintenance(names: tuple[str, ...], end: str, message: str, form: str, *, ended: bool) -> int:
-    """Servers and whole sites that are away on purpose: they count as absent, never as failed.
+@fleet.selectors
+def maintenance(
+    names: tuple[str, ...], selector: selection.Selector, end: str, message: str, form: str, *, ended: bool
+) -> int:
+    """Put servers or sites into maintenance, so that they count as offline and never as failed.
 
-    Without a name, what is in force.
+    Without names or selectors, list the current maintenance periods. Selectors apply to the servers that match
+    now; use site:NAME to cover a whole site.
     """
-    shown = session.current()
+    console = session.current()
+    if selector != selection.Selector():
+        if names:
+            raise errors.UsageError(
+                "names and selectors cannot be combined",
+                hint="use --on SERVER or --site SITE instead of a name",
+            )
+        names = tuple(server.server for server in fleet.servers(console.client(), selector))
+        if not names:
+            raise fleet.nothing_selected(console.client(), selector)
     if not names:
         if end or ended:
             raise errors.UsageError(
-                "no server and no site is named", hint="tiercast maintenance n7 --until 2h"
+                "no server or site was specified", hint="tiercast maintenance n7 --until 2h"
             )
-        return _listed(shown, form, "maintenance")
+        return _listed(console, form, "maintenance")
     if ended and end:
-        raise errors.UsageError("--until and --end exclude each other")
+        raise errors.UsageError("--until and --end cannot be used together")
     if ended:
-        return _sent(shown, form, "maintenance/end", {"names": names}, f"ended: {', '.join(names)}")
+        return _sent(
+            console, form, "maintenance/end", {"names": names}, f"ended maintenance: {', '.join(names)}"
+        )
     if not end:
-        raise errors.UsageError("its end is missing", hint=f"tiercast maintenance {names[0]} --until 2h")
-    request = {"names": names, "message": message, **until.fields(end, shown.clock.wall())}
-    return _sent(shown, form, "maintenance", request, "in maintenance")
+        raise errors.UsageError("--until is required", hint=f"tiercast maintenance {names[0]} --until 2h")
+    request = {"names": names, "message": message, **until.fields(end, console.clock.wall())}
+    return _sent(console, form, "maintenance", request, "in maintenance")
 
 
 @click.command(
@@ -63,68 +83,77 @@ def maintenance(names: tuple[str, ...], end: str, message: str, form: str, *, en
         "tiercast freeze",
     )
 )
-@click.option("--site", default="", metavar="S", help="Only this site.", shell_complete=completion.sites)
+@click.option(
+    "--site", default="", metavar="S", help="Freeze only this site.", shell_complete=completion.sites
+)
 @UNTIL
 @options.message
 @options.system
 @printing.output("table", "json", "yaml")
 def freeze(site: str, end: str, message: str, form: str) -> int:
-    """Refuse every change until WHEN, or every change that would alter something on one site.
+    """Reject all changes, or all changes to one site, until a given time.
 
-    Without --until, what is in force.
+    Without --until, list the current freezes.
     """
-    shown = session.current()
+    console = session.current()
     if not end:
         if message:
             raise errors.UsageError(
-                "its end is missing", hint=f"tiercast freeze --until 2h -m {shlex.quote(message)}"
+                "--until is required", hint=f"tiercast freeze --until 2h -m {shlex.quote(message)}"
             )
-        return _listed(shown, form, "freeze", site)
+        return _listed(console, form, "freeze", site)
     if not message:
-        raise errors.UsageError("a freeze needs a reason, for the people it stops", hint="-m 'why'")
-    request = {"site": site, "message": message, **until.fields(end, shown.clock.wall())}
-    return _sent(shown, form, "freeze", request, "frozen")
+        raise errors.UsageError(
+            "a freeze needs a reason, which is shown to anyone whose change is rejected", hint="-m 'why'"
+        )
+    request = {"site": site, "message": message, **until.fields(end, console.clock.wall())}
+    return _sent(console, form, "freeze", request, "frozen")
 
 
 @click.command(epilog=options.examples("tiercast thaw", "tiercast thaw --site north"))
 @click.option(
-    "--site", default="", metavar="S", help="The freeze of this site.", shell_complete=completion.sites
+    "--site", default="", metavar="S", help="End the freeze of this site.", shell_complete=completion.sites
 )
 @options.system
 @printing.output("table", "json", "yaml")
 def thaw(site: str, form: str) -> int:
-    """End a freeze before its time: that of everything, or that of one site."""
-    line = f"thawed: {f'site {site}' if site else 'everything'}"
+    """End the freeze of the whole system, or of one site.
+
+    `unfreeze` is an alias of this command.
+    """
+    line = f"unfrozen: {f'site {site}' if site else 'everything'}"
     return _sent(session.current(), form, "thaw", {"site": site}, line)
 
 
-def _sent(shown: session.Session, form: str, verb: str, request: dict[str, Any], line: str) -> int:
+def _sent(console: session.Session, form: str, verb: str, request: dict[str, Any], line: str) -> int:
     body = msgspec.json.encode(request)
     path = f"{api_client.CFG}/{urllib.parse.quote(verb)}"
-    answer = shown.client().call(api_client.post(path, body, shown.random.token(16)))
+    answer = console.client().call(api_client.post(path, body, console.random.token(16)))
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
-    shown.message(line + _ends(answer.as_(holds.Holds).holds, request))
+        console.say(structured)
+    console.message(line + _ends(answer.as_(holds.Holds).holds, request))
     return exits.Exit.OK
 
 
-def _ends(held: Sequence[holds.Hold], request: Mapping[str, Any]) -> str:
-    """Until when, where the request began something: its end by the clock of the system."""
+def _ends(current: Sequence[holds.Hold], request: Mapping[str, Any]) -> str:
+    """Return the end time, by the coordinator's clock, and the subject of the maintenance or freeze that a
+    request started.
+    """
     if not {"until", "seconds"} & request.keys():
         return ""
     last = request.get("names", ("",))[-1].rpartition(":")[2] or request.get("site", "")
-    end = next((one.until for one in held if (one.server or one.site) == last), None)
+    end = next((one.until for one in current if (one.server or one.site) == last), None)
     subject = ", ".join(request.get("names", ())) or (f"site {last}" if last else "everything")
     return f"{'' if end is None else f' until {printing.moment(end)}'}: {subject}"
 
 
-def _listed(shown: session.Session, form: str, kind: str, site: str = "") -> int:
-    answer = shown.client().call(api_client.Ask(path=f"{api_client.CFG}/holds"))
+def _listed(console: session.Session, form: str, kind: str, site: str = "") -> int:
+    answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/holds"))
     found = [one for one in answer.as_(holds.Holds).holds if one.kind == kind and site in {"", one.site}]
     structured = printing.structured(form, msgspec.json.encode({"holds": found}))
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif found:
         rows = [
             (
@@ -136,7 +165,7 @@ def _listed(shown: session.Session, form: str, kind: str, site: str = "") -> int
             )
             for one in found
         ]
-        shown.say_coloured(printing.table(HEAD, rows))
+        console.say_coloured(printing.table(HEAD, rows))
     else:
-        shown.message("nothing is in maintenance" if kind == "maintenance" else "nothing is frozen")
+        console.message("nothing is in maintenance" if kind == "maintenance" else "nothing is frozen")
     return exits.Exit.OK

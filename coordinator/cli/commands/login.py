@@ -1,8 +1,7 @@
-"""`tiercast login` and `logout`: obtain a token for this machine's context, and revoke it.
+"""Defines `tiercast login` and `tiercast logout`, which obtain and revoke the token of a context.
 
-The first login uses the one-time secret that `server init` wrote: it creates an administrator with the chosen name
-and password, and the secret expires. Law: no password is an argument; the token is written to the private file of
-contexts and nowhere else.
+The first login uses the one-time secret from `server init` to create an administrator, and the secret then
+expires. A password is never taken from an argument, and the token is written only to the private contexts file.
 """
 
 import click
@@ -26,41 +25,46 @@ HIDDEN = "token"
 )
 @click.argument("name", required=False, metavar="[NAME[@DOMAIN]]")
 @click.option(
-    "--ttl", type=options.Duration(), default="12h", show_default=True, help="Lifetime of the login."
+    "--ttl", type=options.Duration(), default="12h", show_default=True, help="Stay logged in for this long."
 )
 @password_prompt.from_stdin
 @options.system
 @printing.output("table", "json", "yaml", "name")
 def login(name: str | None, ttl: float, form: str, *, from_stdin: bool) -> int:
-    """Log in and store the token in the context; the first login after `server init` creates the administrator."""
-    shown = session.current()
-    client, context = shown.client(), _context(shown)
+    """Log in and store the token in the current context.
+
+    The first login after `server init` creates the administrator's account.
+    """
+    console = session.current()
+    client, context = console.client(), _context(console)
     first = _is_first(client)
     if name is None and not (first and from_stdin):
-        name = password_prompt.prompt(shown, "name", FIRST_NAME if first else "")
+        name = password_prompt.prompt(console, "name", FIRST_NAME if first else "")
     given, _, domain = (name or FIRST_NAME).partition("@")
     if first and not domain:
-        shown.message(f"first login: the account {given} is created, and the secret of `server init` expires")
+        console.message(
+            f"this is the first login: it creates the account {given}, and the secret from `server init` expires"
+        )
         path, owner = f"{LOGIN}/first", {"name": given}
-        readings: tuple[str, ...] = (password_prompt.chosen(shown, from_stdin=from_stdin, whose=given),)
+        readings: tuple[str, ...] = (password_prompt.chosen(console, from_stdin=from_stdin, whose=given),)
     else:
         path, owner = LOGIN, {"name": given, "domain": domain}
-        readings = password_prompt.present(shown, from_stdin=from_stdin)
+        readings = password_prompt.present(console, from_stdin=from_stdin)
 
     def ask(password: str) -> api_client.Answer:
         body = msgspec.json.encode({**owner, "password": password, "ttl_s": ttl})
-        return client.call(api_client.post(path, body, shown.random.token(16)))
+        return client.call(api_client.post(path, body, console.random.token(16)))
 
     issued = password_prompt.proven(readings, ask).as_(people.Issued)
-    _remember(shown, context, issued.token)
+    _remember(console, context, issued.token)
     plain = {key: value for key, value in msgspec.to_builtins(issued).items() if key != HIDDEN}
     structured = printing.structured(form, msgspec.json.encode(plain))
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif form == "name":
-        shown.say(issued.name)
-    shown.message(
-        f"logged in as {issued.name} of {issued.domain}, {issued.role}, until {printing.moment(issued.expires)}"
+        console.say(issued.name)
+    console.message(
+        f"logged in as {issued.name} ({issued.role} in domain {issued.domain}) until {printing.moment(issued.expires)}"
     )
     return exits.Exit.OK
 
@@ -78,32 +82,34 @@ def _is_first(client: api_client.Client) -> bool:
 @click.command()
 @options.system
 def logout() -> int:
-    """Revoke the token of this context and remove it."""
-    shown = session.current()
-    context = _context(shown)
+    """Revoke the current context's token and remove it from the context."""
+    console = session.current()
+    context = _context(console)
     try:
-        ask = api_client.post(f"{api_client.ADMIN}/logout", b"", shown.random.token(16))
-        shown.client().call(ask)
+        ask = api_client.post(f"{api_client.ADMIN}/logout", b"", console.random.token(16))
+        console.client().call(ask)
     except api_client.ProblemError as problem:
         if problem.problem.code != "unauthenticated":
             raise
-        shown.message("the token of this context was over already")
-    _remember(shown, context, "")
-    shown.message("logged out")
+        console.message("the token of this context had already expired or been revoked")
+    _remember(console, context, "")
+    console.message("logged out")
     return exits.Exit.OK
 
 
-def _context(shown: session.Session) -> str:
-    """The name of the context in use, even if another one becomes current meanwhile; the host where the context has
-    no name.
-    """
-    current = "" if _elsewhere(shown) else contexts.read(contexts.path(shown.environment)).current
-    return shown.context or current or _host(shown.system())
+def _context(console: session.Session) -> str:
+    """Return the name of the context in use, or the host if the system was given by its address."""
+    current = "" if _elsewhere(console) else contexts.read(contexts.path(console.environment)).current
+    return console.context or current or _host(console.system())
 
 
-def _remember(shown: session.Session, name: str, token: str) -> None:
-    """Store the token in the context that was used; a system named by address becomes a new context."""
-    place, system_context, elsewhere = contexts.path(shown.environment), shown.system(), _elsewhere(shown)
+def _remember(console: session.Session, name: str, token: str) -> None:
+    """Store the token in the context that was used. A system that was given by its address gets a new context."""
+    place, system_context, elsewhere = (
+        contexts.path(console.environment),
+        console.system(),
+        _elsewhere(console),
+    )
 
     def changed(known: contexts.Contexts) -> contexts.Contexts:
         held = known.contexts[name] if name in known.contexts and not elsewhere else system_context
@@ -115,15 +121,17 @@ def _remember(shown: session.Session, name: str, token: str) -> None:
     except OSError as problem:
         raise errors.UsageError(
             f"{place} cannot be written: {redaction.reason(problem)}",
-            hint=f"name another file by {contexts.VARIABLE}",
+            hint=f"set {contexts.VARIABLE} to another file",
         ) from problem
-    if shown.environment.get(session.TOKEN):
-        shown.message(f"{session.TOKEN} is set, and goes before what the context holds")
+    if console.environment.get(session.TOKEN):
+        console.message(f"{session.TOKEN} is set and takes precedence over the token in the context")
 
 
-def _elsewhere(shown: session.Session) -> bool:
-    """Whether the system was named by its address, with its own CA."""
-    return bool(shown.server or shown.environment.get(session.SERVER)) and session.CA in shown.environment
+def _elsewhere(console: session.Session) -> bool:
+    """Return whether the system was given by its address and CA rather than by a context."""
+    return (
+        bool(console.server or console.environment.get(session.SERVER)) and session.CA in console.environment
+    )
 
 
 def _host(context: contexts.Context) -> str:

@@ -1,8 +1,10 @@
-"""The command `logs`: what the programs of roles print, read from their servers page by page.
+"""Defines `tiercast logs`, which reads the output of programs from their servers page by page.
 
-Law: each line is printed once; where some are not kept any more, that is said. A terminal gets the text, never its controls.
+Each line is printed once, and a gap is reported if lines have been deleted. One server that is offline or fails never
+hides the logs of the others. Control characters are not passed to a terminal.
 """
 
+import math
 import urllib.parse
 from collections.abc import Sequence
 
@@ -11,45 +13,41 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import programs
-from coordinator.cli import completion, exits, options, rollout_wait, session
-from coordinator.cli.commands import restart
+from coordinator.cli import completion, exits, fleet, options, rollout_wait, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing, role_text
+from coordinator.config import selection
 
-PAUSE_S = 0.5  # a program that never stops printing is asked twice a second
-WAIT_S = 6.0  # the server answers as soon as there is a line
+PAUSE_S = 0.5  # a program that prints continuously is polled twice per second
+WAIT_S = 6.0  # the server responds as soon as there is a new line
+OFFLINE_RETRY_S = 10.0  # while several logs are followed, an offline server must not slow down the others
 _NO_TIME = "-".ljust(24)
-_HELD_BACK = 'a program in Python prints at once with `environment: {PYTHONUNBUFFERED: "1"}`'
+_BUFFERED = 'a Python program buffers its output unless you set `environment: {PYTHONUNBUFFERED: "1"}`'
 
 
 @click.command(
     epilog=options.examples(
         "tiercast logs web1 --since 1h",
-        "tiercast logs 'web*' -f",
+        "tiercast logs 'web*' --site north -f",
         "tiercast logs web1 --previous",
         "tiercast logs web1 --tail 20 -o json",
     )
 )
-@click.argument("roles", nargs=-1, required=True, metavar="ROLE...", shell_complete=completion.roles)
-@click.option("--on", default="", metavar="SERVER", shell_complete=completion.servers,
-              help="Read the log on this server, where the role was before.")  # fmt: skip
-@click.option("-f", "--follow", is_flag=True, help="Print new lines until Ctrl-C.")
-@click.option(
-    "--since",
-    type=options.Duration(),
-    metavar="DURATION",
-    help="Only lines of this last time span: 90s, 5m, 1h30m.",
-)
+@click.argument("roles", nargs=-1, metavar="[ROLE]...", shell_complete=completion.roles)
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new lines until you press Ctrl-C.")
+@click.option("--since", type=options.Duration(), metavar="DURATION",
+              help="Print only lines that are newer than this, such as 5m or 1h30m.")  # fmt: skip
 @click.option("--tail", type=click.IntRange(min=0), metavar="N",
-              help="Only the last N lines [default: 1000; all with --since or --previous].")  # fmt: skip
+              help="Print only the last N lines [default: 1000; all with --since or --previous].")  # fmt: skip
 @click.option(
-    "-p", "--previous", is_flag=True, help="Only the run before the last start, for example after a crash."
+    "-p", "--previous", is_flag=True, help="Print the output of the previous run, for example after a crash."
 )
 @options.system
 @printing.output("table", "plain", "json")
-def logs(  # noqa: PLR0913 one parameter of each option
+@fleet.selectors
+def logs(  # noqa: PLR0913 one parameter per option
     roles: Sequence[str],
-    on: str,
+    selector: selection.Selector,
     since: float | None,
     tail: int | None,
     form: str,
@@ -57,125 +55,179 @@ def logs(  # noqa: PLR0913 one parameter of each option
     follow: bool,
     previous: bool,
 ) -> int:
-    """Print the output of a role's program with the time of each line; `-o plain` leaves out the times.
+    """Print the output of programs, with a timestamp on each line.
 
-    A role without a program of its own (mic, ic, dc, ws) shows the log of its worker node.
+    `-o plain` omits the timestamps. For Tiercast's own roles (mic, ic, dc, ws), the log of the worker process is printed.
+    `logs ROLE --on SERVER` also reads the log that a role left on a server where it ran before. Offline servers are skipped
+    and listed; the exit code is then 7, or 8 if no server could be reached.
     """
+    if not roles and selector == selection.Selector():
+        raise errors.UsageError(
+            "no role was specified", hint="name a role or a pattern, or use a selector such as --site"
+        )
     if follow and previous:
         raise errors.UsageError(
-            "the run before the last start has ended: nothing follows", hint="leave out -f"
+            "the previous run has ended, so it cannot be followed", hint="omit -f or --previous"
         )
-    shown = session.current()
+    console = session.current()
     if tail is None:
         tail = programs.ALL_LINES if previous or since is not None else programs.LAST_LINES
-    begin = {"tail": str(tail)}
+    query = {"tail": str(tail)}
     if since is not None:
-        begin["since"] = str(int(shown.clock.wall() - since))
-    begin |= {name: "true" for name, wanted in (("previous", previous), ("follow", follow)) if wanted}
-    asked = shown.client()
-    wanted = tuple(_wanted(asked, roles))
-    several = len(wanted) > 1
-    followed = [_Followed(shown, role, on, (form, several), begin) for role in wanted]
-    for one in followed:
-        one.catch_up(asked)
-    if not follow:
-        return exits.Exit.OK
-    click.get_current_context().with_resource(shown.streaming())
+        query["since"] = str(int(console.clock.wall() - since))
+    query |= {name: "true" for name, wanted in (("previous", previous), ("follow", follow)) if wanted}
+    client, offline = console.client(), fleet.Offline()
+    words = tuple(dict.fromkeys(roles)) or ("*",)
+    selected, reachable = _select(client, words, selector, offline)
+    pinned = bool(
+        selector.site or selector.server or selector.label
+    )  # otherwise a role is followed when it moves
+    readers = {
+        target: _Reader(
+            console, target.role, (form, len(selected) > 1), query | ({"on": target.server} if pinned else {})
+        )
+        for target in selected
+    }
+    with console.streaming():
+        for target in reachable:
+            _print_existing(client, target, readers[target], offline)
+        partial = offline.finish(console, len(selected))
+        if follow:
+            try:
+                _follow(console, client, list(readers.values()))
+            except KeyboardInterrupt:
+                return exits.Exit.INTERRUPTED
+    return next((reader.code for reader in readers.values() if reader.code), partial)
+
+
+def _select(
+    client: api_client.Client, words: Sequence[str], selector: selection.Selector, offline: fleet.Offline
+) -> tuple[Sequence[fleet.Target], Sequence[fleet.Target]]:
+    """Return the selected roles, and those of them whose servers are not known to be offline."""
+    names = [word for word in words if not fleet.is_pattern(word)]
+    one_server = not fleet.is_pattern(selector.server) and "," not in selector.server
+    if len(names) == len(words) and one_server and selector == selection.Selector(server=selector.server):
+        named = [fleet.Target(name, selector.server, "", "") for name in names]
+        return named, named
+    for name in names:
+        fleet.describe_role(client, name)  # reports a mistyped name
+    selected = fleet.targets(client, words, selector)
+    return selected, offline.reachable(client, selected, selector)
+
+
+def _print_existing(
+    client: api_client.Client, target: fleet.Target, reader: "_Reader", offline: fleet.Offline
+) -> None:
+    """Print a log up to its current end, or record why it cannot be read."""
     try:
-        while True:
-            for one in followed:
-                one.wait(asked, 0.0 if several else WAIT_S)
-            shown.sleep(2 * PAUSE_S if several else PAUSE_S)
-    except KeyboardInterrupt:
-        return exits.Exit.INTERRUPTED
+        reader.catch_up(client)
+    except errors.TiercastError as error:
+        if fleet.server_is_unreachable(error):
+            server = target.server or fleet.describe_role(client, target.role).server
+            offline.add(msgspec.structs.replace(target, server=server))
+        else:
+            reader.fail(error)
 
 
-def _wanted(asked: api_client.Client, words: Sequence[str]) -> dict[str, None]:
-    """Their names, each once; patterns mean programs, as those of `restart` do. Raises `NotFoundError`."""
-    found: dict[str, None] = {}
-    for word in words:
-        named = [one.role for one in restart.matching(asked, word)] if restart.is_pattern(word) else [word]
-        if not named:
-            raise errors.NotFoundError(f"no program has a role like {word}", hint="tiercast roles")
-        found |= dict.fromkeys(named)
-    return found
+def _follow(console: session.Session, client: api_client.Client, readers: Sequence["_Reader"]) -> None:
+    """Print new lines until none of the logs can be read any more. Offline servers are retried."""
+    while readers := [reader for reader in readers if not reader.code]:
+        several = len(readers) > 1
+        for reader in readers:
+            reader.poll(client, 0.0 if several else WAIT_S)
+        console.sleep(2 * PAUSE_S if several else PAUSE_S)
 
 
-class _Followed:
-    """One role, up to the line that was printed last."""
+class _Reader:
+    """Prints the log of one role and remembers how far it has read."""
 
     def __init__(
-        self, shown: session.Session, role: str, on: str, form: tuple[str, bool], begin: dict[str, str]
+        self, console: session.Session, role: str, form: tuple[str, bool], query: dict[str, str]
     ) -> None:
-        self._shown = shown
+        """`form` is the output format, and whether each line starts with the role's name."""
+        self.code = exits.Exit.OK
+        """The exit code of the error that ended the reading, if there was one."""
+        self._console = console
         self._role = role
-        self._form, self._named = form
-        self._begin = begin | ({"on": on} if on else {})
-        self._next = self._server = self._trouble = ""
+        self._form, self._with_name = form
+        self._query = query
+        self._next = self._server = ""
+        self._retrying = False
+        self._retry_at = -math.inf
 
-    def catch_up(self, asked: api_client.Client) -> None:
-        """All that is there."""
-        page = self._page(asked, 0.0)
-        if not page.lines and not page.more and self._begin["tail"] != "0":
-            yet = " yet" if "follow" in self._begin else ""
-            self._shown.message(f"{self._role}: no lines{yet} on {page.server}")
-            if not self._begin.keys() & {"since", "previous"}:
-                self._shown.message(f"  hint: {_HELD_BACK}")
+    def fail(self, error: errors.TiercastError) -> None:
+        """Report an error that concerns only this role, and stop reading its log. Raises any other error."""
+        code = api_client.code_of(error)
+        if code not in {"not_found", "refused", "protocol"}:
+            raise error
+        self.code = exits.of_code(code)
+        self._console.message(f"error: {error.message}" + (f"\n  hint: {error.hint}" if error.hint else ""))
+
+    def catch_up(self, client: api_client.Client) -> None:
+        """Print the lines that already exist."""
+        page = self._page(client, 0.0)
+        if not page.lines and not page.more and self._query["tail"] != "0":
+            yet = " yet" if "follow" in self._query else ""
+            self._console.message(f"{self._role}: no lines{yet} on {page.server}")
+            if not self._query.keys() & {"since", "previous"} and not self._with_name:
+                self._console.message(f"  hint: {_BUFFERED}")
         while page.more:
-            page = self._page(asked, 0.0)
+            page = self._page(client, 0.0)
 
-    def wait(self, asked: api_client.Client, wait_s: float) -> None:
-        """Print what is new, or wait for it; what passes is told once and waited for."""
+    def poll(self, client: api_client.Client, wait_s: float) -> None:
+        """Print new lines, waiting up to `wait_s` for them. A temporary error is reported once and then retried."""
+        started = self._console.clock.monotonic()
+        if started < self._retry_at:
+            return
         try:
-            began = self._shown.clock.monotonic()
-            page = self._page(asked, wait_s)
-            if wait_s and not page.lines and self._shown.clock.monotonic() - began < 1.0:
-                self._shown.sleep(1.0)  # many wait already, so this one was not let wait there
+            page = self._page(client, wait_s)
+            if wait_s and not page.lines and self._console.clock.monotonic() - started < 1.0:
+                self._console.sleep(1.0)  # the server did not wait, because it is busy or has no log file
             while page.more:
-                page = self._page(asked, 0.0)
-            self._trouble = ""
-        except errors.TiercastError as problem:
-            if api_client.code_of(problem) not in rollout_wait.PASSING:
-                raise
-            if not self._trouble:
-                self._shown.message(f"{self._role}: {problem.message}; trying again")
-            self._trouble = problem.message
-            self._shown.sleep(1.0)
+                page = self._page(client, 0.0)
+            self._retrying = False
+        except errors.TiercastError as error:
+            if api_client.code_of(error) not in rollout_wait.PASSING:
+                self.fail(error)
+                return
+            if not self._retrying:
+                self._console.message(f"{self._role}: {error.message}; retrying")
+            self._retrying = True
+            if wait_s:
+                self._console.sleep(1.0)
+            else:
+                self._retry_at = self._console.clock.monotonic() + OFFLINE_RETRY_S
 
-    def _page(self, asked: api_client.Client, wait_s: float) -> programs.LogView:
-        query = self._begin | ({"after": self._next} if self._next else {})
+    def _page(self, client: api_client.Client, wait_s: float) -> programs.LogView:
+        query = self._query | ({"after": self._next} if self._next else {})
         if wait_s:
             query["wait"] = f"{wait_s:g}s"
-        path = f"{api_client.CFG}/roles/{urllib.parse.quote(self._role, safe='')}/logs"
-        ask = api_client.Ask(
-            path=f"{path}?{urllib.parse.urlencode(query)}", timeout_s=WAIT_S + rollout_wait.SLACK_S
+        path = f"{fleet.role_path(self._role)}/logs?{urllib.parse.urlencode(query)}"
+        page = client.call(api_client.Ask(path=path, timeout_s=WAIT_S + rollout_wait.SLACK_S)).as_(
+            programs.LogView
         )
-        page = asked.call(ask).as_(programs.LogView)
         if self._server not in {"", page.server}:
-            self._shown.message(f"{self._role} is on {page.server} now")
+            self._console.message(f"{self._role} has moved to {page.server}")
         elif page.lost:
-            self._shown.message(f"{self._role}: lines before these are not kept any more")
+            self._console.message(f"{self._role}: earlier lines have been deleted from the log")
         self._next, self._server = page.next, page.server
-        self._print(page)
+        if page.lines:
+            self._console.raw("".join(f"{self._format(page, line)}\n" for line in page.lines))
         return page
 
-    def _print(self, page: programs.LogView) -> None:
-        if page.lines:
-            self._shown.raw("".join(f"{self._line(page, one)}\n" for one in page.lines))
-
-    def _line(self, page: programs.LogView, one: programs.LogLine) -> str:
+    def _format(self, page: programs.LogView, line: programs.LogLine) -> str:
         if self._form == "json":
-            told = {"role": page.role, "server": page.server, "at": one.at, "text": one.text}
-            return msgspec.json.encode(told).decode()
-        text = role_text.uncoloured(one.text) if self._form == "table" else one.text
-        before = f"{page.role}  " if self._named else ""
+            fields = {"role": page.role, "server": page.server, "at": line.at, "text": line.text}
+            return msgspec.json.encode(fields).decode()
+        text = role_text.uncoloured(line.text) if self._form == "table" else line.text
+        prefix = f"{page.role}  " if self._with_name else ""
         if self._form == "plain":
-            return before + text
-        return f"{moment(one.at)}  {before}{text}"
+            return prefix + text
+        return f"{moment(line.at)}  {prefix}{text}"
 
 
 def moment(at: float | None) -> str:
-    """UTC, to the millisecond."""
+    """Format a timestamp in UTC with milliseconds."""
     if at is None:
         return _NO_TIME
     whole = printing.moment(at)

@@ -1,6 +1,6 @@
-"""The directory that `admin token create --certificate` writes: certificate, key, CA and context of a program.
+"""Manages the directory that `admin token create --certificate` writes: a certificate, key, CA and context.
 
-Law: the private key is made here and never sent; the certificate is written last, and replaced whole.
+The private key is generated locally and never sent. The certificate is written last and replaced atomically.
 """
 
 import os
@@ -16,11 +16,11 @@ _FRESH = "cert.pem.new"
 
 
 def request(folder: pathlib.Path) -> str:
-    """What is sent to have the first certificate issued. Raises `InUseError` where there is one."""
+    """Return the signing request for the first certificate. Raises `InUseError` if a certificate already exists."""
     if (folder / CERTIFICATE).exists():
         raise errors.InUseError(
-            f"{folder / CERTIFICATE} exists already",
-            hint=f"tiercast admin token renew {shlex.quote(str(folder))}, or name another directory",
+            f"{folder / CERTIFICATE} already exists",
+            hint=f"run `tiercast admin token renew {shlex.quote(str(folder))}`, or choose another directory",
         )
     from coordinator.trust import certificates  # noqa: PLC0415 30 ms that other commands of the group save
 
@@ -31,7 +31,7 @@ def request(folder: pathlib.Path) -> str:
 
 
 def again(folder: pathlib.Path) -> str:
-    """The same request for the key that is there. Raises `NotFoundError`."""
+    """Return a signing request for the existing key. Raises `NotFoundError` if there is no key."""
     from coordinator.trust import certificates  # noqa: PLC0415 as above
 
     key = disk.DirectoryDisk(folder.absolute()).read(KEY)
@@ -43,9 +43,9 @@ def again(folder: pathlib.Path) -> str:
 
 
 def write(folder: pathlib.Path, issued: people.Issued, system: contexts.Context) -> None:
-    """Everything but the key, which is there."""
+    """Write the context, the CA and the certificate beside the existing key."""
     if not isinstance(issued.certificate_pem, str) or not isinstance(issued.ca_pem, str):
-        raise errors.ProtocolError("the answer has no certificate")
+        raise errors.ProtocolError("the coordinator's response contains no certificate")
     files = disk.DirectoryDisk(folder.absolute())
     contexts.write_context(folder / CONTEXTS, issued.name, system.servers, system.ca.encode(), issued.token)
     files.write(CA, issued.ca_pem.encode())
@@ -53,7 +53,7 @@ def write(folder: pathlib.Path, issued: people.Issued, system: contexts.Context)
 
 
 def system(folder: pathlib.Path) -> contexts.Context:
-    """By which the program asks. Raises `NotFoundError`, `UsageError`."""
+    """Return the context that is stored in the directory. Raises `NotFoundError` or `UsageError`."""
     known = contexts.read(folder / CONTEXTS)
     if known.current not in known.contexts or not (folder / CERTIFICATE).exists():
         raise errors.NotFoundError(

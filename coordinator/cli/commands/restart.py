@@ -1,243 +1,226 @@
-"""The command `restart`: roles one after the other, the next only once the last is healthy again.
+"""Defines `tiercast restart`, which restarts roles in batches and waits for each batch to become ready.
 
-Law: nothing is restarted before all that was named is known to exist and to run; the first role that does not come back is the
-last one that is touched.
+Nothing is restarted until every named role is known to exist. Roles on offline servers are skipped, and the first role
+that does not become ready stops the whole run.
 """
 
-import fnmatch
-import urllib.parse
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 
 import click
-import msgspec
 
 from coordinator import errors
-from coordinator.apitypes import programs, views
-from coordinator.cli import completion, exits, options, rollout_wait, session
+from coordinator.apitypes import programs
+from coordinator.cli import completion, exits, fleet, options, rollout_wait, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
-from coordinator.config import model
+from coordinator.config import selection
 from coordinator.host import durations
+from coordinator.support import wording
 
-LOOK_S = 0.5
-PAGE = 1000
-FAILED_S = 5.0  # what fails at its first try may start at the next one
-
-
-class Target(msgspec.Struct, frozen=True):
-    """A role that is to be restarted."""
-
-    role: str
-    server: str
-    site: str
-    state: str
+POLL_S = 0.5
+FAILED_S = 5.0  # a program that fails on its first attempt may start on the next one
 
 
 @click.command(
     epilog=options.examples(
         "tiercast restart web1",
         "tiercast restart 'web*' --site north --at-once 2",
-        "tiercast restart 'web*' --dry-run",
+        "tiercast restart --like shop --label region=west --dry-run",
     )
 )
-@click.argument("roles", nargs=-1, required=True, metavar="ROLE...", shell_complete=completion.roles)
-@click.option(
-    "--site", default="", metavar="S", help="Only those on this site.", shell_complete=completion.sites
-)
+@click.argument("roles", nargs=-1, metavar="[ROLE]...", shell_complete=completion.roles)
 @click.option("--at-once", type=click.IntRange(min=1), default=1, show_default=True, metavar="N",
-              help="So many at a time.")  # fmt: skip
-@click.option(
-    "--dry-run", is_flag=True, help="Show which would be restarted in which turn, and restart none."
-)
+              help="Restart this many roles at a time.")  # fmt: skip
+@click.option("--dry-run", is_flag=True, help="Show the order of the restarts without restarting anything.")
 @click.option("--timeout", type=options.Duration(), default="10m", show_default=True,
-              help="For each to be healthy again.")  # fmt: skip
+              help="Wait this long for each role to become ready.")  # fmt: skip
 @options.system
-def restart(roles: Sequence[str], site: str, at_once: int, timeout: float, *, dry_run: bool) -> int:
-    """Restart roles with their present parameters. A pattern such as 'web*' never means mic, ic, dc and ws.
+@fleet.selectors
+def restart(
+    roles: Sequence[str], selector: selection.Selector, at_once: int, timeout: float, *, dry_run: bool
+) -> int:
+    """Restart roles one after another, with their current parameters.
 
-    The next one is restarted once the last is healthy again, and none after one that is not. Ctrl-C stops after the present one.
+    The next role is restarted when the previous one is ready, and the command stops if a role fails. Roles on offline
+    servers are skipped and listed; the exit code is then 7, or 8 if no server could be reached. A pattern such as 'web*'
+    never matches Tiercast's own roles (mic, ic, dc, ws). Ctrl-C stops after the current role.
     """
-    shown = session.current()
-    asked = shown.client()
-    targets = _targets(asked, roles, site)
+    if not roles and selector == selection.Selector():
+        raise errors.UsageError(
+            "no role was specified", hint="name a role or a pattern, or use a selector such as --site"
+        )
+    console = session.current()
+    client, offline = console.client(), fleet.Offline()
+    words = tuple(dict.fromkeys(roles)) or ("*",)
+    named = [_named(client, word) for word in words if not fleet.is_pattern(word)]
+    if len(named) == len(words) and selector == selection.Selector() and not dry_run:
+        selected = reachable = named
+    else:
+        selected = fleet.targets(client, words, selector)
+        reachable = offline.reachable(client, selected, selector)
     if dry_run:
-        shown.say_coloured(_planned(shown, targets, at_once))
+        console.say_coloured(_order_table(console, reachable, at_once))
+        offline.report(console)
         return exits.Exit.OK
-    return Rolling(shown, asked, timeout).run(targets, at_once)
+    code = Rolling(console, client, timeout, offline).run(reachable, at_once)
+    partial = offline.finish(console, len(selected))
+    return code or partial
 
 
-# --- which ------------------------------------------------------------------------------------------------------------
-
-
-def _targets(asked: api_client.Client, words: Sequence[str], site: str) -> tuple[Target, ...]:
-    """In the order in which they were named, a pattern's by site and server. Raises `TiercastError` before anything is done."""
-    found: dict[str, Target] = {}
-    for word in dict.fromkeys(words):
-        named = matching(asked, word, site) if is_pattern(word) else [_named(asked, word)]
-        found |= {one.role: one for one in named if one.role not in found}
-    kept = tuple(one for one in found.values() if site in {"", one.site})
-    if not kept:
-        where = f" on site {site}" if site else ""
-        raise errors.NotFoundError(f"none of these roles runs{where}", hint="tiercast roles")
-    return kept
-
-
-def _named(asked: api_client.Client, role: str) -> Target:
-    view = describe(asked, role)
+def _named(client: api_client.Client, role: str) -> fleet.Target:
+    """Return the role with this name. Raises an error if the role does not exist or does not run anywhere."""
+    view = fleet.describe_role(client, role)
     if not view.enabled:
-        raise errors.RefusedError(f"{role} is disabled: nothing of it runs", hint="enable it in the document")
+        raise errors.RefusedError(
+            f"{role} is disabled, so it cannot be restarted", hint="enable it in the document"
+        )
     if not view.server:
-        raise errors.RefusedError(f"{role} is on no server", hint="place it in the document")
-    return Target(view.role, view.server, view.site, _state(view))
+        raise errors.RefusedError(
+            f"{role} is not assigned to a server", hint="list it under a server in the document's `structure`"
+        )
+    return fleet.Target(view.role, view.server, view.site, _state(view))
 
 
-def describe(asked: api_client.Client, role: str) -> programs.RoleDescribed:
-    path = f"{api_client.CFG}/roles/{urllib.parse.quote(role, safe='')}"
-    return asked.call(api_client.Ask(path=path, patient=False)).as_(programs.RoleDescribed)
-
-
-def is_pattern(word: str) -> bool:
-    return bool(set(word) & set("*?["))
-
-
-def matching(asked: api_client.Client, pattern: str, site: str = "") -> Iterator[Target]:
-    """The programs whose roles have such a name."""
-    after = ""
-    while True:
-        query = {"site": site, "after": after, "limit": str(PAGE)}
-        path = f"{api_client.CFG}/roles?{urllib.parse.urlencode(query)}"
-        view = asked.call(api_client.Ask(path=path)).as_(views.RolesView)
-        for row in view.roles:
-            if row.type not in model.CORE_TYPES and fnmatch.fnmatchcase(row.role, pattern):
-                yield Target(row.role, row.server, row.site, row.state)
-        after = view.next
-        if not after:
-            return
-
-
-def _planned(shown: session.Session, targets: Sequence[Target], at_once: int) -> list[str]:
-    head = ("TURN", "ROLE", "SERVER", "SITE", "STATE")
+def _order_table(console: session.Session, targets: Sequence[fleet.Target], at_once: int) -> list[str]:
     rows = [
-        (str(number // at_once + 1), one.role, one.server, one.site, one.state)
-        for number, one in enumerate(targets)
+        (str(number // at_once + 1), target.role, target.state, target.server, target.site)
+        for number, target in enumerate(targets)
     ]
-    return printing.painted(shown, printing.table(head, rows), 4)
-
-
-# --- one after the other ------------------------------------------------------------------------------------------------
+    return printing.painted(console, printing.table(("BATCH", "ROLE", "STATE", "SERVER", "SITE"), rows), 2)
 
 
 class Rolling:
-    """One run of the command."""
+    """One rolling restart."""
 
-    def __init__(self, shown: session.Session, asked: api_client.Client, timeout_s: float) -> None:
-        self._shown = shown
-        self._asked = asked
+    def __init__(
+        self, console: session.Session, client: api_client.Client, timeout_s: float, offline: fleet.Offline
+    ) -> None:
+        self._console = console
+        self._client = client
         self._timeout_s = timeout_s
+        self._offline = offline
         self._interrupted = False
         self._failed_since: dict[str, float] = {}
-        self._told: dict[str, str] = {}
+        self._last_state: dict[str, str] = {}
 
-    def run(self, targets: Sequence[Target], at_once: int) -> int:
-        done = 0
-        while done < len(targets) and not self._interrupted:
-            turn = targets[done : done + at_once]
-            code = self._turn(turn)
-            if code is not exits.Exit.OK:
-                self._tell_rest(targets[done + len(turn) :])
-                return code
-            done += len(turn)
-        if self._interrupted:
-            self._tell_rest(targets[done:])
-            return exits.Exit.INTERRUPTED
-        return exits.Exit.OK
+    def run(self, targets: Sequence[fleet.Target], at_once: int) -> exits.Exit:
+        """Restart the targets in batches, and return the exit code of the first batch that does not succeed."""
+        remaining, code = list(targets), exits.Exit.OK
+        while remaining and code is exits.Exit.OK and not self._interrupted:
+            started = self._console.clock.monotonic()
+            batch, start_code = self._start_batch(remaining, at_once)
+            code = self._wait(batch, started) or start_code
+        if remaining:
+            self._console.message(
+                f"not restarted: {wording.listing((target.role for target in remaining), 10)}"
+            )
+        return code or (exits.Exit.INTERRUPTED if self._interrupted else exits.Exit.OK)
 
-    def _tell_rest(self, rest: Sequence[Target]) -> None:
-        if rest:
-            names = ", ".join(one.role for one in rest[:10]) + (", ..." if len(rest) > 10 else "")
-            self._shown.message(f"not restarted: {names}")
-
-    def _turn(self, turn: Sequence[Target]) -> exits.Exit:
-        began = self._shown.clock.monotonic()
-        waiting: list[Target] = []
-        worst = exits.Exit.OK
-        for one in turn:
+    def _start_batch(self, remaining: list[fleet.Target], size: int) -> tuple[list[fleet.Target], exits.Exit]:
+        """Take targets from `remaining` until `size` of them are restarting or a request fails."""
+        batch: list[fleet.Target] = []
+        while remaining and len(batch) < size:
+            target = remaining.pop(0)
             try:
-                self._begin(one)
+                if self._start(target):
+                    batch.append(target)
+                else:
+                    self._offline.add(target)
             except errors.TiercastError as error:
-                worst = exits.of_code(api_client.code_of(error))
-                hint = "" if worst is exits.Exit.TIMED_OUT else error.hint
-                self._shown.message(f"error: {one.role}: {error.message}")
-                self._shown.message(f"  hint: {hint or f'tiercast describe {one.role}'}")
-                break
-            waiting.append(one)
+                code = exits.of_code(api_client.code_of(error))
+                hint = "" if code is exits.Exit.TIMED_OUT else error.hint
+                self._console.message(f"error: {target.role}: {error.message}")
+                self._console.message(f"  hint: {hint or f'tiercast describe {target.role}'}")
+                return batch, code
+        return batch, exits.Exit.OK
+
+    def _start(self, target: fleet.Target) -> bool:
+        """Request the restart of a role. Returns False if its server cannot be reached.
+
+        The server is checked first. A line that has just failed still counts as connected, and a restart request
+        that is sent over it would have an unknown outcome.
+        """
+        view = fleet.describe_role(self._client, target.role)
+        if view.server != target.server:
+            raise errors.RefusedError(
+                f"the instance on {target.server} was selected, but a restart would act on {view.server or 'no server'}"
+            )
+        if view.state is None and view.reason:
+            return False
+        self._console.progress(f"{target.role} on {target.server}: restarting")
+        try:
+            path = f"{fleet.role_path(target.role)}/restart"
+            self._client.call(api_client.post(path, b"", self._console.random.token(16)))
+        except errors.TiercastError as error:
+            if fleet.server_is_unreachable(error):
+                return False
+            raise
+        return True
+
+    def _wait(self, batch: Sequence[fleet.Target], started: float) -> exits.Exit:
+        """Wait until every role of a batch is ready, has failed or has timed out."""
+        waiting, worst = list(batch), exits.Exit.OK
         while waiting:
-            for one in tuple(waiting):
-                code = self._look(one, self._shown.clock.monotonic() - began)
+            for target in tuple(waiting):
+                code = self._check(target, self._console.clock.monotonic() - started)
                 if code is not None:
-                    waiting.remove(one)
-                    worst = worst if code is exits.Exit.OK else code
+                    waiting.remove(target)
+                    worst = code or worst
             if waiting:
-                self._patiently(lambda: self._shown.sleep(LOOK_S))
+                self._deferring_ctrl_c(lambda: self._console.sleep(POLL_S))
         return worst
 
-    def _begin(self, one: Target) -> None:
-        """Raises what the system says."""
-        path = f"{api_client.CFG}/roles/{urllib.parse.quote(one.role, safe='')}/restart"
-        self._shown.progress(f"{one.role} on {one.server}: restarting")
-        self._asked.call(api_client.post(path, b"", self._shown.random.token(16)))
-
-    def _look(self, one: Target, passed_s: float) -> exits.Exit | None:
-        """Whether it is over with this one, and how."""
-        found: list[programs.RoleDescribed] = []
+    def _check(self, target: fleet.Target, elapsed_s: float) -> exits.Exit | None:
+        """Return the outcome of a role's restart, or None if the restart is still in progress."""
+        responses: list[programs.RoleDescribed] = []
         problem = ""
         try:
-            self._patiently(lambda: found.append(describe(self._asked, one.role)))
+            self._deferring_ctrl_c(lambda: responses.append(fleet.describe_role(self._client, target.role)))
         except errors.TiercastError as error:
             if api_client.code_of(error) not in rollout_wait.PASSING:
                 raise
             problem = error.message
-        view = found[0] if found else None
+        view = responses[0] if responses else None
         state = _state(view) if view is not None else problem
-        place, took = f"{one.role} on {one.server}", durations.written(passed_s)
+        subject, elapsed = f"{target.role} on {target.server}", durations.written(elapsed_s)
         if state == "ready":
-            self._shown.say(f"{place}: ready after {took}")
+            self._console.say(f"{subject}: ready after {elapsed}")
             return exits.Exit.OK
         if state != "failed":
-            self._failed_since.pop(one.role, None)
-        elif passed_s - self._failed_since.setdefault(one.role, passed_s) >= FAILED_S:
+            self._failed_since.pop(target.role, None)
+        elif elapsed_s - self._failed_since.setdefault(target.role, elapsed_s) >= FAILED_S:
             assert view is not None
-            self._shown.message(f"error: {place} did not come back: {_detail(view) or state}")
-            self._shown.message(f"  hint: tiercast describe {one.role}")
+            self._console.message(f"error: {subject} failed after the restart: {_detail(view) or state}")
+            self._console.message(f"  hint: tiercast describe {target.role}")
             return exits.Exit.FAILED
-        if passed_s >= self._timeout_s:
-            self._shown.message(
-                f"error: {place} is not ready after {took}: {(view and _detail(view)) or state}"
+        if elapsed_s >= self._timeout_s:
+            self._console.message(
+                f"error: {subject} is not ready after {elapsed}: {(view and _detail(view)) or state}"
             )
             return exits.Exit.TIMED_OUT
-        if self._shown.terminal or self._told.get(one.role) != state:
-            self._shown.progress(f"{place}: {state}, {took}")
-        self._told[one.role] = state
+        if self._console.terminal or self._last_state.get(target.role) != state:
+            self._console.progress(f"{subject}: {state}, {elapsed}")
+        self._last_state[target.role] = state
         return None
 
-    def _patiently(self, act: Callable[[], None]) -> None:
-        """Ctrl-C stops after the present turn; said again it stops at once."""
+    def _deferring_ctrl_c(self, action: Callable[[], None]) -> None:
+        """Run an action. The first Ctrl-C stops the command after the current batch, and the second immediately."""
         try:
-            act()
+            action()
         except KeyboardInterrupt:
             if self._interrupted:
                 raise
             self._interrupted = True
-            self._shown.message("stops once these are ready; Ctrl-C again stops waiting")
+            self._console.message(
+                "stopping after the current roles are ready; press Ctrl-C again to stop waiting"
+            )
 
 
 def _state(view: programs.RoleDescribed) -> str:
-    """`ready`, `failed`, or how far it is."""
+    """Return `ready`, `unknown`, or the health that the role reports."""
     if view.state is None:
         return "unknown"
-    if view.state.level == "ready":
-        return "ready"
-    return "failed" if view.state.health == "failed" else view.state.health
+    return "ready" if view.state.level == "ready" else view.state.health
 
 
 def _detail(view: programs.RoleDescribed) -> str:

@@ -1,4 +1,4 @@
-"""`tiercast status`: the present state of the system."""
+"""Defines `tiercast status`, which shows the current state of the system or of one rollout."""
 
 import urllib.parse
 from collections.abc import Iterator, Sequence
@@ -15,15 +15,17 @@ from coordinator.host import durations
 WATCH_S = 1.0
 WATCH_WAIT_S = 20.0  # of a long poll; the system answers sooner on a change
 FOR_EVER_S = 10.0 * 365 * 86400  # with --watch; Ctrl-C ends it
-SERVER_HEAD = ("SERVER", "SITE", "SYNC", "FOR", "LEVEL", "REVISION", "LINK", "REASON")
+SERVER_HEAD = ("SERVER", "STATE", "SITE", "FOR", "LEVEL", "REVISION", "ONLINE", "REASON")
 SITE = click.option(
     "--site",
     default="",
     metavar="S",
-    help="Only this site, by server.",
+    help="Show only this site, with all its servers.",
     shell_complete=completion.sites,
 )
-NOT_CONVERGED = click.option("--not-converged", is_flag=True, help="Only servers that have not converged.")
+NOT_CONVERGED = click.option(
+    "--not-converged", is_flag=True, help="Show only servers that have not converged."
+)
 
 
 @click.command(
@@ -34,33 +36,42 @@ NOT_CONVERGED = click.option("--not-converged", is_flag=True, help="Only servers
 @click.argument("rollout", required=False, metavar="[ROLLOUT]")
 @SITE
 @NOT_CONVERGED
-@click.option("--exit-code", is_flag=True, help="Exit 0 converged, 5 failed, 6 running, 7 some absent.")
-@click.option("-w", "--watch", is_flag=True, help="Keep printing changes; for a rollout, until it has ended.")
+@click.option(
+    "--exit-code",
+    is_flag=True,
+    help="Report the state in the exit code: 0 converged, 5 failed, 6 in progress, 7 some servers offline.",
+)
+@click.option(
+    "-w", "--watch", is_flag=True, help="Keep printing changes. For a rollout, stop when it has finished."
+)
 @options.system
 @printing.output("table", "wide", "tree", "json", "yaml", "name")
 def status(
     rollout: str | None, site: str, form: str, *, not_converged: bool, exit_code: bool, watch: bool
 ) -> int:
-    """Show whether all servers run the active revision: the whole system by site, or one rollout by its id."""
-    shown = session.current()
-    client = shown.client()
+    """Show whether all servers run the active revision.
+
+    Without an argument, the whole system is shown by site. ROLLOUT is the id of one rollout.
+    """
+    console = session.current()
+    client = console.client()
     if rollout:
-        return of_rollout(shown, client, rollout, (form, watch, exit_code))
+        return of_rollout(console, client, rollout, (form, watch, exit_code))
     details = form in {"wide", "tree"} or bool(site) or not_converged
     query = {"site": site, "not_converged": str(not_converged).lower(), "details": str(details).lower()}
     if watch:
-        with shown.streaming():
-            return _watch(shown, client, query, (form, details))
+        with console.streaming():
+            return _watch(console, client, query, (form, details))
     answer = client.call(api_client.Ask(path=f"{api_client.CFG}/status?{urllib.parse.urlencode(query)}"))
     view = answer.as_(base.StatusView)
-    _print_status(shown, answer, view, (form, details))
+    _print_status(console, answer, view, (form, details))
     if exit_code and answer.as_of:
         return exits.Exit.NO_COORDINATOR
     return _system_exit(view) if exit_code else exits.Exit.OK
 
 
 def _system_exit(view: base.StatusView) -> exits.Exit:
-    """How all servers stand, whichever revision they should run."""
+    """Return the exit code for the worst state of all servers, including those in a staged rollout."""
     found = {_state_exit(view.rollout)}
     if view.next_revision is not None:
         found.add(exits.of_sync(view.next_revision.sync))
@@ -68,14 +79,16 @@ def _system_exit(view: base.StatusView) -> exits.Exit:
 
 
 def of_rollout(
-    shown: session.Session, client: api_client.Client, rollout: str, wanted: tuple[str, bool, bool]
+    console: session.Session, client: api_client.Client, rollout: str, wanted: tuple[str, bool, bool]
 ) -> int:
-    """Print one rollout. `wanted`: the output format, whether to wait for its end, whether the exit code says how it stands."""
+    """Print one rollout. `wanted` holds the output format, whether to wait for the rollout to finish, and whether
+    to report its state in the exit code.
+    """
     form, watch, exit_code = wanted
     level, timeout_s = (rollout_wait.Level.ALL, FOR_EVER_S) if watch else (rollout_wait.Level.NONE, 0.0)
     if watch:
-        with shown.streaming():
-            waited = rollout_wait.Waiter(shown, client, rollout).wait(level, timeout_s)
+        with console.streaming():
+            waited = rollout_wait.Waiter(console, client, rollout).wait(level, timeout_s)
         view, body, code = waited.view, waited.body, waited.exit
     else:
         answer = client.call(
@@ -85,17 +98,17 @@ def of_rollout(
         code = _state_exit(view)
     structured = printing.structured(form, body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif form == "name":
-        shown.say(view.id if view is not None else rollout)
+        console.say(view.id if view is not None else rollout)
     elif view is not None:
-        shown.say(rollouts.closing(view))
-        shown.say_coloured(_by_site(shown, view))
+        console.say(rollouts.closing(view))
+        console.say_coloured(_by_site(console, view))
     return code if exit_code or code is exits.Exit.INTERRUPTED else exits.Exit.OK
 
 
-def _by_site(shown: session.Session, view: base.RolloutView) -> list[str]:
-    """The sites that have not converged."""
+def _by_site(console: session.Session, view: base.RolloutView) -> list[str]:
+    """Return a table of the sites that have not converged."""
     rows = [
         (
             site_progress.site,
@@ -107,8 +120,8 @@ def _by_site(shown: session.Session, view: base.RolloutView) -> list[str]:
         for site_progress in view.by_site
         if site_progress.ready < site_progress.asked
     ]
-    head = ("SITE", "SYNC", "READY", "REACHABLE", "ASKED")
-    return printing.painted(shown, printing.table(head, rows), 1) if rows else []
+    head = ("SITE", "STATE", "READY", "REACHABLE", "TOTAL")
+    return printing.painted(console, printing.table(head, rows), 1) if rows else []
 
 
 def _state_exit(view: base.RolloutView | None) -> exits.Exit:
@@ -116,9 +129,9 @@ def _state_exit(view: base.RolloutView | None) -> exits.Exit:
 
 
 def _watch(
-    shown: session.Session, client: api_client.Client, query: dict[str, str], wanted: tuple[str, bool]
+    console: session.Session, client: api_client.Client, query: dict[str, str], wanted: tuple[str, bool]
 ) -> int:
-    """Print on every change, at most once in `WATCH_S`, until Ctrl-C."""
+    """Print the status after every change, at most once per `WATCH_S`, until Ctrl-C."""
     index = -1
     try:
         while True:
@@ -134,91 +147,91 @@ def _watch(
             except errors.TiercastError as error:
                 if api_client.code_of(error) not in rollout_wait.PASSING:
                     raise
-                shown.progress(rollout_wait.retrying(client, error))
+                console.progress(rollout_wait.retrying(client, error))
             else:
                 view = answer.as_(base.StatusView)
                 if view.index != index or answer.as_of:
                     if index >= 0 and wanted[0] in {"table", "wide", "tree"}:
-                        shown.say("")
-                    _print_status(shown, answer, view, wanted)
+                        console.say("")
+                    _print_status(console, answer, view, wanted)
                     index = view.index
-            shown.sleep(WATCH_S)
+            console.sleep(WATCH_S)
     except KeyboardInterrupt:
         return exits.Exit.INTERRUPTED
 
 
 def _print_status(
-    shown: session.Session, answer: api_client.Answer, view: base.StatusView, wanted: tuple[str, bool]
+    console: session.Session, answer: api_client.Answer, view: base.StatusView, wanted: tuple[str, bool]
 ) -> None:
     form, details = wanted
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif form == "name":
-        shown.say("\n".join(site.site for site in view.sites))
+        console.say("\n".join(site.site for site in view.sites))
     elif form == "tree":
-        shown.say_coloured(list(_tree(shown, view)))
+        console.say_coloured(list(_tree(console, view)))
     else:
         every = form == "wide"
-        named = _servers(shown, view) if details else _waited(shown, view)
+        named = _servers(console, view) if details else _waited(console, view)
         quiet = [session.clean(line) for line in status_summary.remarks(view, every=every)]
-        shown.say_coloured([_headline(shown, view), *_sites(shown, view, every=every), *named, *quiet])
+        console.say_coloured([_headline(console, view), *_sites(console, view, every=every), *named, *quiet])
 
 
 def plain_headline(view: base.StatusView) -> str:
-    """Without colours."""
+    """Return the first line of the status without colours."""
     text = "" if view.rollout is None else f"  {view.rollout.state}: {rollouts.numbers(view.rollout)}"
     return f"revision {view.version.revision}{text}"
 
 
-def _headline(shown: session.Session, view: base.StatusView) -> str:
+def _headline(console: session.Session, view: base.StatusView) -> str:
     line = f"revision {view.version.revision}  digest {printing.short(view.digest)}"
     if view.version.generation > 1:
         line += f"  generation {view.version.generation}"
     if view.rollout is not None:
-        line += f"  {shown.coloured(view.rollout.state)}: {rollouts.numbers(view.rollout)}"
+        line += f"  {console.coloured(view.rollout.state)}: {rollouts.numbers(view.rollout)}"
     return line if view.coordinator == "active" else f"{line}  coordinator: {view.coordinator}"
 
 
-def _sites(shown: session.Session, view: base.StatusView, *, every: bool) -> list[str]:
+def _sites(console: session.Session, view: base.StatusView, *, every: bool) -> list[str]:
     rows = status_summary.site_rows(view, every=every)
-    return printing.painted(shown, printing.table(status_summary.SITE_HEAD, rows), 1) if rows else []
+    return printing.painted(console, printing.table(status_summary.SITE_HEAD, rows), 1) if rows else []
 
 
-def _waited(shown: session.Session, view: base.StatusView) -> list[str]:
-    """The servers that have not converged, for how long, and why."""
+def _waited(console: session.Session, view: base.StatusView) -> list[str]:
+    """Return a table of the servers that have not converged, with the duration and the reason."""
     rows = status_summary.server_rows(view)
-    named = printing.painted(shown, printing.table(status_summary.SERVER_HEAD, rows), 2) if rows else []
+    named = printing.painted(console, printing.table(status_summary.SERVER_HEAD, rows), 1) if rows else []
     more = status_summary.unnamed(view)
     return ["", *named, *([more] if more else [])] if named or more else []
 
 
-def _servers(shown: session.Session, view: base.StatusView) -> list[str]:
+def _servers(console: session.Session, view: base.StatusView) -> list[str]:
     rows = [server_row(server) for site in view.sites for server in site.servers]
-    return ["", *printing.painted(shown, printing.table(SERVER_HEAD, rows), 2)] if rows else []
+    return ["", *printing.painted(console, printing.table(SERVER_HEAD, rows), 1)] if rows else []
 
 
 def server_row(server: base.ServerView) -> tuple[str, ...]:
     reason = f"{server.reason} (id {server.id})" if server.id else server.reason
     span = "" if server.since_s is None else durations.written(server.since_s)
-    link = "up" if server.linked else "none"
-    return server.server, server.site, server.sync, span, server.level, server.revision, link, reason
+    link = "yes" if server.linked else "no"
+    return server.server, server.sync, server.site, span, server.level, server.revision, link, reason
 
 
-def _tree(shown: session.Session, view: base.StatusView) -> Iterator[str]:
-    yield _headline(shown, view)
+def _tree(console: session.Session, view: base.StatusView) -> Iterator[str]:
+    yield _headline(console, view)
     for index, site in enumerate(view.sites):
         last = index == len(view.sites) - 1
         ready, total = site.counts.get("converged", 0), sum(site.counts.values())
-        yield f"{'└─' if last else '├─'} {session.clean(site.site)}  {shown.coloured(site.sync)}  {ready} of {total}"
-        yield from _branch(shown, site.servers, "   " if last else "│  ")
+        yield f"{'└─' if last else '├─'} {session.clean(site.site)}  {console.coloured(site.sync)}  {ready} of {total}"
+        yield from _branch(console, site.servers, "   " if last else "│  ")
 
 
-def _branch(shown: session.Session, servers: Sequence[base.ServerView], before: str) -> Iterator[str]:
+def _branch(console: session.Session, servers: Sequence[base.ServerView], before: str) -> Iterator[str]:
     for index, server in enumerate(servers):
         last = index == len(servers) - 1
         level = "" if server.level == "none" else server.level
-        lines = [server.server, shown.coloured(server.sync), server.revision, level, server.reason]
+        lines = [server.server, console.coloured(server.sync), server.revision, level, server.reason]
         lines.append(printing.since(server.since_s))
         line = "  ".join(part if part.startswith("\x1b") else session.clean(part) for part in lines if part)
         yield f"{before}{'└─' if last else '├─'} {line}"

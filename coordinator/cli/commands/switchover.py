@@ -7,8 +7,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import programs
-from coordinator.cli import completion, exits, options, rollout_wait, session
-from coordinator.cli.commands import restart
+from coordinator.cli import completion, exits, fleet, options, rollout_wait, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.host import durations
@@ -87,7 +86,7 @@ def _wait(
 def _look(asked: api_client.Client, done: programs.Switching) -> tuple[str, str]:
     """What the instance does, and what it waits for; MIC may be away for a moment."""
     try:
-        view = restart.describe(asked, done.to)
+        view = fleet.describe_role(asked, done.to)
     except errors.TiercastError as error:
         if api_client.code_of(error) not in rollout_wait.PASSING:
             raise

@@ -1,4 +1,4 @@
-"""`tiercast web`: the pages of a system in this machine's browser, already logged in."""
+"""Defines `tiercast web`, which opens the web UI in a browser with a one-time login link."""
 
 import pathlib
 import webbrowser
@@ -17,41 +17,46 @@ LINK = "/session/link"
 @click.command(
     epilog=options.examples("tiercast web", "tiercast web --print", "tiercast web --ca tiercast-ca.pem")
 )
-@click.option("--print", "alone", is_flag=True, help="Only print the link; it lets in once, within a minute.")
+@click.option(
+    "--print",
+    "alone",
+    is_flag=True,
+    help="Print the login link instead of opening it. The link works once, within a minute.",
+)
 @click.option(
     "--ca",
     metavar="FILE",
     type=click.Path(path_type=pathlib.Path, dir_okay=False),
-    help="Only write the system's CA to FILE, for browsers to trust.",
+    help="Write the system's CA to FILE, so that you can add it to a browser, and exit.",
 )
 @options.system
 def web(ca: pathlib.Path | None, *, alone: bool) -> int:
-    """Open the pages of the system, logged in as this context."""
-    shown = session.current()
+    """Open the web UI, logged in with the current context's account."""
+    console = session.current()
     if ca is not None:
-        return _write(shown, ca)
-    client = shown.client()
-    answer = client.call(api_client.post(LINK, b"", shown.random.token(16)))
-    made, place = (
+        return _write(console, ca)
+    client = console.client()
+    answer = client.call(api_client.post(LINK, b"", console.random.token(16)))
+    link, place = (
         answer.as_(sessions.Link),
         answer.place or client.place,
     )  # the link lets in where it was made
-    address = f"{place}/#login={made.code}"
+    address = f"{place}/#login={link.code}"
     if not alone and _opened(address):
-        shown.message(f"opened {place} in the browser")
+        console.message(f"opened {place} in the browser")
         return exits.Exit.OK
-    shown.say(address)
+    console.say(address)
     if not alone:
-        shown.message(f"no browser starts here: open this link within {made.seconds:.0f} s")
+        console.message(f"no browser could be started; open this link within {link.seconds:.0f} s")
     return exits.Exit.OK
 
 
-def _write(shown: session.Session, file: pathlib.Path) -> int:
+def _write(console: session.Session, file: pathlib.Path) -> int:
     try:
-        file.write_text(shown.system().ca, encoding="ascii")
+        file.write_text(console.system().ca, encoding="ascii")
     except OSError as problem:
         raise errors.UsageError(f"{file} cannot be written: {redaction.reason(problem)}") from problem
-    shown.message(f"{file} holds the CA; let the browser trust it for websites")
+    console.message(f"wrote the CA to {file}; import it into your browser and trust it for websites")
     return exits.Exit.OK
 
 

@@ -1,4 +1,4 @@
-"""A request to the API and its answer, as values; `https` sends them, and tests use a fake."""
+"""Represents API requests and responses as values. `https` sends them, and tests use a fake client."""
 
 from collections.abc import Iterator, Mapping
 from typing import Protocol, TypeVar
@@ -16,13 +16,15 @@ ADMIN = "/api/admin/v1"
 AS_OF = "Tiercast-As-Of"
 MOVED = "Tiercast-Moved-To"
 
-OLDER = "upgrade its servers with ws and mic"
+OLDER = "upgrade the servers that run the roles of type ws and mic"
 
 _Shape = TypeVar("_Shape")
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """The fields of a problem document (RFC 9457) that the command line uses; one from a proxy may lack others."""
+    """The fields of a problem document (RFC 9457) that the command line uses. All are optional, because a proxy
+    may omit them.
+    """
 
     code: str = "internal"
     detail: str = ""
@@ -32,7 +34,7 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 class ProblemError(errors.TiercastError):
-    """The API refused the request."""
+    """The API rejected the request."""
 
     def __init__(self, problem: Problem) -> None:
         super().__init__(problem.detail, hint=problem.hint)
@@ -53,26 +55,26 @@ class Ask(msgspec.Struct, frozen=True, kw_only=True):
     headers: Mapping[str, str] = {}
     timeout_s: float = ANSWER_S
     patient: bool = True
-    """Retry a refused connection for a moment; False where the caller retries and reports that itself."""
+    """Whether to retry a refused connection briefly. False if the caller retries and reports the failure itself."""
 
 
 def post(path: str, body: bytes, key: str) -> Ask:
-    """A change as JSON; with the idempotency `key` it can be repeated safely."""
+    """Build a POST request with a JSON body. The idempotency `key` makes it safe to repeat."""
     headers = {"Content-Type": JSON, "Idempotency-Key": key}
     return Ask(method="POST", path=path, body=body, headers=headers)
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """A successful answer; errors are exceptions."""
+    """A successful response. Errors are raised as exceptions."""
 
     status: int
     body: bytes
     as_of: str = ""
-    """Set where no coordinator answered: `<generation>.<revision>, <seconds>` of the data's age."""
+    """If no coordinator responded, the version and age of the cached data: `<generation>.<revision>, <seconds>`."""
     place: str = ""
     """The server that answered."""
     moved: str = ""
-    """The present address of that server, where it was asked at a former one."""
+    """The server's current address, if the request was sent to a former one."""
     compatible: bool = False
     """Whether that server is in the compatibility mode."""
 
@@ -80,11 +82,11 @@ class Answer(msgspec.Struct, frozen=True):
         """Decode the body. Raises `ProtocolError`."""
         try:
             return msgspec.json.decode(self.body, type=shape)
-        except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+        except (msgspec.DecodeError, UnicodeDecodeError) as cause:
             raise errors.ProtocolError(
-                f"the answer cannot be read: {redaction.reason(wrong)}",
-                hint="is this command line older than the system?",
-            ) from wrong
+                f"the system's response cannot be read: {redaction.reason(cause)}",
+                hint="check whether this command line is older than the system, and upgrade it if so",
+            ) from cause
 
 
 class Client(Protocol):
@@ -96,34 +98,36 @@ class Client(Protocol):
         ...
 
     def call(self, ask: Ask) -> Answer:
-        """Raises `ProblemError`, `UnreachableError`, `UnknownOutcomeError`, `IdentityError`."""
+        """Send a request. Raises `ProblemError`, `UnreachableError`, `UnknownOutcomeError` or `IdentityError`."""
         ...
 
     def follow(self, ask: Ask) -> Iterator[bytes]:
-        """Lines of a stream, without their end, until it ends. Raises as `call` does."""
+        """Yield the lines of a streaming response without their line endings. Raises the same errors as `call`."""
         ...
 
 
 def answered(status: int, body: bytes, as_of: str = "") -> Answer:
-    """The answer of a successful response. Raises `ProblemError` for any other."""
+    """Return a successful response. Raises `ProblemError` for an error status."""
     if status < 400:
         return Answer(status, body, as_of)
     try:
         problem = msgspec.json.decode(body, type=Problem)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        text = f"status {status} without a reason; is this the API of Tiercast?"
+        text = f"the server responded with HTTP status {status} and no explanation; check that the address belongs to Tiercast's API"
         problem = Problem(code="protocol", detail=text)
     raise ProblemError(_of_path(problem))
 
 
 def _of_path(problem: Problem) -> Problem:
-    """The command line asks for no path that this version lacks, unless a name in it is empty."""
+    """Explain an unknown API path: either a name in the path is empty, or the system is older than this command
+    line.
+    """
     nowhere, _, path = problem.detail.partition("/api/")
     if problem.code != errors.NotFoundError.code or nowhere != "there is nothing at ":
         return problem
     if "//" in path or path.endswith("/"):
         return msgspec.structs.replace(
-            problem, code=errors.UsageError.code, detail="a name is empty", hint=""
+            problem, code=errors.UsageError.code, detail="a name must not be empty", hint=""
         )
-    told = "the system runs an older version, which cannot do this"
+    told = "the system runs an older version that does not support this command"
     return msgspec.structs.replace(problem, detail=told, hint=OLDER)

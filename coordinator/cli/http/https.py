@@ -1,8 +1,9 @@
-"""HTTPS client with the standard library alone, so that a command starts in milliseconds.
+"""An HTTPS client that uses only the standard library, so that a command starts in milliseconds.
 
-Trusts only the context's own CA. Tries several addresses in order, also where a server has no coordinator. A change
-that was sent without an answer is never sent to another server silently: its outcome is unknown, and the caller may
-repeat it under the same key. Refused connections are retried for a moment (`retry`).
+The client trusts only the context's CA. It tries the context's addresses in order, and moves on if a server
+cannot reach a coordinator. A change that got no response is never sent to another server automatically: its
+outcome is unknown, and the caller may repeat it with the same idempotency key. Refused connections are retried
+briefly (see `retry`).
 """
 
 import http.client
@@ -44,7 +45,7 @@ class _Connection(http.client.HTTPSConnection):
         if self.proxy is None:
             super().connect()
             return
-        target = f"{_shown(self.host)}:{self.port}"
+        target = f"{_bracketed(self.host)}:{self.port}"
         self._proxy_failure = _failed_proxies.pop((self.proxy.url, target), "")
         if not self._proxy_failure:
             try:
@@ -84,7 +85,9 @@ class HttpsClient:
         self.place = context.servers[0]
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
-        """The answer of the first reachable server that has a coordinator; else the error of the first server."""
+        """Return the response of the first server that can reach a coordinator. Otherwise return cached data or
+        raise the first error.
+        """
         lines: list[api_client.Answer | api_client.ProblemError] = []
         silence = self._silence(ask)
         for connection in self._connections(ask, silence):
@@ -94,10 +97,10 @@ class HttpsClient:
                 if problem.problem.code not in _ELSEWHERE:
                     raise
                 lines.append(problem)
-            except (OSError, http.client.HTTPException) as wrong:
+            except (OSError, http.client.HTTPException) as error:
                 if ask.method != "GET":
-                    raise _unknown(_place(connection), wrong) from wrong
-                silence.because(connection, wrong)
+                    raise _unknown(_place(connection), error) from error
+                silence.because(connection, error)
             else:
                 if not answer.as_of:
                     return answer
@@ -109,7 +112,9 @@ class HttpsClient:
         return lines[0]
 
     def follow(self, ask: api_client.Ask) -> Iterator[bytes]:
-        """Lines from the first reachable server; the stream ends after `ask.timeout_s` without data."""
+        """Yield the lines of a stream from the first reachable server. The stream ends after `ask.timeout_s`
+        without data.
+        """
         silence = self._silence(ask)
         for connection in self._connections(ask, silence):
             try:
@@ -118,8 +123,8 @@ class HttpsClient:
                     api_client.answered(response.status, response.read(ANSWER_BYTES))
                 while line := response.readline(LINE_BYTES):
                     yield line.rstrip(b"\n")
-            except (OSError, http.client.HTTPException) as wrong:
-                raise errors.UnreachableError(f"{_place(connection)}: {connection.explain(wrong)}") from wrong
+            except (OSError, http.client.HTTPException) as error:
+                raise errors.UnreachableError(f"{_place(connection)}: {connection.explain(error)}") from error
             return
         raise silence.error()
 
@@ -128,7 +133,7 @@ class HttpsClient:
         return _Silence(retry.Patience(self._clock, self._sleep, for_s))
 
     def _connections(self, ask: api_client.Ask, silence: "_Silence") -> Iterator[_Connection]:
-        """A connection to each server in turn; the reasons for failed ones are added to `silence`."""
+        """Yield a connection to each server in turn, and record the failures in `silence`."""
         servers, reached = self._servers, False
         while servers:
             shut = []
@@ -137,9 +142,9 @@ class HttpsClient:
                 connection = _Connection((host, port), timeout_s, self._tls, self._environment)
                 try:
                     _connect(connection)
-                except (OSError, http.client.HTTPException) as wrong:
-                    silence.because(connection, wrong)
-                    shut += [(host, port)] if isinstance(wrong, retry.PASSING) else []
+                except (OSError, http.client.HTTPException) as error:
+                    silence.because(connection, error)
+                    shut += [(host, port)] if isinstance(error, retry.PASSING) else []
                     continue
                 reached = True
                 try:
@@ -160,14 +165,16 @@ class HttpsClient:
         response = self._request(connection, ask)
         body = response.read(ANSWER_BYTES + 1)
         if len(body) > ANSWER_BYTES:
-            raise errors.ProtocolError(f"the answer is too large (have {ANSWER_BYTES} bytes)")
+            raise errors.ProtocolError(f"the system's response is too large (limit {ANSWER_BYTES} bytes)")
         answer = api_client.answered(response.status, body, response.headers.get(api_client.AS_OF, ""))
         moved = self._learned(response.headers.get(api_client.MOVED, ""))
         compatible = response.headers.get(compatibility.HEADER) == compatibility.MODE
         return msgspec.structs.replace(answer, place=_place(connection), moved=moved, compatible=compatible)
 
     def _learned(self, moved: str) -> str:
-        """Ask at the present address from here on, too; empty where `moved` is none."""
+        """Use a server's new address for further requests. Returns the address, or an empty string if it is not
+        valid.
+        """
         try:
             present = address(moved) if moved else None
         except errors.UsageError:
@@ -180,23 +187,23 @@ class HttpsClient:
 
 
 def _sendable(token: str) -> str:
-    """The token as a header value. Raises `UsageError`, which does not show it."""
+    """Return the token as a header value. Raises `UsageError`, without revealing the token, if it is malformed."""
     token = token.strip()
-    wrong = next((place for place, item in enumerate(token, 1) if not "!" <= item <= "~"), 0)
-    if wrong:
+    invalid = next((place for place, item in enumerate(token, 1) if not "!" <= item <= "~"), 0)
+    if invalid:
         raise errors.UsageError(
-            f"the token cannot be used: character {wrong} of {len(token)} stands in no token",
-            hint="copy it again as one word, or `tiercast login`",
+            f"the token cannot be used: character {invalid} of {len(token)} is not allowed in a token",
+            hint="copy the token again without spaces or line breaks, or run `tiercast login`",
         )
     return token
 
 
 _ELSEWHERE = frozenset({"no_coordinator", "unreachable"})
-"""The server did nothing because it has no link to a coordinator; another server may have one."""
+"""Errors of a server that did nothing because it cannot reach a coordinator. Another server may succeed."""
 
 
 def _place(connection: _Connection) -> str:
-    return f"https://{_shown(connection.host)}:{connection.port}"
+    return f"https://{_bracketed(connection.host)}:{connection.port}"
 
 
 class _Silence:
@@ -207,11 +214,11 @@ class _Silence:
         self._reasons: dict[str, str] = {}
         self._unknown_host = self._proxied = False
 
-    def because(self, connection: _Connection, wrong: Exception) -> None:
-        """Record a reason; the last one of each server counts."""
-        self._reasons[_place(connection)] = connection.explain(wrong)
+    def because(self, connection: _Connection, error: Exception) -> None:
+        """Record why a server failed. Only the last reason of each server is kept."""
+        self._reasons[_place(connection)] = connection.explain(error)
         self._proxied |= connection.proxy is not None
-        self._unknown_host |= isinstance(wrong, socket.gaierror)
+        self._unknown_host |= isinstance(error, socket.gaierror)
 
     def error(self) -> errors.UnreachableError:
         text = "; ".join(f"{place}: {reason}" for place, reason in self._reasons.items())
@@ -230,30 +237,34 @@ class _Silence:
 def _connect(connection: _Connection) -> None:
     try:
         connection.connect()
-    except ssl.SSLCertVerificationError as wrong:
-        where = f"https://{_shown(connection.host)}:{connection.port}"
+    except ssl.SSLCertVerificationError as error:
+        where = f"https://{_bracketed(connection.host)}:{connection.port}"
         raise errors.IdentityError(
-            f"{where} is not the system of this context: {connection.explain(wrong)}", hint=_hint(wrong)
-        ) from wrong
+            f"{where} could not be verified as the system of this context: {connection.explain(error)}",
+            hint=_hint(error),
+        ) from error
 
 
 _NOT_YET_VALID, _EXPIRED = 9, 10  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPIRED
 _OTHER_ADDRESS = frozenset({62, 64})  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
 
 
-def _hint(wrong: ssl.SSLCertVerificationError) -> str:
-    if wrong.verify_code in {_NOT_YET_VALID, _EXPIRED}:
+def _hint(error: ssl.SSLCertVerificationError) -> str:
+    if error.verify_code in {_NOT_YET_VALID, _EXPIRED}:
         return "a clock is wrong: compare `date -u` on this machine and on the server"
-    if wrong.verify_code in _OTHER_ADDRESS:
-        return "its certificate is for something else: is this the address and the port of a role ws (8443)?"
-    return "its certificate is not of the context's CA; is it another system, or initialised anew?"
+    if error.verify_code in _OTHER_ADDRESS:
+        return "the certificate is for another address; check that this is the address and port of a ws role (8443 by default)"
+    return "the certificate is not signed by the context's CA; this may be another system, or the system was initialised again"
 
 
 def _pinned(ca: str) -> ssl.SSLContext:
-    """As `trust.tls.pinned_client_context`, without the time that importing cryptography takes."""
+    """Return a TLS context that trusts only `ca`. This repeats `trust.tls.pinned_client_context` to avoid
+    importing cryptography.
+    """
     if not ca:
         raise errors.UsageError(
-            "there is no CA to know the system by", hint="use a context, or set TIERCAST_CA to a file"
+            "no CA certificate is configured for the system",
+            hint="use a context, or set TIERCAST_CA to a file",
         )
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -263,25 +274,26 @@ def _pinned(ca: str) -> ssl.SSLContext:
         ssl.SSLError,
         ValueError,
         TypeError,
-    ) as wrong:  # UnicodeEncodeError, a ValueError, where the text is not ASCII
+    ) as error:  # UnicodeEncodeError, a ValueError, where the text is not ASCII
         raise errors.UsageError(
-            "the CA cannot be read", hint="it is PEM, as `server init` writes it"
-        ) from wrong
+            "the CA cannot be read",
+            hint="the CA must be a certificate in PEM format, as `server init` writes it",
+        ) from error
     return context
 
 
 def shows(servers: Sequence[str], ca: str) -> str:
-    """The first of these servers that shows a certificate of this CA; no request is sent.
+    """Return the first server that presents a certificate signed by this CA, without sending a request.
 
-    Raises `IdentityError` where a server shows another certificate, `UnreachableError` where none answers.
+    Raises `IdentityError` if a server presents another certificate, and `UnreachableError` if none responds.
     """
     tls, silent = _pinned(ca), []
     for host, port in map(address, servers):
         connection = _Connection((host, port), CONNECT_S, tls, os.environ)
         try:
             _connect(connection)
-        except (OSError, http.client.HTTPException) as wrong:
-            silent.append(f"{_place(connection)}: {connection.explain(wrong)}")
+        except (OSError, http.client.HTTPException) as error:
+            silent.append(f"{_place(connection)}: {connection.explain(error)}")
         else:
             return _place(connection)
         finally:
@@ -292,32 +304,32 @@ def shows(servers: Sequence[str], ca: str) -> str:
 
 
 def address(server: str) -> tuple[str, int]:
-    """Host and port of a system's URL. Raises `UsageError`."""
+    """Return the host and port of a system's URL. Raises `UsageError`."""
     scheme, hosts, rest = endpoints.split_url(server if "://" in server else f"https://{server}")
     endpoint = endpoints.parse(hosts, limits.PORT_WS)
     if scheme != "https" or endpoint is None or rest.strip("/"):
         raise errors.UsageError(
-            f"not an address of a system (got {endpoints.shown(server)})", hint="write https://host:8443"
+            f"{endpoints.shown(server)} is not a valid address of a system", hint="write https://host:8443"
         )
     return endpoint.host.lower(), endpoint.port
 
 
-def _shown(host: str) -> str:
+def _bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-def _reason(wrong: Exception) -> str:
-    if isinstance(wrong, ssl.SSLCertVerificationError):
-        return wrong.verify_message
-    if isinstance(wrong, TimeoutError):
-        return "no answer in time"
-    if isinstance(wrong, http.client.HTTPException) and not isinstance(wrong, OSError):
-        return "it does not speak HTTP"
-    return redaction.reason(wrong).lower()
+def _reason(error: Exception) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return error.verify_message
+    if isinstance(error, TimeoutError):
+        return "timed out"
+    if isinstance(error, http.client.HTTPException) and not isinstance(error, OSError):
+        return "the response is not HTTP"
+    return redaction.reason(error).lower()
 
 
-def _unknown(where: str, wrong: Exception) -> errors.UnknownOutcomeError:
+def _unknown(where: str, error: Exception) -> errors.UnknownOutcomeError:
     return errors.UnknownOutcomeError(
-        f"{where} took the request and did not answer: {_reason(wrong)}; it may or may not have been done",
-        hint="`tiercast history` tells",
+        f"{where} received the request but did not respond ({_reason(error)}); the change may or may not have been made",
+        hint="check `tiercast history` before you repeat it",
     )

@@ -1,6 +1,7 @@
-"""Retries refused connections for a moment: WS restarts when a document adds a role to its node.
+"""Retries refused connections briefly, because the web server restarts when a revision adds a role to its worker
+process.
 
-Law: only before the first byte of a request is sent, so that no request is sent twice.
+A retry happens only before the first byte of a request is sent, so no request is sent twice.
 """
 
 import ssl
@@ -14,7 +15,7 @@ PASSING = (ConnectionRefusedError, ConnectionResetError, ssl.SSLEOFError)
 
 
 class Patience:
-    """Limits the retries of one request; `for_s` is 0 where the caller retries itself."""
+    """Limits the retries of one request. `for_s` is 0 if the caller does its own retries."""
 
     def __init__(self, clock: effects.Clock, sleep: Callable[[float], None], for_s: float) -> None:
         self._clock = clock
@@ -24,7 +25,7 @@ class Patience:
         self.tries = 1
 
     def again(self) -> bool:
-        """Pause and return True; False once the time is over."""
+        """Pause before the next attempt and return True, or return False if the time is up."""
         if self._clock.monotonic() - self._begun + limits.CONNECT_AGAIN_S > self._for_s:
             return False
         self._sleep(limits.CONNECT_AGAIN_S)
@@ -32,7 +33,7 @@ class Patience:
         return True
 
     def duration(self) -> str:
-        """For the error message: how long it was tried; empty after a single attempt."""
+        """Return how long the attempts took, for the error message, or an empty string after a single attempt."""
         if self.tries == 1:
             return ""
         return f", tried for {durations.written(self._clock.monotonic() - self._begun)}"

@@ -1,9 +1,13 @@
-"""Formats answers as tables, JSON, YAML or names. JSON is the API's own, indented; its fields are stable.
+"""Formats responses as tables, JSON, YAML or names. JSON output is the API's own response, so its fields are stable.
 
-Columns are aligned with blanks only, so that any tool can cut a table.
+Columns are aligned with spaces. In a pipe each row is one line, so that any tool can process it. On a terminal a table is
+fitted to the width of the window without breaking words.
 """
 
 import datetime as dt
+import itertools
+import sys
+import textwrap
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -15,11 +19,13 @@ from coordinator.cli import session
 from coordinator.host import durations
 
 GAP = "  "
+EMPTY = "-"
+WRAPPED_COLUMNS = 24  # a narrower column of wrapped text is hard to read
 DIGEST_CHARACTERS = 12
 
 
 def output(*forms: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """The option `-o`; the first form is the default."""
+    """Return the option `-o` with these formats. The first format is the default."""
     return click.option(
         "-o",
         "--output",
@@ -32,7 +38,7 @@ def output(*forms: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
 
 
 def structured(form: str, body: bytes) -> str | None:
-    """An answer as JSON or YAML; None for any other format."""
+    """Return a response as JSON or YAML, or None for any other format."""
     if form == "json":
         return msgspec.json.format(body, indent=2).decode()
     if form == "yaml":
@@ -44,26 +50,61 @@ def structured(form: str, body: bytes) -> str | None:
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
-    """Aligned lines, the head first; control characters and line breaks are removed from cells."""
-    cells = [list(head), *([session.clean(cell).replace("\n", " ") or "-" for cell in row] for row in rows)]
+    """Return the lines of a table, starting with the header. Control characters are removed from the cells."""
+    return [line for lines in table_rows(head, rows) for line in lines]
+
+
+def table_rows(head: Sequence[str], rows: Sequence[Sequence[str]], indent: int = 0) -> list[list[str]]:
+    """Return the lines of the header and of each row, fitted to the terminal less `indent` columns.
+
+    If a table is too wide, its last column is wrapped. If that leaves too little space, the columns that do not fit
+    are printed below their row as `name: value`.
+    """
+    cells = [list(head), *([session.clean(cell).replace("\n", " ") or EMPTY for cell in row] for row in rows)]
     widths = [max(len(row[index]) for row in cells) for index in range(len(head))]
-    return [
-        GAP.join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in cells
-    ]
+    context = click.get_current_context(silent=True)
+    console = context.find_object(session.Session) if context else None
+    limit = console.width - indent if console and console.width else sys.maxsize
+    starts = [0, *itertools.accumulate(width + len(GAP) for width in widths)]
+    space = limit - starts[-2]
+    wraps = space >= WRAPPED_COLUMNS and all(len(word) <= space for row in cells for word in row[-1].split())
+    kept = len(head) if wraps else max(1, sum(end - len(GAP) <= limit for end in starts[1:]))
+    result = []
+    for row in cells:
+        last = _wrapped(row[kept - 1], limit - starts[kept - 1])
+        lines = [GAP.join([*map(str.ljust, row[: kept - 1], widths), last[0]])]
+        lines += [" " * starts[kept - 1] + line for line in last[1:]]
+        below = [
+            f"{name.lower()}: {cell}"
+            for name, cell in zip(head[kept:], row[kept:], strict=True)
+            if cell != EMPTY
+        ]
+        if below and row is not cells[0]:
+            lines += [f"{GAP}{line}" for line in _wrapped("; ".join(below), limit - len(GAP))]
+        result.append(lines)
+    return result
 
 
-def painted(shown: session.Session, lines: Sequence[str], column: int) -> list[str]:
-    """Colour one column of a table; the alignment stays."""
+def _wrapped(text: str, width: int) -> list[str]:
+    if len(text) <= width:
+        return [text.rstrip()]
+    return textwrap.wrap(text, max(width, 1), break_long_words=False, break_on_hyphens=False) or [""]
+
+
+def painted(console: session.Session, lines: Sequence[str], column: int) -> list[str]:
+    """Colour the states in one column of a table without changing the alignment."""
     head = lines[0]
     starts = [0] + [
         index for index in range(2, len(head)) if head[index] != " " and head[index - 2 : index] == GAP
     ]
+    if column >= len(starts):
+        return list(lines)
     start = starts[column]
     end = starts[column + 1] if column + 1 < len(starts) else None
     painted_lines = [head]
     for line in lines[1:]:
-        word = line[start:end].rstrip()
-        painted_lines.append(line[:start] + shown.coloured(word) + line[start + len(word) :])
+        word = "" if line.startswith(GAP) else line[start:end].rstrip()
+        painted_lines.append(line[:start] + console.coloured(word) + line[start + len(word) :])
     return painted_lines
 
 
@@ -81,12 +122,12 @@ def count(number: int, thing: str) -> str:
 
 
 def since(span_s: float | None) -> str:
-    """A duration that is still going on."""
-    return "" if span_s is None else f"since {durations.written(span_s)}"
+    """Format how long a state has lasted, as in `for 5 m`."""
+    return "" if span_s is None else f"for {durations.written(span_s)}"
 
 
 def moment(wall_s: float) -> str:
-    """UTC, to the second; a time far out of range is shown as a number."""
+    """Format a timestamp in UTC to the second. A value that is out of range is shown as a number."""
     try:
         return dt.datetime.fromtimestamp(wall_s, dt.UTC).strftime("%Y-%m-%d %H:%M:%SZ")
     except (OverflowError, ValueError, OSError):

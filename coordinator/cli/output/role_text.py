@@ -1,4 +1,4 @@
-"""A role as people read it: how it is, how often its program was started again, and how it ended the last times."""
+"""Formats a role for `tiercast describe`: its state, its restarts and the last exits of its program."""
 
 import re
 from collections.abc import Iterator
@@ -12,26 +12,26 @@ SHOWN = 5
 _COLOUR = re.compile(r"\x1b\[[0-9;:]*m")
 WHY = {
     "crash": "crash",
-    "change": "a change of its parameters",
+    "change": "its parameters changed",
     "probe": "its probe failed",
-    "request": "a restart on request",
+    "request": "a restart was requested",
     "stop": "it was stopped",
-    "done": "it was done",
-    "lost": "its node or machine had gone",
+    "done": "it finished",
+    "lost": "its worker process or machine went down",
 }
 
 
 def uncoloured(text: str) -> str:
-    """What a program prints without the colours that it gives it."""
+    """Remove colour codes from a program's output."""
     return _COLOUR.sub("", text)
 
 
-def described(shown: session.Session, view: programs.RoleDescribed) -> Iterator[str]:
-    """Clean lines."""
+def described(console: session.Session, view: programs.RoleDescribed) -> Iterator[str]:
+    """Yield the lines that describe a role, with control characters removed."""
     state = view.state
     health = "disabled" if not view.enabled else "unknown" if state is None else state.health
     said = view.reason if state is None else ": ".join(part for part in (state.code, state.detail) if part)
-    yield f"{session.clean(view.role)}  {shown.coloured(health)}" + (
+    yield f"{session.clean(view.role)}  {console.coloured(health)}" + (
         f"  {session.clean(said)}" if said else ""
     )
     facts = {
@@ -57,13 +57,13 @@ def described(shown: session.Session, view: programs.RoleDescribed) -> Iterator[
 
 
 def restarts(view: programs.RoleDescribed) -> str:
-    """`3 (2 crash, 1 change)`."""
+    """Format the restarts by cause, as in `3 (2 crash, 1 change)`."""
     each = ", ".join(f"{count} {why}" for why, count in sorted(view.restarts.items()))
     return f"{sum(view.restarts.values())} ({each})" if each else "0"
 
 
 def ending(one: programs.Exit) -> str:
-    """`exited with status 1 after 3.2 s: crash`."""
+    """Format one exit, as in `exited with status 1 after 3.2 s: crash`."""
     how = "ended"
     if one.signal:
         how = f"ended by {one.signal}"

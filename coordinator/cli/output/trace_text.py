@@ -1,4 +1,4 @@
-"""The trace of a rollout as tables, and as spans of OpenTelemetry (OTLP in JSON)."""
+"""Formats the trace of a rollout as tables or as OpenTelemetry spans (OTLP in JSON)."""
 
 import hashlib
 from collections.abc import Iterator, Sequence
@@ -16,16 +16,16 @@ SITES = 20  # listed in the table; -o json has all
 _WORDS = {
     "plan": "plan",
     "commit": "commit",
-    "link": "link, there and back",
-    "store": "store, pass on",
+    "link": "network round trip",
+    "store": "store and forward",
     "start": "until ready",
-    "all": "until ready, link included",
+    "all": "until ready, including network",
 }
 
 
-def lines(shown: session.Session, view: traces.TraceView) -> list[str]:
-    """What the whole waited for, step by step, then the sites."""
-    head = f"revision {view.version.revision}  {shown.coloured(view.state)} after {_ms(view.total_ms)}"
+def lines(console: session.Session, view: traces.TraceView) -> list[str]:
+    """Return the steps on the rollout's slowest path, followed by a table of sites."""
+    head = f"revision {view.version.revision}  {console.coloured(view.state)} after {_ms(view.total_ms)}"
     steps = [
         (step.tier, step.name, _WORDS.get(step.what, step.what), _ms(step.took_ms)) for step in view.critical
     ]
@@ -40,7 +40,7 @@ def lines(shown: session.Session, view: traces.TraceView) -> list[str]:
         *printing.table(("TIER", "NAME", "STEP", "TOOK"), steps),
         *([""] if named else []),
         *named,
-        *([f"and {printing.count(more, 'site')} that were quicker: -o json"] if more else []),
+        *([f"and {printing.count(more, 'faster site')}; use -o json to list all"] if more else []),
     ]
 
 
@@ -49,7 +49,9 @@ def _ms(took_ms: float) -> str:
 
 
 def otlp(view: traces.TraceView) -> str:
-    """For `/v1/traces` of a collector. All times are MIC's: the steps of a way are laid one after the other."""
+    """Return the trace for a collector's `/v1/traces`. All times use the coordinator's clock, with the steps of a
+    path placed one after another.
+    """
     scope = {"name": "tiercast", "version": program.VERSION}
     spans = {"scopeSpans": [{"scope": scope, "spans": list(_spans(view))}]}
     resource = {"attributes": [_attribute("service.name", "tiercast")]}

@@ -1,4 +1,4 @@
-"""One role: as the document has it, as its server says it is, and how its program ended the last times."""
+"""Describes one role by combining the document, the state that its server reports, and its program's last exits."""
 
 from collections.abc import Iterator
 
@@ -19,7 +19,7 @@ class _Status(msgspec.Struct, frozen=True):
 async def describe(
     ctx: context.RequestContext, caller: context.Caller, asked: programs.DescribeRole
 ) -> programs.RoleDescribed:
-    """Asked of its server. Raises `NotFoundError`."""
+    """Request a role's state from its server. Raises `NotFoundError` if the role does not exist."""
     found = places.role(ctx, caller, asked.role)
     node, state, history, reason = "", None, programs.History(), ""
     try:
@@ -34,14 +34,14 @@ async def describe(
 
 
 async def _state(ctx: context.RequestContext, place: places.Place) -> tuple[str, base.RoleView | None, str]:
-    """Its node, the role, and why there is none."""
+    """Return the role's worker process, its state, and the reason if the state is not available."""
     code, data = await ctx.ask(place.server_id, "status")
     if code:
-        return "", None, f"{place.server} could not be asked: {code}"
+        return "", None, f"{place.server} is offline or did not respond ({code})"
     try:
         said = msgspec.json.decode(data, type=_Status)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return "", None, f"the answer of {place.server} cannot be read"
+        return "", None, f"the response from {place.server} cannot be read"
     for node in said.nodes:
         for one in node.roles:
             if one.role == place.role:
@@ -76,7 +76,7 @@ def _described(
 
 
 def _instances(ctx: context.RequestContext, found: expansion.PlacedRole) -> Iterator[programs.Instance]:
-    """Those of the same set, sorted."""
+    """Yield the instances of the role's standby group, in order."""
     contest = standby.contest_of(ctx.state.expanded, found)
     for one in () if contest is None else contest.instances:
         does = ctx.instances.get((one.server, one.role), "unknown")

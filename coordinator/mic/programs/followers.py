@@ -1,7 +1,8 @@
-"""Tell the servers whose programs refer to a program with standbys (`{address:redis1}`) which instance is active.
+"""Tells servers which instance of a standby group is active, if their programs refer to it (`{address:redis1}`).
 
-Laws: a server is told what is in the store, and of another instance only once that one is active; it is told again until it
-has that on its disk, and goes on with it while MIC is away.
+A server is told only what the store records, and learns of a new instance only after that instance is active. The
+message is repeated until the server has saved it, and the server keeps using it while the coordinator is
+unreachable.
 """
 
 import math
@@ -20,26 +21,26 @@ from coordinator.propagation.protocol import activity
 LOOK_S = 0.5
 ANSWER_S = 3.0
 AGAIN_S = 5.0
-"""Between two looks for servers that were away, or have not taken it."""
+"""The interval between attempts for servers that were offline or did not confirm the update."""
 AT_ONCE = 64
 Followed = tuple[activity.Active, ...]
 
 
 class Follower(msgspec.Struct):
-    """A server with such programs."""
+    """A server whose programs refer to standby groups."""
 
     server_id: names.ServerId
     sets: frozenset[str]
     told: tuple[int, Followed] | None = None
-    """The run of its ServerShell, and what that has on its disk."""
+    """The boot number of the server agent, and the active instances that it has saved."""
 
 
 class Followers:
-    """The servers with such programs, and what they have been told."""
+    """Tracks the servers that refer to standby groups, and what each of them has been told."""
 
     def __init__(self, ctx: context.RequestContext, deciding: active_roles.ActiveRoles) -> None:
         self.active: dict[str, standby.Instance] = {}
-        """By set, the instance that programs use."""
+        """The instance that programs should use, by group."""
         self._ctx = ctx
         self._deciding = deciding
         self._known: tuple[object, object] = (None, None)
@@ -47,13 +48,13 @@ class Followers:
         self._looked = -math.inf
 
     async def run(self) -> None:
-        """Run while this MIC is in office."""
+        """Send updates for as long as this coordinator is the leader."""
         while self._ctx.office is not None and not self._ctx.recovery and self._ctx.step_down_reason is None:
             await self.turn()
             await anyio.sleep(LOOK_S)
 
     async def turn(self) -> None:
-        """Tell every linked server that lacks something."""
+        """Send an update to every connected server that is out of date."""
         another = self._look_at_document()
         if not self._followers or not self._deciding.recalled:
             return
@@ -69,7 +70,7 @@ class Followers:
                     tasks.start_soon(self._tell, one, (boot, followed), slots)
 
     def _look_at_document(self) -> bool:
-        """Whether it is another one."""
+        """Update the list of servers from the document. Returns whether the document has changed."""
         past = self._ctx.state
         if self._known[0] is past.expanded and self._known[1] is past.content:
             return False
@@ -86,7 +87,9 @@ class Followers:
         return True
 
     def _look_at_instances(self) -> bool:
-        """Whether programs are to use another one; they use the one before until the next one is active."""
+        """Update the active instances and return whether any changed. An instance stays in use until its
+        successor is active.
+        """
         holders, before = self._deciding.holders, self.active
         self.active = {name: one for name, one in self.active.items() if name in holders}
         for name, holder in holders.items():
@@ -100,7 +103,7 @@ class Followers:
         return tuple(activity.Active(name, one.server, one.role) for name, one in known)
 
     def _boot(self, server: names.ServerId) -> int | None:
-        """The run of its ServerShell; None without a link."""
+        """Return the boot number of a server's agent, or None if the server is not connected."""
         facts = self._ctx.master.convergence.facts.get(server)
         return None if facts is None or not facts.links or facts.ack is None else facts.ack.epoch.boot
 

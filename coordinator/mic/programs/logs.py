@@ -1,7 +1,7 @@
-"""What a program printed, by page: MIC keeps nothing of it and asks the server each time.
+"""Returns pages of a program's log. The coordinator stores no logs and requests each page from the server.
 
-Law: an answer is bounded by the server that gives it and by every link on its way; those who wait for new lines never take all
-requests of a link.
+The server and every connection on the way limit the size of a page. Callers that wait for new lines never use up
+all the request slots of a connection.
 """
 
 import msgspec
@@ -23,7 +23,9 @@ WAITING = (
 async def read(
     ctx: context.RequestContext, caller: context.Caller, asked: programs.ReadLog
 ) -> programs.LogView:
-    """Raises `NotFoundError`, `UnreachableError`, `RefusedError` by a server that is too old."""
+    """Return one page. Raises `NotFoundError`, `UnreachableError`, or `RefusedError` if the server's version is
+    too old.
+    """
     place = places.find(ctx, caller, asked.role, asked.on)
     _check_rank(ctx, caller, place)
     wait_s = min(asked.wait_s, WAIT_S) if asked.follow and ctx.following < WAITING else 0.0
@@ -41,7 +43,7 @@ async def read(
     try:
         page = msgspec.json.decode(data, type=programs.LogPage)
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        raise errors.ProtocolError(f"the answer of {place.server} cannot be read") from wrong
+        raise errors.ProtocolError(f"the response from {place.server} cannot be read") from wrong
     return programs.LogView(place.role, place.server, page.lines, page.next, page.more, page.lost)
 
 
@@ -53,12 +55,15 @@ def _runs_there(ctx: context.RequestContext, place: places.Place) -> bool:
 
 
 def _check_rank(ctx: context.RequestContext, caller: context.Caller, place: places.Place) -> None:
-    """The system's own logs tell who was refused what, as the audit does. Raises `NotAllowedError`."""
+    """Raise `NotAllowedError` unless an administrator reads Tiercast's own logs, which record denied requests as
+    the audit log does.
+    """
     known = ctx.state.expanded.roles.get(place.role)
     ours = known is not None and known.type in model.CORE_TYPES
     if ours and caller.person.rank < accounts.Rank.ADMINISTRATOR:
         raise errors.NotAllowedError(
-            f"the log of {place.role} is for administrators", hint="ask an administrator of the master domain"
+            f"only administrators can read the log of {place.role}",
+            hint="ask an administrator of the master domain",
         )
 
 
@@ -71,13 +76,16 @@ def _refuse(ctx: context.RequestContext, place: places.Place, code: str) -> None
                 hint="enable it in the document",
             )
         raise errors.NotFoundError(
-            f"{place.role} has never run on {place.server}", hint=f"tiercast describe {place.role}"
+            f"{place.role} has no log on {place.server}: it has never run there, or its log was deleted",
+            hint=f"tiercast describe {place.role}",
         )
     if code == requests.NO_RUN:
         raise errors.NotFoundError(
-            f"{place.role} has been started once on {place.server}: there is no run before",
+            f"{place.role} has no previous run on {place.server}, because it has been started only once",
             hint=f"tiercast logs {place.role}",
         )
     if code == requests.BAD_CURSOR:
-        raise errors.UsageError("after is none of our cursors", hint="send what `next` said")
-    places.refuse(ctx, place, code, "show logs from afar")
+        raise errors.UsageError(
+            "`after` is not a valid cursor", hint="use the value of `next` from the previous page"
+        )
+    places.refuse(ctx, place, code, "send logs to the coordinator")

@@ -1,4 +1,4 @@
-"""Which server is to be asked about a role, and what it means that one does not answer."""
+"""Finds the server that can answer a request about a role, and turns that server's failures into errors."""
 
 from typing import NoReturn
 
@@ -14,7 +14,7 @@ AWAY = frozenset({"unreachable", "lost", "timed_out", "busy"})
 
 
 class Place(msgspec.Struct, frozen=True):
-    """A role, and the server that is asked."""
+    """A role and the server that receives the request."""
 
     role: names.RoleName
     server: names.ServerName
@@ -22,7 +22,9 @@ class Place(msgspec.Struct, frozen=True):
 
 
 def role(ctx: context.RequestContext, caller: context.Caller, name: str) -> expansion.PlacedRole:
-    """Of the active document, where the caller sees it. Raises `NotFoundError`."""
+    """Return a role of the active document. Raises `NotFoundError` if it does not exist or the caller cannot see
+    it.
+    """
     seen, known = visibility.sites(ctx, caller.person), ctx.state.expanded.roles
     found = known.get(names.RoleName(name))
     if found is None or (seen is not None and found.site not in seen):
@@ -35,7 +37,7 @@ def role(ctx: context.RequestContext, caller: context.Caller, name: str) -> expa
 
 
 def server(ctx: context.RequestContext, name: names.ServerName) -> names.ServerId:
-    """Raises `NotFoundError`."""
+    """Return the id of the server with this name. Raises `NotFoundError`."""
     for server_id, asked in ctx.master.convergence.asked.items():
         if asked.name == name:
             return server_id
@@ -49,37 +51,40 @@ def server(ctx: context.RequestContext, name: names.ServerName) -> names.ServerI
 
 
 def find(ctx: context.RequestContext, caller: context.Caller, name: str, on: str = "") -> Place:
-    """Where the role is now, or on the server that is named: what has moved has left its log there. Raises `NotFoundError`."""
+    """Return the role's current server, or the server `on`, where a role that has moved may have left its log.
+    Raises `NotFoundError`.
+    """
     if on:
         return Place(names.RoleName(name), names.ServerName(on), server(ctx, names.ServerName(on)))
     found = role(ctx, caller, name)
     if found.server is None:
         raise errors.NotFoundError(
-            f"the role {name} is on no server", hint=f"name one where it was: --on SERVER; or place {name}"
+            f"the role {name} is not assigned to a server",
+            hint=f"assign {name} to a server in the document, or use --on SERVER to read the log on a server where it ran before",
         )
     return Place(found.name, found.server, server(ctx, found.server))
 
 
 def version(ctx: context.RequestContext, server_id: names.ServerId) -> str:
-    """Which version of the program the server says it runs."""
+    """Return the Tiercast version that the server reports."""
     facts = ctx.master.convergence.facts.get(server_id)
     return "" if facts is None or facts.ack is None else facts.ack.program
 
 
 def refuse(ctx: context.RequestContext, place: Place, code: str, what: str) -> NoReturn:
-    """Where the server could not be asked, or is too old to know. Raises `UnreachableError`, `RefusedError`."""
+    """Raise `UnreachableError` if the server did not respond, or `RefusedError` if its version cannot do `what`."""
     if code in AWAY:
         raise errors.UnreachableError(
-            f"{place.server} does not answer now ({code})", hint=f"tiercast describe {place.server}"
+            f"{place.server} is offline or did not respond ({code})", hint=f"tiercast describe {place.server}"
         )
     if code == "not_allowed":
         runs = version(ctx, place.server_id) or "0.1.0"
         if runs == program.VERSION:
             raise errors.RefusedError(
-                f"the node of {place.role} on {place.server} still runs an older program, which cannot {what}",
+                f"the worker process of {place.role} on {place.server} still runs an older version, which cannot {what}",
                 hint=f"on {place.server}: tiercast server refresh --all",
             )
         raise errors.RefusedError(
             f"{place.server} runs Tiercast {runs}, which cannot {what}", hint=f"upgrade {place.server} first"
         )
-    raise errors.ProtocolError(f"{place.server} answered {code[:SHOWN]}")
+    raise errors.ProtocolError(f"{place.server} responded with the unexpected error {code[:SHOWN]}")

@@ -1,4 +1,6 @@
-"""The restart of one role on request: its server receives a signed order, and the caller waits for the role."""
+"""Restarts one role on request by sending a signed order to its server. The caller waits for the role to become
+ready.
+"""
 
 from coordinator import errors
 from coordinator.apitypes import programs
@@ -11,37 +13,40 @@ from coordinator.propagation.protocol import orders
 async def restart(
     ctx: context.RequestContext, caller: context.Caller, asked: programs.Restart
 ) -> programs.Restarted:
-    """Returns once it is being stopped. Raises `NotFoundError`, `RefusedError`, `UnreachableError`, `UnknownOutcomeError`."""
+    """Order the restart and return while the role is stopping. Raises `NotFoundError`, `RefusedError`,
+    `UnreachableError` or `UnknownOutcomeError`.
+    """
     found = places.role(ctx, caller, asked.role)
     if not found.enabled:
         raise errors.RefusedError(
-            f"{found.name} is disabled: nothing of it runs", hint="enable it in the document, and apply that"
+            f"{found.name} is disabled, so it cannot be restarted",
+            hint="enable it in the document and apply the change",
         )
     place = places.find(ctx, caller, asked.role)
     order = await _order(ctx, caller, place)
     code, _ = await ctx.ask(place.server_id, requests.RESTART, orders.signed(ctx.signer, order))
     if code in {"lost", "timed_out"}:
         raise errors.UnknownOutcomeError(
-            f"{place.server} did not say whether {place.role} restarts",
+            f"{place.server} did not confirm the restart of {place.role}",
             hint=f"tiercast describe {place.role}",
         )
     if code == requests.NO_NODE:
         raise errors.RefusedError(
-            f"{place.role} is being started on {place.server} already", hint=f"tiercast describe {place.role}"
+            f"{place.role} is already being started on {place.server}", hint=f"tiercast describe {place.role}"
         )
     if code == "conflict":
-        raise errors.ConflictError(f"{place.server} has just begun anew", hint="try again")
+        raise errors.ConflictError(f"the server agent on {place.server} has just restarted", hint="try again")
     if code:
         places.refuse(ctx, place, code, "restart a role on request")
     return programs.Restarted(place.role, place.server)
 
 
 async def _order(ctx: context.RequestContext, caller: context.Caller, place: places.Place) -> orders.Order:
-    """Audited before anything is done."""
+    """Record the restart in the audit log, and then return the order."""
     facts = ctx.master.convergence.facts.get(place.server_id)
     if facts is None or facts.ack is None:
         raise errors.UnreachableError(
-            f"{place.server} has not said anything yet", hint=f"tiercast describe {place.server}"
+            f"{place.server} has not reported its state yet", hint=f"tiercast describe {place.server}"
         )
     async with ctx.write_lock:
         held = ctx.may_change()

@@ -1,6 +1,7 @@
-"""The command `edit`: the active document in an editor, judged, shown as a plan, and applied on the revision it was fetched from.
+"""Defines `tiercast edit`, which opens the active document in an editor, validates it, shows the plan and applies
+it.
 
-Law: a text that was changed is never lost: unless it was applied, its folder stays and is named.
+Edited text is never lost. Unless the text was applied, its folder is kept and the path is printed.
 """
 
 from collections.abc import Sequence
@@ -33,30 +34,31 @@ _MUST_WAIT = "if your editor opens its own window, make it wait until the file i
 @options.system
 @printing.output("table", "json", "yaml")
 def edit(**given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
-    """Change the active document in an editor, and apply it.
+    """Edit the active document and apply the result.
 
-    $VISUAL, else $EDITOR, opens the document as it was written. Findings stand above the lines that they are about, and
-    the editor opens again. The change is applied only while the revision that was fetched is active.
+    The document opens in $VISUAL or $EDITOR, as it was written. If it is invalid, the editor opens again with
+    each error as a comment above its line. The change is applied only if no other revision has become active
+    since the document was opened.
     """
-    shown = session.current()
+    console = session.current()
     choice = msgspec.convert({**given, "if_revision": None, "dry_run": False}, apply.Choice)
-    apply.must_be_able_to_ask(shown, choice)
-    asked = shown.client()
-    active = asked.call(api_client.Ask(path=f"{api_client.CFG}/revisions/active/document")).as_(base.Shown)
+    apply.must_be_able_to_ask(console, choice)
+    client = console.client()
+    active = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions/active/document")).as_(base.Shown)
     assert active.revision is not None, "one is active"
-    texts = Texts(shown, _files(active))
+    texts = Texts(console, _files(active))
     try:
-        return _edited(shown, asked, choice, (active.revision, texts))
+        return _edited(console, client, choice, (active.revision, texts))
     except (errors.TiercastError, KeyboardInterrupt):
         if not texts.changed:
             texts.remove()
         elif texts.folder.exists():
-            shown.message(f"your text stays in {texts.folder}")
+            console.message(f"your text is saved in {texts.folder}")
         raise
 
 
 def _files(active: base.Shown) -> Sequence[sources.File]:
-    """What was never uploaded is shown as a person would write it."""
+    """Return the files of the active revision. A revision that has no uploaded files is converted to YAML."""
     assert active.revision is not None
     own = f"revision-{active.revision.version.revision}.json"
     if [file.name for file in active.files] == [own]:
@@ -66,56 +68,58 @@ def _files(active: base.Shown) -> Sequence[sources.File]:
 
 
 def _edited(
-    shown: session.Session,
-    asked: api_client.Client,
+    console: session.Session,
+    client: api_client.Client,
     choice: apply.Choice,
     fetched: tuple[base.RevisionView, Texts],
 ) -> int:
-    """Until the text is valid, applied or given up."""
+    """Open the editor repeatedly until the text is applied or the user gives up, and return the exit code."""
     active, texts = fetched
-    wrong: findings.InvalidError | None = None
+    rejection: findings.InvalidError | None = None
     while True:
-        before, opened = texts.files, shown.clock.monotonic()
-        texts.edit(() if wrong is None else wrong.findings)
+        before, opened = texts.files, console.clock.monotonic()
+        texts.edit(() if rejection is None else rejection.findings)
         if not texts.changed:
             texts.remove()
-            shown.message("nothing was changed")
-            if shown.clock.monotonic() - opened < IMMEDIATE_EXIT_S:
-                shown.message(f"  hint: {_MUST_WAIT}")
+            console.message("nothing was changed")
+            if console.clock.monotonic() - opened < IMMEDIATE_EXIT_S:
+                console.message(f"  hint: {_MUST_WAIT}")
             return exits.Exit.OK
-        if wrong is not None and texts.files == before:
-            raise wrong
+        if rejection is not None and texts.files == before:
+            raise rejection
         named = sources.Named(files=texts.files)
         try:
-            planned = _planned(asked, named)
+            planned = _planned(client, named)
         except findings.InvalidError as invalid:
-            shown.message(findings.lines(invalid.findings, invalid.texts))
-            wrong = invalid
+            console.message(findings.lines(invalid.findings, invalid.texts))
+            rejection = invalid
             continue
         if planned.base != active.version:
             raise errors.ConflictError(
-                f"the active revision is another one (got {active.version}, have {planned.base})",
-                hint=f"see what came between: tiercast diff {active.version.revision} {planned.base.revision}",
+                f"the active revision changed from {active.version} to {planned.base} while you were editing",
+                hint=f"see what changed: tiercast diff {active.version.revision} {planned.base.revision}",
             )
         if planned.verdict == "unchanged":
-            shown.message(f"nothing to apply: it means the same; your text stays in {texts.folder}")
+            console.message(
+                f"nothing to apply: your edit does not change the configuration; your text is saved in {texts.folder}"
+            )
             return exits.Exit.OK
-        if not choice.yes and not apply.agrees(shown, planned, choice):
-            shown.message(f"your text stays in {texts.folder}")
+        if not choice.yes and not apply.agrees(console, planned, choice):
+            console.message(f"your text is saved in {texts.folder}")
             return exits.Exit.OK
-        return _applied(shown, asked, choice, (active, texts), planned)
+        return _applied(console, client, choice, (active, texts), planned)
 
 
-def _planned(asked: api_client.Client, named: sources.Named) -> base.Planned:
+def _planned(client: api_client.Client, named: sources.Named) -> base.Planned:
     body = msgspec.json.encode({"source": named})
     headers = {"Content-Type": api_client.JSON}
     ask = api_client.Ask(method="POST", path=f"{api_client.CFG}/plan", body=body, headers=headers)
-    return plan.judged(asked, ask, named).as_(base.Planned)
+    return plan.judged(client, ask, named).as_(base.Planned)
 
 
 def _applied(
-    shown: session.Session,
-    asked: api_client.Client,
+    console: session.Session,
+    client: api_client.Client,
     choice: apply.Choice,
     fetched: tuple[base.RevisionView, Texts],
     planned: base.Planned,
@@ -132,5 +136,5 @@ def _applied(
     }
     if not choice.yes:
         request |= in_steps.fields(planned, choice.step, choice.strand)
-    change = apply.Change(shown, asked, choice, apply.SINCE, planned)
+    change = apply.Change(console, client, choice, apply.SINCE, planned)
     return change.carry_out(f"{api_client.CFG}/apply", request, named, texts.remove)

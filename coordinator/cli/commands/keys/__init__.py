@@ -1,1 +1,1 @@
-"""Commands of the users' keys."""
+"""The `tiercast kv` commands, which work with the key-value store."""

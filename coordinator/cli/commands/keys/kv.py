@@ -1,7 +1,7 @@
-"""Commands for the users' own keys: `kv get`, `put`, `del`, `txn`, `watch`, `usage`, `lock`, `export`, `import` and `kv lease ...`.
+"""Defines `tiercast kv`, which reads, writes and watches the users' own keys and leases.
 
-A name that begins with `/` is an absolute key; any other is below `/kv/`. Law: a printed value is exact, byte for
-byte, on a line of its own where a terminal or another value follows.
+A name that starts with `/` is an absolute key, and any other name is relative to `/kv/`. Values are printed byte
+for byte. A newline is added only on a terminal or between several values.
 """
 
 import pathlib
@@ -21,13 +21,16 @@ from coordinator.host import command_group
 from coordinator.support import decoding, redaction
 
 SHOWN_CHARACTERS = 60  # longest value shown in a table
-_PREFIX = click.option("--prefix", is_flag=True, help="All keys that start with KEY.")
+_PREFIX = click.option("--prefix", is_flag=True, help="Use all keys that start with KEY.")
 _STRUCTURED = ("json", "yaml")
 
 
 @click.group(cls=command_group.Group)
 def kv() -> None:
-    """Your own keys, stored by the coordinator: linearizable, with watches and leases."""
+    """Read, write, watch and lock keys in the coordinator's key-value store.
+
+    Reads and writes are linearizable.
+    """
 
 
 for _command in (kv_lock.lock, kv_copy.export, kv_copy.import_):
@@ -37,21 +40,28 @@ for _command in (kv_lock.lock, kv_copy.export, kv_copy.import_):
 @kv.command()
 @click.argument("key", default="")
 @_PREFIX
-@click.option("--limit", type=click.IntRange(min=1), default=None, help="Maximum number of keys.")
-@click.option("--rev", type=click.IntRange(min=1), default=None, help="As of this revision of the store.")
+@click.option("--limit", type=click.IntRange(min=1), default=None, help="Return at most this many keys.")
+@click.option(
+    "--rev",
+    type=click.IntRange(min=1),
+    default=None,
+    help="Read the keys as they were at this store revision.",
+)
 @click.option("--keys-only", is_flag=True, help="No values.")
 @options.system
 @printing.output("plain", "table", "value", "name", "json", "yaml")
 def get(key: str, limit: int | None, rev: int | None, form: str, *, prefix: bool, keys_only: bool) -> int:
-    """Read a key, or with --prefix all that start with it (every key, where none is named).
+    """Read one key, or all keys with a prefix.
 
-    By default it prints the value of a single key, and a table of several. `-o value > FILE` writes the value of one
-    key byte for byte. Exit 1 where there is no such key.
+    A single key is printed as its value, and several keys as a table. `--prefix` without KEY reads all keys. `-o
+    value > FILE` saves a value byte for byte. The exit code is 1 if the key does not exist.
     """
-    shown = session.current()
+    console = session.current()
     if not key and not prefix:
-        raise errors.UsageError("name a key", hint="or all of them: tiercast kv get --prefix")
-    pages = kv_requests.pages(shown, {"key": key, "prefix": prefix, "keys_only": keys_only}, limit, rev or 0)
+        raise errors.UsageError("no key was specified", hint="to read all keys: tiercast kv get --prefix")
+    pages = kv_requests.pages(
+        console, {"key": key, "prefix": prefix, "keys_only": keys_only}, limit, rev or 0
+    )
     result: list[apitypes_kv.Item] = []
     bodies: list[bytes] = []
     for page, body in pages:
@@ -61,18 +71,18 @@ def get(key: str, limit: int | None, rev: int | None, form: str, *, prefix: bool
         whole = msgspec.json.decode(bodies[0])
         whole["items"] = [entry for body in bodies for entry in msgspec.json.decode(body)["items"]]
         whole["more"] = msgspec.json.decode(bodies[-1])["more"]
-        shown.say(printing.structured(form, msgspec.json.encode(whole)) or "")
+        console.say(printing.structured(form, msgspec.json.encode(whole)) or "")
     elif form == "name" or keys_only:
-        shown.say("\n".join(entry.name for entry in result)) if result else None
+        console.say("\n".join(entry.name for entry in result)) if result else None
     elif form == "value" or (form == "plain" and not prefix):
         for item in result:
-            shown.data(item.data, alone=form == "value" and not prefix and not shown.compatible)
+            console.data(item.data, alone=form == "value" and not prefix and not console.compatible)
     else:
-        shown.say_coloured(
+        console.say_coloured(
             printing.table(("KEY", "VALUE", "REVISION", "VERSION", "LEASE"), [*map(_row, result)])
         )
     if not result and not prefix:
-        shown.message(f"no such key: {key}")
+        console.message(f"no such key: {key}")
         return exits.Exit.UNEXPECTED
     return exits.Exit.OK
 
@@ -86,48 +96,53 @@ def _row(item: apitypes_kv.Item) -> tuple[str, ...]:
 @kv.command()
 @click.argument("key")
 @click.argument("value", required=False)
-@click.option("--lease", type=click.IntRange(min=0), default=0, help="Delete the key when this lease ends.")
-@click.option("--if-absent", is_flag=True, help="Only if the key does not exist.")
+@click.option(
+    "--lease", type=click.IntRange(min=0), default=0, help="Delete the key when this lease expires."
+)
+@click.option("--if-absent", is_flag=True, help="Write only if the key does not exist.")
 @click.option(
     "--if-revision",
     type=click.IntRange(min=1),
     default=None,
     metavar="N",
-    help="Only if `mod_revision` of the key, in `kv get -o json`, is N.",
+    help="Write only if the key's `mod_revision` is N, as shown by `kv get -o json`.",
 )
 @options.system
 @printing.output("plain", *_STRUCTURED)
 def put(
     key: str, value: str | None, lease: int, if_revision: int | None, form: str, *, if_absent: bool
 ) -> int:
-    """Set a key; the value is read from stdin where it is `-` or missing.
+    """Set the value of a key.
 
-    Exit 4, without a change, where --if-absent or --if-revision does not hold.
+    If VALUE is `-` or missing, it is read from standard input. If --if-absent or --if-revision does not hold,
+    nothing is changed and the exit code is 4.
     """
-    shown = session.current()
+    console = session.current()
     if if_absent and if_revision is not None:
         raise errors.UsageError(
-            "an absent key has no revision", hint="leave --if-absent or --if-revision away"
+            "--if-absent and --if-revision cannot be used together", hint="use only one of the two conditions"
         )
     most = limits.STORE_VALUE_BYTES
-    data = shown.stdin.read(most + 1) if value in {None, "-"} else value.encode(errors="surrogateescape")
+    data = console.stdin.read(most + 1) if value in {None, "-"} else value.encode(errors="surrogateescape")
     if len(data) > most:
-        raise errors.TooLargeError(f"the value is too large (have {most} bytes)")
+        raise errors.TooLargeError(f"the value is too large (limit {most} bytes)")
     request = {"key": key, "value": _text(data), "lease": lease}
     if request["value"] is None:
         coded = [kv_requests.coded(part) for part in (key.encode(), data)]
         request = {"key": coded[0], "value": coded[1], "encoding": "base64", "lease": lease}
     if if_absent or if_revision is not None:
-        answer = _put_if(shown, request, if_revision or 0)
+        answer = _put_if(console, request, if_revision or 0)
     else:
-        answer = kv_requests.post(shown, "put", request)
+        answer = kv_requests.post(console, "put", request)
     done = answer.as_(apitypes_kv.Done)
-    shown.say(printing.structured(form, answer.body) or f"revision {done.revision}")
+    console.say(printing.structured(form, answer.body) or f"revision {done.revision}")
     return exits.Exit.OK
 
 
 def _text(data: bytes) -> str | None:
-    """None where base64 is needed: bytes that are not UTF-8, or control characters, of which JSON makes six each."""
+    """Decode a value, or return None if it must be sent as base64 because it is not UTF-8 or contains control
+    characters.
+    """
     try:
         text = data.decode()
     except UnicodeDecodeError:
@@ -135,8 +150,10 @@ def _text(data: bytes) -> str | None:
     return text if len(msgspec.json.encode(text)) <= 2 * len(data) + 2 else None
 
 
-def _put_if(shown: session.Session, put: dict[str, Any], revision: int) -> api_client.Answer:
-    """Put it if the key has this revision (0: is absent). Raises `ConflictError`."""
+def _put_if(console: session.Session, put: dict[str, Any], revision: int) -> api_client.Answer:
+    """Write the key if it has this revision, where 0 means that it does not exist. Raises `ConflictError`
+    otherwise.
+    """
     encoding, key = put.pop("encoding", ""), put["key"]
     content = {
         "compare": [{"key": key, "target": "mod", "number": revision}],
@@ -144,13 +161,13 @@ def _put_if(shown: session.Session, put: dict[str, Any], revision: int) -> api_c
         "failure": [{"op": "get", "key": key}],
         "encoding": encoding,
     }
-    answer = kv_requests.post(shown, "txn", content)
+    answer = kv_requests.post(console, "txn", content)
     done = answer.as_(apitypes_kv.Done)
     if not done.succeeded:
         item = next((item for response in done.responses for item in response.items), None)
         state = "the key does not exist" if item is None else f"the key has revision {item.mod_revision}"
         raise errors.ConflictError(
-            f"nothing was changed: {state}", hint="read it: `tiercast kv get KEY -o json`"
+            f"nothing was changed: {state}", hint="read the current value with `tiercast kv get KEY -o json`"
         )
     return answer
 
@@ -162,57 +179,57 @@ def _put_if(shown: session.Session, put: dict[str, Any], revision: int) -> api_c
 @options.system
 @printing.output("plain", *_STRUCTURED)
 def delete(key: str, form: str, *, prefix: bool, yes: bool) -> int:
-    """Delete a key, or with --prefix all that start with it, and print their number."""
-    shown = session.current()
+    """Delete one key, or all keys with a prefix, and print how many were deleted."""
+    console = session.current()
     if not key and not prefix:
-        raise errors.UsageError("name a key", hint="or all of them: tiercast kv del --prefix")
-    if prefix and not yes and not shown.confirmed(f"delete every key that starts with {key or '/kv/'}?"):
-        shown.message("nothing was deleted")
+        raise errors.UsageError("no key was specified", hint="to delete all keys: tiercast kv del --prefix")
+    if prefix and not yes and not console.confirmed(f"delete every key that starts with {key or '/kv/'}?"):
+        console.message("nothing was deleted")
         return exits.Exit.INTERRUPTED
-    answer = kv_requests.post(shown, "delete", {"key": key, "prefix": prefix})
+    answer = kv_requests.post(console, "delete", {"key": key, "prefix": prefix})
     done = answer.as_(apitypes_kv.Done)
     count = sum(item.deleted for item in done.responses)
-    shown.say(printing.structured(form, answer.body) or str(count))
+    console.say(printing.structured(form, answer.body) or str(count))
     return exits.Exit.OK
 
 
 @kv.command()
 @click.argument("source", metavar="FILE", default="-", type=click.Path())
-@click.option("--detailed-exitcode", is_flag=True, help="Exit 2 where the branch `failure` ran.")
+@click.option("--detailed-exitcode", is_flag=True, help="Exit with code 2 if the `failure` branch ran.")
 @options.system
 @printing.output("plain", *_STRUCTURED)
 def txn(source: str, form: str, *, detailed_exitcode: bool) -> int:
-    """Run several operations at one revision, under conditions: {"compare": [], "success": [], "failure": []} as
-    JSON.
+    """Run a transaction: several operations at one revision, under conditions.
 
-    For instance {"compare": [{"key": "lock", "target": "version", "relation": "=", "number": 0}], "success": [{"op":
-    "put", "key": "lock", "value": "me"}], "failure": [{"op": "get", "key": "lock"}]}. Exit 0 whichever branch ran,
-    unless --detailed-exitcode is given.
+    The input is JSON of the form {"compare": [], "success": [], "failure": []}. For example: {"compare": [{"key":
+    "lock", "target": "version", "relation": "=", "number": 0}], "success": [{"op": "put", "key": "lock", "value":
+    "me"}], "failure": [{"op": "get", "key": "lock"}]}. The exit code is 0 for either branch, unless
+    --detailed-exitcode is given.
     """
-    shown = session.current()
+    console = session.current()
     try:
-        data = shown.stdin.read() if source == "-" else pathlib.Path(source).read_bytes()
+        data = console.stdin.read() if source == "-" else pathlib.Path(source).read_bytes()
         content = msgspec.json.decode(decoding.document(data), type=dict[str, Any])
-    except OSError as wrong:
+    except OSError as error:
         raise errors.UsageError(
-            f"cannot read {source}: {redaction.reason(wrong)}",
-            hint="name a file, or - for stdin",
-        ) from wrong
-    except (msgspec.DecodeError, decoding.NotTextError) as wrong:
+            f"cannot read {source}: {redaction.reason(error)}",
+            hint="give the name of a file, or - for stdin",
+        ) from error
+    except (msgspec.DecodeError, decoding.NotTextError) as error:
         raise errors.UsageError(
-            f"{source} is no JSON object: {redaction.reason(wrong)}", hint="tiercast kv txn --help"
+            f"{source} is not a JSON object: {redaction.reason(error)}", hint="tiercast kv txn --help"
         ) from None
-    answer = kv_requests.post(shown, "txn", content)
+    answer = kv_requests.post(console, "txn", content)
     done = answer.as_(apitypes_kv.Done)
     structured = printing.structured(form, answer.body)
-    shown.say(structured or "\n".join(_branch(done)))
+    console.say(structured or "\n".join(_branch(done)))
     return exits.Exit.CHANGES if detailed_exitcode and not done.succeeded else exits.Exit.OK
 
 
 def _branch(done: apitypes_kv.Done) -> Iterator[str]:
     yield f"{'success' if done.succeeded else 'failure'}, revision {done.revision}"
     if done.repeated:
-        yield "it had been done before; what it read then is not kept"
+        yield "this transaction had already run; the values that it read are no longer available"
     for response in done.responses:
         if response.op == "delete":
             yield f"delete: {response.deleted}"
@@ -228,36 +245,38 @@ def _branch(done: apitypes_kv.Done) -> Iterator[str]:
 @kv.command(cls=kv_programs.Command)
 @click.argument("key", default="")
 @_PREFIX
-@click.option("--rev", type=click.IntRange(min=0), default=0, help="Start at this revision of the store.")
+@click.option("--rev", type=click.IntRange(min=0), default=0, help="Start at this store revision.")
 @options.system
 @printing.output("plain", "json")
 def watch(key: str, rev: int, form: str, *, prefix: bool) -> int:
-    """Print every change, or run COMMAND for each, until Ctrl-C; none is missed while a coordinator restarts.
+    """Print every change of a key, or run COMMAND for each change.
 
-    COMMAND reads the new value from its standard input, with `-o json` the whole change. Its environment has TIERCAST_EVENT
-    (`put` or `delete`), TIERCAST_KEY and TIERCAST_REVISION. The changes come one after the other. If COMMAND fails, the watch
-    ends with its exit code.
+    The watch runs until you press Ctrl-C, and it misses no change while the coordinator restarts. COMMAND runs
+    for one change at a time. It receives the new value on standard input, or the whole change with `-o json`. Its
+    environment contains TIERCAST_EVENT (`put` or `delete`), TIERCAST_KEY and TIERCAST_REVISION. If COMMAND fails,
+    the watch stops with the same exit code. If the watch is stopped, COMMAND is stopped with all the processes
+    that it started.
     """
-    shown = session.current()
+    console = session.current()
     if not key and not prefix:
-        raise errors.UsageError("name a key", hint="or all of them: tiercast kv watch --prefix")
+        raise errors.UsageError("no key was specified", hint="to watch all keys: tiercast kv watch --prefix")
     program = kv_programs.program()
     if not program:
-        click.get_current_context().with_resource(shown.streaming())
+        click.get_current_context().with_resource(console.streaming())
     try:
-        for report in kv_requests.changes(shown, key, rev, prefix=prefix):
+        for report in kv_requests.changes(console, key, rev, prefix=prefix):
             events = report.events
             if report.reset:
-                shown.message(
-                    f"changes before revision {report.revision} are not kept any more: read the keys again"
+                console.message(
+                    f"changes before revision {report.revision} are no longer stored; read the keys again"
                 )
-                events = _current(shown, key, report.revision, prefix=prefix) if program else ()
+                events = _current(console, key, report.revision, prefix=prefix) if program else ()
             for event in events:
                 if not program:
-                    shown.say(_change(event) if form == "plain" else msgspec.json.encode(event).decode())
-                elif code := kv_programs.run_for(shown, program, event, structured=form == "json"):
-                    shown.message(
-                        f"COMMAND ended with {code}; --rev {event.item.mod_revision} repeats this change"
+                    console.say(_change(event) if form == "plain" else msgspec.json.encode(event).decode())
+                elif code := kv_programs.run_for(console, program, event, structured=form == "json"):
+                    console.message(
+                        f"the command exited with code {code}; use --rev {event.item.mod_revision} to process this change again"
                     )
                     return code
     except KeyboardInterrupt:
@@ -266,10 +285,12 @@ def watch(key: str, rev: int, form: str, *, prefix: bool) -> int:
 
 
 def _current(
-    shown: session.Session, key: str, revision: int, *, prefix: bool
+    console: session.Session, key: str, revision: int, *, prefix: bool
 ) -> tuple[apitypes_kv.Event, ...]:
-    """The keys as they are, in place of changes that are not kept: puts, or the deletion of a single key."""
-    pages = kv_requests.pages(shown, {"key": key, "prefix": prefix})
+    """Return the current keys as events, to replace changes that are no longer stored. A missing single key
+    becomes a deletion.
+    """
+    pages = kv_requests.pages(console, {"key": key, "prefix": prefix})
     items = [item for page, _ in pages for item in page.items]
     if not items and not prefix:
         deleted = apitypes_kv.Item(key=key, mod_revision=revision)
@@ -288,15 +309,15 @@ def _change(event: apitypes_kv.Event) -> str:
 @options.system
 @printing.output("plain", *_STRUCTURED)
 def usage(form: str) -> int:
-    """Show how much of their quota all keys use."""
-    shown = session.current()
-    answer = shown.client().call(api_client.Ask(path=f"{kv_requests.KV}/usage"))
+    """Show how much of the storage quota the keys use."""
+    console = session.current()
+    answer = console.client().call(api_client.Ask(path=f"{kv_requests.KV}/usage"))
     used = answer.as_(apitypes_kv.Usage)
     plain = (
         f"{used.keys} of {used.quota_keys} keys, {printing.size(used.size_bytes)} of "
         f"{printing.size(used.quota_bytes)}, revision {used.revision}"
     )
-    shown.say(printing.structured(form, answer.body) or plain)
+    console.say(printing.structured(form, answer.body) or plain)
     return exits.Exit.OK
 
 
@@ -305,7 +326,7 @@ def usage(form: str) -> int:
 
 @kv.group()
 def lease() -> None:
-    """Leases: keys that are put under a lease are deleted when it ends."""
+    """Manage leases. A key that is attached to a lease is deleted when the lease expires."""
 
 
 @lease.command()
@@ -313,10 +334,13 @@ def lease() -> None:
 @options.system
 @printing.output("plain", *_STRUCTURED)
 def grant(ttl: float, form: str) -> int:
-    """Create a lease that ends TTL (30s, 5m) after its last renewal, and print its id."""
-    shown = session.current()
-    answer = kv_requests.post(shown, "leases", {"ttl_s": ttl})
-    shown.say(printing.structured(form, answer.body) or str(answer.as_(apitypes_kv.Lease).lease))
+    """Create a lease and print its id.
+
+    The lease expires when it has not been renewed for TTL, such as 30s or 5m.
+    """
+    console = session.current()
+    answer = kv_requests.post(console, "leases", {"ttl_s": ttl})
+    console.say(printing.structured(form, answer.body) or str(answer.as_(apitypes_kv.Lease).lease))
     return exits.Exit.OK
 
 
@@ -325,15 +349,18 @@ def grant(ttl: float, form: str) -> int:
 @click.option("--once", is_flag=True, help="Renew only once.")
 @options.system
 def keep_alive(number: int, *, once: bool) -> int:
-    """Renew a lease at a third of its TTL, until Ctrl-C."""
-    shown = session.current()
+    """Keep renewing a lease until you press Ctrl-C.
+
+    The lease is renewed after each third of its TTL.
+    """
+    console = session.current()
     try:
         while True:
-            kept = kv_requests.post(shown, f"leases/{number}/keepalive").as_(apitypes_kv.Lease)
-            shown.message(f"lease {kept.lease} kept for {kept.ttl_s:g} s")
+            kept = kv_requests.post(console, f"leases/{number}/keepalive").as_(apitypes_kv.Lease)
+            console.message(f"lease {kept.lease} renewed for {kept.ttl_s:g} s")
             if once:
                 return exits.Exit.OK
-            shown.sleep(kept.ttl_s / 3)
+            console.sleep(kept.ttl_s / 3)
     except KeyboardInterrupt:
         return exits.Exit.INTERRUPTED
 
@@ -342,10 +369,10 @@ def keep_alive(number: int, *, once: bool) -> int:
 @click.argument("number", metavar="LEASE", type=click.IntRange(min=1))
 @options.system
 def revoke(number: int) -> int:
-    """End a lease at once and delete its keys."""
-    shown = session.current()
-    kv_requests.post(shown, f"leases/{number}/revoke")
-    shown.message(f"lease {number} has ended, and its keys with it")
+    """Revoke a lease immediately and delete its keys."""
+    console = session.current()
+    kv_requests.post(console, f"leases/{number}/revoke")
+    console.message(f"revoked lease {number} and deleted its keys")
     return exits.Exit.OK
 
 
@@ -354,15 +381,15 @@ def revoke(number: int) -> int:
 @printing.output("table", "name", *_STRUCTURED)
 def list_leases(form: str) -> int:
     """List all leases with their remaining time."""
-    shown = session.current()
-    answer = shown.client().call(api_client.Ask(path=f"{kv_requests.KV}/leases"))
+    console = session.current()
+    answer = console.client().call(api_client.Ask(path=f"{kv_requests.KV}/leases"))
     held = answer.as_(apitypes_kv.Leases).leases
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif form == "name":
-        shown.say("\n".join(str(item.lease) for item in held))
+        console.say("\n".join(str(item.lease) for item in held))
     else:
         rows = [(str(item.lease), f"{item.ttl_s:g} s", f"{item.left_s:.1f} s", item.holder) for item in held]
-        shown.say_coloured(printing.table(("LEASE", "TTL", "LEFT", "HOLDER"), rows))
+        console.say_coloured(printing.table(("LEASE", "TTL", "LEFT", "HOLDER"), rows))
     return exits.Exit.OK

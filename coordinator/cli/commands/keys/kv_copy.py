@@ -1,7 +1,7 @@
-"""`tiercast kv export` and `import`: keys as lines of JSON, any bytes of them, there and back.
+"""Defines `tiercast kv export` and `kv import`, which copy keys as JSON lines.
 
-Each line is `{"key": ..., "value": ...}`, in base64 where either is no text. Laws: a file is read and checked whole before
-anything is written; a key is overwritten only if it still is what was named.
+Each line is `{"key": ..., "value": ...}`, in base64 if the key or value is not text. The whole file is validated
+before anything is written, and a key is overwritten only if it has not changed since the user confirmed.
 """
 
 import base64
@@ -18,7 +18,7 @@ from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_requests
 from coordinator.cli.output import printing
-from coordinator.support import decoding, redaction
+from coordinator.support import decoding, redaction, wording
 
 FILE_BYTES: Final = 2 * limits.KV_QUOTA_BYTES  # base64 and the words around it
 AT_ONCE: Final = limits.KV_TXN_OPERATIONS // 2  # a condition and a put of each
@@ -28,7 +28,7 @@ AREA: Final = b"/kv/"  # of every key that does not begin with /
 
 
 class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One key; keys of Tiercast's API have these fields too."""
+    """One line of an export. The items of the key-value API have the same fields."""
 
     key: str
     value: str = ""
@@ -36,7 +36,7 @@ class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
 
 
 class Pair(msgspec.Struct, frozen=True):
-    """One key to write, and at which revision it was found; 0 where there was none."""
+    """A key to write, with the revision that it had when it was compared, or 0 if it did not exist."""
 
     key: bytes
     value: bytes
@@ -47,61 +47,62 @@ class Pair(msgspec.Struct, frozen=True):
 @click.argument("prefix", default="")
 @options.system
 def export(prefix: str) -> int:
-    """Print every key that starts with PREFIX, or all keys, as lines of JSON for `tiercast kv import`.
+    """Print keys as JSON lines for `tiercast kv import`.
 
-    All are of one revision. Keys under a lease are left out, because they end with it.
+    Without PREFIX, all keys are printed. All keys are read at the same revision. Keys that are attached to a
+    lease are skipped, because they expire with the lease.
     """
-    shown = session.current()
+    console = session.current()
     wanted = {"key": kv_requests.coded(prefix.encode()), "prefix": True, "encoding": "base64"}
     count = leased = 0
-    for page, _body in kv_requests.pages(shown, wanted):
+    for page, _body in kv_requests.pages(console, wanted):
         for item in page.items:
             if item.lease:
                 leased += 1
                 continue
             count += 1
-            shown.raw(msgspec.json.encode(_line(kv_requests.key_bytes(item), item.data)).decode() + "\n")
-    left = f"; left out: {printing.count(leased, 'key')} under a lease" if leased else ""
-    shown.message(f"{printing.count(count, 'key')}{left}")
+            console.raw(msgspec.json.encode(_line(kv_requests.key_bytes(item), item.data)).decode() + "\n")
+    left = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
+    console.message(f"{printing.count(count, 'key')}{left}")
     return exits.Exit.OK
 
 
 @click.command("import")
 @click.argument("source", metavar="FILE", default="-", type=click.Path())
-@click.option("--dry-run", is_flag=True, help="Show what would be written, and write nothing.")
+@click.option("--dry-run", is_flag=True, help="Show what would be written without writing anything.")
 @options.yes
 @options.system
 def import_(source: str, *, dry_run: bool, yes: bool) -> int:
-    """Write the keys of a file that `tiercast kv export` made, after a question if that overwrites any.
+    """Write the keys from a file that `tiercast kv export` created.
 
-    Keys that are not in the file do not change.
+    The command asks for confirmation before it overwrites a key. Keys that are not in the file are not changed.
     """
-    shown = session.current()
+    console = session.current()
     if source == "-":
-        pairs = _read(shown.stdin)
+        pairs = _read(console.stdin)
     else:
         try:
             with pathlib.Path(source).open("rb") as file:
                 pairs = _read(file)
-        except OSError as wrong:
-            raise errors.UsageError(f"cannot read {source}: {redaction.reason(wrong)}") from wrong
-    fresh, changed = _compared(shown, pairs)
+        except OSError as error:
+            raise errors.UsageError(f"cannot read {source}: {redaction.reason(error)}") from error
+    fresh, changed = _compared(console, pairs)
     same = len(pairs) - len(fresh) - len(changed)
-    shown.message(f"{len(fresh)} new, {len(changed)} to be overwritten, {same} the same")
+    console.message(f"{len(fresh)} new, {len(changed)} to be overwritten, {same} unchanged")
     for one in changed[:NAMED]:
-        shown.message(f"  {_name(one.key)}")
+        console.message(f"  {_name(one.key)}")
     if len(changed) > NAMED:
-        shown.message(f"  and {len(changed) - NAMED} more")
+        console.message(f"  {wording.and_more(len(changed) - NAMED)}")
     if dry_run:
         return exits.Exit.OK
-    if changed and not yes and not shown.confirmed("overwrite them?"):
-        shown.message("nothing was written")
+    if changed and not yes and not console.confirmed("overwrite them?"):
+        console.message("nothing was written")
         return exits.Exit.INTERRUPTED
     written = 0
     for batch in _batches([*fresh, *changed]):
-        _write(shown, batch, written)
+        _write(console, batch, written)
         written += len(batch)
-    shown.message(f"{printing.count(written, 'key')} written")
+    console.message(f"{printing.count(written, 'key')} written")
     return exits.Exit.OK
 
 
@@ -116,14 +117,14 @@ def _line(key: bytes, value: bytes) -> Line:
 
 
 def _read(source: BinaryIO) -> list[Pair]:
-    """Raises `UsageError` with the number of the line that is wrong."""
+    """Parse an export. Raises `UsageError` with the number of the first invalid line."""
     data = source.read(FILE_BYTES + 1)
     if len(data) > FILE_BYTES:
-        raise errors.UsageError(f"the file is too large (have {FILE_BYTES} bytes)")
+        raise errors.UsageError(f"the file is too large (limit {FILE_BYTES} bytes)")
     try:
         text = decoding.document(data)
-    except decoding.NotTextError as wrong:
-        raise errors.UsageError(f"the file is {wrong.message}", hint=wrong.hint) from None
+    except decoding.NotTextError as error:
+        raise errors.UsageError(f"the file is {error.message}", hint=error.hint) from None
     found: dict[bytes, Pair] = {}
     for number, line in enumerate(text.split("\n"), 1):
         if not line.strip():
@@ -131,7 +132,7 @@ def _read(source: BinaryIO) -> list[Pair]:
         pair = _parsed(line, number)
         key = _checked(pair.key, number)
         if key in found:
-            raise errors.UsageError(f"line {number} names a key again ({_name(pair.key)})")
+            raise errors.UsageError(f"line {number} repeats the key {_name(pair.key)}")
         found[key] = pair
     return list(found.values())
 
@@ -145,35 +146,37 @@ def _parsed(line: str, number: int) -> Pair:
             key, value = one.key.encode(), one.value.encode()
     except binascii.Error:
         raise errors.UsageError(
-            f"line {number} is no key: its key or value is not base64",
-            hint="leave `encoding` out where they are text",
+            f"line {number} is invalid: its key or value is not base64",
+            hint="omit `encoding` if the key and value are plain text",
         ) from None
-    except (msgspec.MsgspecError, ValueError) as wrong:
+    except (msgspec.MsgspecError, ValueError) as error:
         raise errors.UsageError(
-            f"line {number} is no key: {redaction.reason(wrong)}",
-            hint="write it as `tiercast kv export` does",
+            f"line {number} is invalid: {redaction.reason(error)}",
+            hint="use the format that `tiercast kv export` writes",
         ) from None
     if len(value) > limits.STORE_VALUE_BYTES:
         raise errors.UsageError(
-            f"the value of line {number} is too large (have {limits.STORE_VALUE_BYTES} bytes)"
+            f"the value on line {number} is too large (limit {limits.STORE_VALUE_BYTES} bytes)"
         )
     return Pair(key, value)
 
 
 def _checked(name: bytes, number: int) -> bytes:
-    """The whole key of this name. Raises `UsageError`, `NotAllowedError`, `TooLargeError`, as MIC does."""
+    """Return the absolute key for a name. Raises `UsageError`, `NotAllowedError` or `TooLargeError`, as the
+    coordinator would.
+    """
     key = name if name.startswith(b"/") else AREA + name
     if key == AREA:
         raise errors.UsageError(f"line {number} has an empty key")
     if not key.startswith(AREA):
         raise errors.NotAllowedError(
-            f"the key of line {number} is not below /kv/ (got {_name(key[:NAMED_BYTES])!r})",
-            hint="app/leader is /kv/app/leader",
+            f"the key {_name(key[:NAMED_BYTES])!r} on line {number} is not below /kv/",
+            hint="use a relative name such as app/leader, which means /kv/app/leader",
         )
     if len(key) > limits.STORE_KEY_BYTES:
         raise errors.TooLargeError(
-            f"the key of line {number} is too long (got {len(key)} bytes, have {limits.STORE_KEY_BYTES})",
-            hint="the name counts with /kv/",
+            f"the key on line {number} is too long: {len(key)} bytes (limit {limits.STORE_KEY_BYTES})",
+            hint="the length includes the prefix /kv/",
         )
     return key
 
@@ -186,7 +189,7 @@ def _name(key: bytes) -> str:
 
 
 def _batches(pairs: Iterable[Pair]) -> Iterator[tuple[Pair, ...]]:
-    """As many as one transaction takes."""
+    """Yield the keys in batches that each fit into one transaction."""
     batch: list[Pair] = []
     size = 0
     for one in pairs:
@@ -200,18 +203,18 @@ def _batches(pairs: Iterable[Pair]) -> Iterator[tuple[Pair, ...]]:
         yield tuple(batch)
 
 
-def _compared(shown: session.Session, pairs: Sequence[Pair]) -> tuple[list[Pair], list[Pair]]:
-    """Those that are new, and those whose value is another one now."""
+def _compared(console: session.Session, pairs: Sequence[Pair]) -> tuple[list[Pair], list[Pair]]:
+    """Return the keys that do not exist yet, and the keys whose stored value differs."""
     fresh: list[Pair] = []
     changed: list[Pair] = []
     for batch in _batches(pairs):
         gets = [{"op": "get", "key": kv_requests.coded(one.key)} for one in batch]
-        answer = _txn(shown, {"success": gets})
+        answer = _txn(console, {"success": gets})
         for pair, response in zip(batch, answer.responses, strict=True):
             item = next(iter(response.items), None)
             if item is None and response.more:  # an answer has room for 4 MiB
                 asked = kv_requests.get("keys", {"key": kv_requests.coded(pair.key), "encoding": "base64"})
-                item = next(iter(shown.client().call(asked).as_(apitypes_kv.Ranged).items), None)
+                item = next(iter(console.client().call(asked).as_(apitypes_kv.Ranged).items), None)
             if item is None:
                 fresh.append(pair)
             elif item.data != pair.value:
@@ -219,8 +222,8 @@ def _compared(shown: session.Session, pairs: Sequence[Pair]) -> tuple[list[Pair]
     return fresh, changed
 
 
-def _write(shown: session.Session, batch: Sequence[Pair], before: int) -> None:
-    """Raises `ConflictError` where one of them is not what it was."""
+def _write(console: session.Session, batch: Sequence[Pair], before: int) -> None:
+    """Write one batch. Raises `ConflictError` if one of its keys has changed since it was compared."""
     wanted = {
         "compare": [
             {"key": kv_requests.coded(one.key), "target": "mod", "number": one.found} for one in batch
@@ -230,12 +233,12 @@ def _write(shown: session.Session, batch: Sequence[Pair], before: int) -> None:
             for one in batch
         ],
     }
-    if not _txn(shown, wanted).succeeded:
+    if not _txn(console, wanted).succeeded:
         raise errors.ConflictError(
-            f"a key was changed meanwhile: {before} are written, the rest is as it was",
-            hint="import again: what is written already is passed over",
+            f"a key was changed during the import; the import stopped after writing {before} of the keys",
+            hint="run the import again; it skips the keys that are already written",
         )
 
 
-def _txn(shown: session.Session, asked: dict[str, Any]) -> apitypes_kv.Done:
-    return kv_requests.post(shown, "txn", {**asked, "encoding": "base64"}).as_(apitypes_kv.Done)
+def _txn(console: session.Session, asked: dict[str, Any]) -> apitypes_kv.Done:
+    return kv_requests.post(console, "txn", {**asked, "encoding": "base64"}).as_(apitypes_kv.Done)

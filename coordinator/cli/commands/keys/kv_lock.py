@@ -1,8 +1,8 @@
-"""`tiercast kv lock`: run a program while a lock is held.
+"""Defines `tiercast kv lock`, which runs a command while holding a lock.
 
-Each that waits puts a key below KEY, under a lease, and the oldest of these keys holds the lock: as `etcdctl lock` and
-etcd's client libraries do, which lock the same over etcd's API. Laws: as long as this command lives, its program has
-ended before the lease can have; the lock is released once the program has ended.
+Each waiter writes a leased key below KEY, and the oldest of these keys holds the lock. `etcdctl lock` and etcd's
+client libraries use the same scheme, so they share these locks. As long as this process is alive, the command and
+its descendants exit before the lease can expire, and the lock is released only after they have exited.
 """
 
 import contextlib
@@ -25,26 +25,26 @@ LEAST_S: Final = 5.0  # a shorter lease would end while a coordinator takes over
 RENEWALS: Final = 3  # of a lease's time
 GRACE_S: Final = 5.0  # for a program whose lock is another one's already
 _GONE: Final = frozenset({exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT})
-"""Nothing is known against the lease: it is renewed again."""
+"""Errors that do not mean that the lease is lost, so the renewal is retried."""
 
 
 class _LostError(errors.ConflictError):
-    """The lease has ended, or the key was deleted."""
+    """The lease has expired, or the key was deleted."""
 
 
 class _Lease:
     """One lease and its key in the queue."""
 
-    def __init__(self, shown: session.Session, key: str, ttl_s: float) -> None:
-        self._shown = shown
+    def __init__(self, console: session.Session, key: str, ttl_s: float) -> None:
+        self._console = console
         self.ttl_s = ttl_s
-        begun = shown.clock.monotonic()
-        granted = kv_requests.post(shown, "leases", {"ttl_s": ttl_s}).as_(apitypes_kv.Lease)
+        begun = console.clock.monotonic()
+        granted = kv_requests.post(console, "leases", {"ttl_s": ttl_s}).as_(apitypes_kv.Lease)
         self.number, self.until = granted.lease, begun + ttl_s
         self.key = f"{key.rstrip('/')}/{self.number:x}"
         put = {"op": "put", "key": self.key, "lease": self.number}
         try:
-            done = kv_requests.post(shown, "txn", {"success": [put]})
+            done = kv_requests.post(console, "txn", {"success": [put]})
         except errors.TiercastError:
             self.end()
             raise
@@ -52,41 +52,43 @@ class _Lease:
 
     @property
     def renewed(self) -> float:
-        """When it was renewed last, or granted."""
+        """The time at which the lease was granted or last renewed."""
         return self.until - self.ttl_s
 
     def renew(self) -> None:
-        """Nothing changes where no coordinator answers. Raises `_LostError`."""
-        begun = self._shown.clock.monotonic()
+        """Renew the lease, or do nothing if no coordinator responds. Raises `_LostError` if the lock is lost."""
+        begun = self._console.clock.monotonic()
         path = f"{kv_requests.KV}/leases/{self.number}/keepalive"
         try:
-            self._asked(api_client.post(path, b"", self._shown.random.token(16)))
+            self._asked(api_client.post(path, b"", self._console.random.token(16)))
             found = self._asked(kv_requests.get("keys", {"key": self.key, "keys_only": True}))
-            held = found.as_(apitypes_kv.Ranged).items
-        except (api_client.ProblemError, errors.UnreachableError, errors.UnknownOutcomeError) as wrong:
-            code = api_client.code_of(wrong)
+            items = found.as_(apitypes_kv.Ranged).items
+        except (api_client.ProblemError, errors.UnreachableError, errors.UnknownOutcomeError) as error:
+            code = api_client.code_of(error)
             if code == errors.NotFoundError.code:
-                raise _LostError("its lease has ended") from wrong
+                raise _LostError("its lease has expired") from error
             if exits.of_code(code) not in _GONE:
                 raise
             return
-        if not held or held[0].create_revision != self.revision:
+        if not items or items[0].create_revision != self.revision:
             raise _LostError("its key was deleted")
         self.until = begun + self.ttl_s
 
     def _asked(self, ask: api_client.Ask) -> api_client.Answer:
-        """Nothing waits long for an answer while a program runs."""
+        """Send a request with a short timeout, so that one slow response does not use up the lease."""
         timeout_s = self.ttl_s / RENEWALS / 2
-        return self._shown.client().call(msgspec.structs.replace(ask, timeout_s=timeout_s, patient=False))
+        return self._console.client().call(msgspec.structs.replace(ask, timeout_s=timeout_s, patient=False))
 
     def end(self) -> None:
-        """Others may have the lock; where no coordinator answers, its time ends it."""
+        """Release the lock. If no coordinator responds, the lease expires after its TTL instead."""
         with contextlib.suppress(errors.TiercastError):
-            kv_requests.post(self._shown, f"leases/{self.number}/revoke")
+            kv_requests.post(self._console, f"leases/{self.number}/revoke")
 
 
 class _Deadline:
-    """Ends a program in time, whatever this command waits for: first by SIGTERM, then by SIGKILL."""
+    """Stops the command before the lease expires, with SIGTERM and then SIGKILL, even while a request is
+    blocking.
+    """
 
     def __init__(self, command: user_command.UserCommand) -> None:
         self._command = command
@@ -94,11 +96,13 @@ class _Deadline:
         self.passed = False
 
     def set(self, left_s: float, grace_s: float) -> None:
-        """It has ended in `left_s`, of which it has `grace_s` to end by itself; what was set before counts no more."""
+        """Kill the command in `left_s` and send SIGTERM `grace_s` before that. This replaces the previous
+        deadline.
+        """
         self.clear()
-        asked = threading.Timer(max(0.0, left_s - grace_s), self._ask)
-        forced = threading.Timer(left_s, self._command.kill)
-        self._timers = (asked, forced)
+        terminate = threading.Timer(max(0.0, left_s - grace_s), self._ask)
+        kill = threading.Timer(left_s, self._command.kill)
+        self._timers = (terminate, kill)
         for one in self._timers:
             one.daemon = True
             one.start()
@@ -119,7 +123,7 @@ class _Deadline:
     type=options.Duration(),
     default="30s",
     show_default=True,
-    help="How long the lock stays if this command is killed; at least 5s.",
+    help="Keep the lock for this long if this process is killed. Must be at least 5s.",
 )
 @click.option(
     "--timeout",
@@ -129,39 +133,43 @@ class _Deadline:
 )
 @options.system
 def lock(key: str, ttl: float, timeout: float | None) -> int:
-    """Run COMMAND while it holds the lock KEY; others wait, and get the lock in the order in which they asked.
+    """Run COMMAND while holding the lock KEY.
 
-    The exit code is that of COMMAND. If the lock cannot be renewed, COMMAND is ended (SIGTERM, then SIGKILL) before another
-    holder can begin, and the exit code is 4. The environment of COMMAND has TIERCAST_LOCK_KEY and TIERCAST_LOCK_REVISION,
-    which rises with every holder. `etcdctl lock` uses the same locks.
+    Other callers wait and get the lock in the order in which they asked. The exit code is that of COMMAND. The
+    lock is released only after COMMAND and the processes that it started have stopped; if COMMAND exits on its
+    own, a daemon that started its own session keeps running.
+
+    If the lock cannot be renewed, COMMAND is stopped (SIGTERM, then SIGKILL) before another holder can start, and
+    the exit code is 4. The environment of COMMAND contains TIERCAST_LOCK_KEY and TIERCAST_LOCK_REVISION, which
+    increases with every holder. `etcdctl lock` uses the same locks.
     """
-    shown, words = session.current(), kv_programs.program()
+    console, words = session.current(), kv_programs.program()
     if not key.strip("/"):
-        raise errors.UsageError("name a key")
+        raise errors.UsageError("no key was specified")
     if ttl < LEAST_S:
-        raise errors.UsageError(f"a lock needs at least {LEAST_S:g} s (got {ttl:g} s)")
-    over = None if timeout is None else shown.clock.monotonic() + timeout
+        raise errors.UsageError(f"--ttl is too short: {ttl:g} s (must be at least {LEAST_S:g} s)")
+    deadline_s = None if timeout is None else console.clock.monotonic() + timeout
     while True:
-        lease = _Lease(shown, key, ttl)
+        lease = _Lease(console, key, ttl)
         try:
             with kv_programs.ending_by_signals():
-                _wait(shown, key, lease, over)
-            return _run(shown, key, words, lease)
+                _wait(console, key, lease, deadline_s)
+            return _run(console, key, words, lease)
         except _LostError:  # no coordinator answered for too long: at the end of the queue again
             continue
         finally:
             lease.end()
 
 
-def _wait(shown: session.Session, key: str, lease: _Lease, over: float | None) -> None:
-    """Until it is the oldest. Raises `_LostError`, `TimedOutError`."""
+def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float | None) -> None:
+    """Wait until this lease's key is the oldest in the queue. Raises `_LostError` or `TimedOutError`."""
     announced: str | None = None
     queue = f"{key.rstrip('/')}/"
     while True:
         try:
             found = [
                 page
-                for page, _ in kv_requests.pages(shown, {"key": queue, "prefix": True, "keys_only": True})
+                for page, _ in kv_requests.pages(console, {"key": queue, "prefix": True, "keys_only": True})
             ]
             before = [one for page in found for one in page.items if one.create_revision < lease.revision]
             if not before:
@@ -169,9 +177,11 @@ def _wait(shown: session.Session, key: str, lease: _Lease, over: float | None) -
                 return
             blocker = _ordinary_keys(key, before)
             if announced != blocker:
-                shown.message(blocker or f"{key} is locked; waiting at position {len(before)} in the queue")
+                console.message(blocker or f"{key} is locked; waiting at position {len(before)} in the queue")
                 announced = blocker
-            left_s = min(lease.ttl_s / RENEWALS, 25.0 if over is None else over - shown.clock.monotonic())
+            left_s = min(
+                lease.ttl_s / RENEWALS, 25.0 if deadline_s is None else deadline_s - console.clock.monotonic()
+            )
             if left_s <= 0:
                 raise errors.TimedOutError(
                     f"{key} is still locked",
@@ -181,15 +191,15 @@ def _wait(shown: session.Session, key: str, lease: _Lease, over: float | None) -
             wanted = {
                 "key": last.key, "encoding": last.encoding, "revision": found[0].revision + 1, "wait": f"{left_s:.1f}s",
             }  # fmt: skip
-            shown.client().call(kv_requests.get("watch", wanted, patient=False))
-        except (api_client.ProblemError, errors.UnreachableError) as wrong:
-            if exits.of_code(api_client.code_of(wrong)) not in _GONE:
+            console.client().call(kv_requests.get("watch", wanted, patient=False))
+        except (api_client.ProblemError, errors.UnreachableError) as error:
+            if exits.of_code(api_client.code_of(error)) not in _GONE:
                 raise
-            shown.progress(f"{wrong.message}; retrying")
-            shown.sleep(kv_requests.AGAIN_S)
+            console.progress(f"{error.message}; retrying")
+            console.sleep(kv_requests.AGAIN_S)
         lease.renew()
-        if shown.clock.monotonic() >= lease.until:
-            raise _LostError("its lease has ended")
+        if console.clock.monotonic() >= lease.until:
+            raise _LostError("its lease has expired")
 
 
 def _ordinary_keys(key: str, queued: list[apitypes_kv.Item]) -> str:
@@ -204,12 +214,12 @@ def _ordinary_keys(key: str, queued: list[apitypes_kv.Item]) -> str:
 
 
 def _watched(
-    shown: session.Session, command: user_command.UserCommand, lease: _Lease, deadline: _Deadline
+    console: session.Session, command: user_command.UserCommand, lease: _Lease, deadline: _Deadline
 ) -> int:
-    """Renew the lease until the program has ended. Raises what `renew` raises."""
+    """Renew the lease until the command and its descendants have exited. Raises the errors of `renew`."""
     until = 0.0
     while True:
-        now = shown.clock.monotonic()
+        now = console.clock.monotonic()
         if lease.until != until:
             until = lease.until
             deadline.set(until - now, lease.ttl_s / RENEWALS)
@@ -220,23 +230,24 @@ def _watched(
                 lease.renew()
 
 
-def _run(shown: session.Session, key: str, words: tuple[str, ...], lease: _Lease) -> int:
+def _run(console: session.Session, key: str, words: tuple[str, ...], lease: _Lease) -> int:
     variables = {"TIERCAST_LOCK_KEY": lease.key, "TIERCAST_LOCK_REVISION": str(lease.revision)}
     with (
-        user_command.started(words, {**shown.environment, **variables}) as command,
-        kv_programs.passing_signals(command, terminal=shown.terminal),
+        user_command.started(words, {**console.environment, **variables}) as command,
+        kv_programs.passing_signals(command, terminal=console.terminal),
     ):
         deadline, lost = _Deadline(command), ""
         try:
-            code = _watched(shown, command, lease, deadline)
-        except errors.TiercastError as wrong:
-            lost = wrong.message
+            code = _watched(console, command, lease, deadline)
+        except errors.TiercastError as error:
+            lost = error.message
             deadline.set(GRACE_S, GRACE_S)
             code = command.wait()
         finally:
             deadline.clear()
     if lost or deadline.passed:
         raise errors.ConflictError(
-            f"the lock {key} was lost: {lost or 'no coordinator renewed it'}", hint="its command was ended"
+            f"the lock {key} was lost: {lost or 'no coordinator renewed it'}",
+            hint="the command has been stopped; run it again if its work is incomplete",
         )
     return kv_programs.exit_code(code)

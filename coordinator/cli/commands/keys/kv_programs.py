@@ -1,7 +1,6 @@
-"""Programs that `tiercast kv` runs: for each change of a key, or while a lock is held.
+"""Parses the command after `--` for `kv lock` and `kv watch`, forwards signals to it, and runs it for a change.
 
-Law: what stands in keys and values reaches a program as data, in its environment and on its standard input, and never as a
-word of a command line.
+Keys and values reach the command only through its environment and standard input, never as arguments.
 """
 
 import contextlib
@@ -22,14 +21,14 @@ SIGNALLED = 128  # plus the signal's number: a shell's exit code of a program th
 
 
 class Command(click.Command):
-    """Takes what stands behind `--` as a program with its arguments, as it is; `program` has it."""
+    """A click command that leaves everything after `--` unparsed. `program` returns those words."""
 
     usage = "[-- COMMAND...]"
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         at = args.index("--") if "--" in args else len(args)
         if at == len(args) - 1:
-            raise click.UsageError("name a command after --", ctx)
+            raise click.UsageError("a command is required after --", ctx)
         ctx.meta[__name__] = tuple(args[at + 1 :])
         return super().parse_args(ctx, args[:at])
 
@@ -38,18 +37,18 @@ class Command(click.Command):
 
 
 class Runner(Command):
-    """Does nothing without a program."""
+    """A click command that requires a command after `--`."""
 
     usage = "-- COMMAND..."
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if "--" not in args and not {"-h", "--help"} & set(args):
-            raise click.UsageError("name a command after --", ctx)
+            raise click.UsageError("a command is required after --", ctx)
         return super().parse_args(ctx, args)
 
 
 def program() -> tuple[str, ...]:
-    """Of the running command; empty where there is none."""
+    """Return the words after `--`, or an empty tuple if there are none."""
     found: tuple[str, ...] = click.get_current_context().meta[__name__]
     return found
 
@@ -77,7 +76,7 @@ def passing_signals(command: user_command.UserCommand, *, terminal: bool) -> Ite
 
 @contextlib.contextmanager
 def ending_by_signals() -> Iterator[None]:
-    """Raise `SystemExit` where a signal ends this command, so that it can clean up."""
+    """Raise `SystemExit` on SIGTERM and SIGHUP, so that cleanup code runs."""
 
     def end(number: int, _frame: FrameType | None) -> None:
         raise SystemExit(SIGNALLED + number)
@@ -97,14 +96,16 @@ def _handled(handler: Callable[[int, FrameType | None], None], *numbers: signal.
 
 
 def exit_code(returned: int) -> int:
-    """The exit code that a shell would report."""
+    """Return the exit code that a shell would report for this status."""
     return returned if returned >= 0 else SIGNALLED - returned
 
 
 def run_for(
-    shown: session.Session, words: Sequence[str], event: apitypes_kv.Event, *, structured: bool
+    console: session.Session, words: Sequence[str], event: apitypes_kv.Event, *, structured: bool
 ) -> int:
-    """Run the program with one change as its input; returns its exit code, or that of a signal to this command."""
+    """Run the command with one change as its input. Returns its exit code, or 128 plus the signal that this
+    process received.
+    """
     key = os.fsdecode(kv_requests.key_bytes(event.item).replace(b"\0", b"\\x00"))
     variables = {
         "TIERCAST_EVENT": event.type,
@@ -113,8 +114,8 @@ def run_for(
     }
     data = msgspec.json.encode(event) + b"\n" if structured else event.item.data
     with (
-        user_command.started(words, {**shown.environment, **variables}, subprocess.PIPE) as command,
-        passing_signals(command, terminal=shown.terminal) as received,
+        user_command.started(words, {**console.environment, **variables}, subprocess.PIPE) as command,
+        passing_signals(command, terminal=console.terminal) as received,
     ):
         command.process.communicate(data)  # the command may leave its input unread
         if received:

@@ -1,4 +1,4 @@
-"""What the commands of `tiercast kv` ask of the API: pages of keys, changes as they come, and writes."""
+"""The API requests that the `tiercast kv` commands share: paged reads, watches and writes."""
 
 import base64
 import urllib.parse
@@ -18,23 +18,23 @@ AGAIN_S = 1.0
 
 
 def get(path: str, asked: Mapping[str, object], *, patient: bool = True) -> api_client.Ask:
-    """A question with these parameters."""
+    """Build a GET request with these query parameters."""
     query = {name: str(value).lower() if isinstance(value, bool) else value for name, value in asked.items()}
     return api_client.Ask(path=f"{KV}/{path}?{urllib.parse.urlencode(query)}", patient=patient)
 
 
-def post(shown: session.Session, path: str, asked: dict[str, Any] | None = None) -> api_client.Answer:
-    """Without a body where the path says everything."""
+def post(console: session.Session, path: str, asked: dict[str, Any] | None = None) -> api_client.Answer:
+    """Send a change. The body is empty if `asked` is None."""
     body = b"" if asked is None else msgspec.json.encode(asked)
-    ask = api_client.post(f"{KV}/{path}", body, shown.random.token(16))
-    return shown.client().call(ask)
+    ask = api_client.post(f"{KV}/{path}", body, console.random.token(16))
+    return console.client().call(ask)
 
 
 def pages(
-    shown: session.Session, wanted: dict[str, Any], limit: int | None = None, revision: int = 0
+    console: session.Session, wanted: dict[str, Any], limit: int | None = None, revision: int = 0
 ) -> Iterator[tuple[apitypes_kv.Ranged, bytes]]:
-    """All of one revision, as many as are wanted."""
-    left, asked = limit, shown.client()
+    """Yield pages with up to `limit` keys in total, all read at the same revision."""
+    left, asked = limit, console.client()
     while True:
         answer = asked.call(get("keys", {"after": "", **wanted, "limit": left or 0, "revision": revision}))
         page = answer.as_(apitypes_kv.Ranged)
@@ -46,7 +46,7 @@ def pages(
 
 
 def _following(wanted: dict[str, Any], last: apitypes_kv.Item) -> dict[str, Any]:
-    """The request for what comes after this key; all of it is in base64 from a key on that is not UTF-8."""
+    """Return the query for the page after `last`. It switches to base64 at the first key that is not UTF-8."""
     if wanted.get("encoding"):
         return {**wanted, "after": last.key}
     after = key_bytes(last)
@@ -58,10 +58,10 @@ def _following(wanted: dict[str, Any], last: apitypes_kv.Item) -> dict[str, Any]
 
 
 def changes(
-    shown: session.Session, key: str, revision: int, *, prefix: bool
+    console: session.Session, key: str, revision: int, *, prefix: bool
 ) -> Iterator[apitypes_kv.Watched]:
-    """For ever; through a coordinator that restarts none is missed."""
-    asked = shown.client()
+    """Yield changes until interrupted, without missing any while the coordinator restarts."""
+    asked = console.client()
     while True:
         wanted = {"key": key, "prefix": prefix, "revision": revision, "wait": WAIT if revision else "0s"}
         try:
@@ -69,8 +69,8 @@ def changes(
         except (errors.UnreachableError, api_client.ProblemError) as error:
             if exits.of_code(api_client.code_of(error)) is not exits.Exit.NO_COORDINATOR:
                 raise
-            shown.progress(f"{error.message}; retrying")
-            shown.sleep(AGAIN_S)
+            console.progress(f"{error.message}; retrying")
+            console.sleep(AGAIN_S)
             continue
         told = answer.as_(apitypes_kv.Watched)
         yield told
@@ -78,10 +78,10 @@ def changes(
 
 
 def coded(data: bytes) -> str:
-    """A key or value for a request with `encoding: base64`."""
+    """Encode a key or value for a request with `encoding: base64`."""
     return base64.b64encode(data).decode()
 
 
 def key_bytes(item: apitypes_kv.Item) -> bytes:
-    """The key of an answer."""
+    """Return the decoded key of an item."""
     return base64.b64decode(item.key) if item.encoding == "base64" else item.key.encode()

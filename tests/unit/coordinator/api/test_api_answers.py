@@ -53,9 +53,13 @@ def test_a_finding_of_a_new_severity_is_read():
 @pytest.mark.parametrize(
     ("path", "code", "told"),
     [
-        ("/api/admin/v1/cfg/stages", "not_found", "the system runs an older version, which cannot do this"),
-        ("/api/admin/v1/cfg/roles//logs", "usage", "a name is empty"),
-        ("/api/admin/v1/cfg/servers/", "usage", "a name is empty"),
+        (
+            "/api/admin/v1/cfg/stages",
+            "not_found",
+            "the system runs an older version that does not support this command",
+        ),
+        ("/api/admin/v1/cfg/roles//logs", "usage", "a name must not be empty"),
+        ("/api/admin/v1/cfg/servers/", "usage", "a name must not be empty"),
     ],
 )
 def test_a_path_that_a_server_lacks_is_explained_to_people(path, code, told):

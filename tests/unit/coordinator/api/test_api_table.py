@@ -179,6 +179,6 @@ def test_a_read_verb_gets_its_parameters_from_the_fields_of_its_request() -> Non
         base.Verb.NODES, "GET", "/nodes/{server}", routes.Permission.VIEWER, views.Nodes, views.NodesView,
         "views.lists:nodes", "Nodes.", page=10,
     )  # fmt: skip
-    assert route.query == ("site", "after", "limit")
+    assert route.query == ("site", "after", "limit", "label", "like")
     given = parameters.Given(path={"server": "n1"}, query={"site": "north", "limit": "99"})
     assert build.request(route, given) == views.Nodes(site="north", server="n1", limit=10)

@@ -79,9 +79,9 @@ def test_findings_stand_above_their_line_and_are_gone_from_what_is_applied(
     [
         ("pass", None, 0, "nothing was changed"),
         ("text += '#'", base.Problem("invalid", "no", "", (fake_mic.FINDING,)), 3, "invalid: 1 error"),
-        ("text += '#'", fake_mic.PLANNED, 4, "the active revision is another one (got r42, have r41)"),
-        ("sys.exit(3)", None, 64, "ended with 3"),
-        ("path.write_text(text + '#'); sys.exit(3)", None, 64, "ended with 3"),
+        ("text += '#'", fake_mic.PLANNED, 4, "the active revision changed from r42 to r41"),
+        ("sys.exit(3)", None, 64, "exited with code 3"),
+        ("path.write_text(text + '#'); sys.exit(3)", None, 64, "exited with code 3"),
     ],
 )
 def test_what_is_not_applied_is_never_lost(
@@ -93,7 +93,7 @@ def test_what_is_not_applied_is_never_lost(
     done = driven.run("edit", "--yes")
     assert (done.exit, told in done.talk) == (exit_code, True), done
     assert Verb.APPLY not in [verb for verb, _ in driven.system.asked]
-    kept = re.search(r"your text stays in (\S+)", done.talk)
+    kept = re.search(r"your text is saved in (\S+)", done.talk)
     assert (kept is not None) == ("'#'" in edit)
     if kept is not None:
         folder = pathlib.Path(kept[1])
@@ -117,7 +117,7 @@ def test_without_an_editor_it_says_how_to_name_one(driven: terminal.Terminal) ->
     driven.environment["EDITOR"] = "/nowhere/editor"
     done = driven.run("edit", "--yes")
     assert done.exit == 64
-    assert "EDITOR=nano tiercast edit" in done.talk
+    assert "VISUAL=nano tiercast edit" in done.talk
 
 
 def test_ctrl_c_in_the_editor_does_not_end_the_command(driven, tmp_path):
@@ -129,6 +129,6 @@ def test_ctrl_c_in_the_editor_does_not_end_the_command(driven, tmp_path):
 def test_a_saved_text_that_cannot_be_decoded_is_kept(driven, tmp_path):
     editor(driven, tmp_path, "path.write_bytes(b'caf\\xe9: 1'); sys.exit()")
     done = driven.run("edit", "--yes")
-    folder = pathlib.Path(re.search(r"stays in (\S+)", done.talk)[1])
+    folder = pathlib.Path(re.search(r"is saved in (\S+)", done.talk)[1])
     assert (done.exit, (folder / "two-sites.yaml").read_bytes()) == (64, b"caf\xe9: 1")
     shutil.rmtree(folder)

@@ -67,10 +67,7 @@ def test_two_whole_documents_are_compared_and_parts_of_one_are_joined(
 def test_an_empty_list_says_that_the_site_does_not_exist(
     driven: terminal.Terminal, words: str, verb: Verb, empty: object
 ) -> None:
-    driven.system.answers[verb] = empty
-    driven.system.answers[Verb.STATUS] = errors.NotFoundError(
-        "there is no site nrth", hint="did you mean 'north'?"
-    )
+    driven.system.answers[verb] = [empty, fake_mic.GOOD[verb]]
     done = driven.run(*words.split())
     assert done.exit == 0
     assert done.talk.endswith("there is no site nrth\n  hint: did you mean 'north'?\n")
@@ -99,7 +96,7 @@ def test_a_password_that_is_too_short_is_told_before_it_is_typed_again(driven: t
     done = driven.run("admin", "add", "ci", typed="short\n")
     assert (done.exit, driven.system.asked) == (64, [])
     assert "again" not in done.talk.partition("error: ")[0]
-    assert "error: a password has 10 or more characters\n" in done.talk
+    assert "error: the password must have at least 10 characters\n" in done.talk
 
 
 @pytest.mark.parametrize("options", [("--once",), ("--document",), ()])
@@ -141,7 +138,7 @@ def test_logs_take_a_pattern_as_restart_does(driven: terminal.Terminal) -> None:
     rows = fake_mic.GOOD[Verb.ROLES].roles
     assert asked == [row.role for row in rows if row.type not in {"mic", "ic", "dc", "ws"}] != []
     done = driven.run("logs", "nothing*")
-    assert (done.exit, done.talk.splitlines()[0]) == (1, "error: no program has a role like nothing*")
+    assert (done.exit, done.talk.splitlines()[0]) == (1, "error: no role matches 'nothing*'")
 
 
 def test_a_name_that_was_given_again_is_once_among_the_expelled(driven: terminal.Terminal) -> None:

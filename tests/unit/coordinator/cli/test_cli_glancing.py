@@ -59,7 +59,7 @@ def test_whoever_is_behind_is_named_with_how_long_and_why() -> None:
         ("b", "s0", "pending", "30.0 s", "no link"),
     ]
     assert list(status_summary.remarks(view, every=False)) == [
-        "away: s1 (1 server, since 30.0 s, not enrolled)"
+        "away: s1 (1 server, for 30.0 s, not enrolled)"
     ]
     assert status_summary.unnamed(view) == ""
 

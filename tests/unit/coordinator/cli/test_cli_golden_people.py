@@ -282,7 +282,7 @@ def test_an_export_of_the_audit_holds_every_page_oldest_first(
     lines = (tmp_path / "audit.jsonl").read_bytes().splitlines()
     assert [msgspec.json.decode(line)["number"] for line in lines] == [3, 4, 5]
     assert [request.after for verb, request in driven.system.asked if verb == Verb.AUDIT] == [-1, 4]
-    assert "kept from number 3 on" in done.talk
+    assert "entries before number 3 have been deleted" in done.talk
     assert stat.S_IMODE((tmp_path / "audit.jsonl").stat().st_mode) == 0o600
 
 

@@ -121,7 +121,7 @@ def test_a_transaction_is_json_and_both_branches_exit_well(driven: terminal.Term
     assert done.exit == 0
     assert done.out == "failure, revision 45\nget: 1 key\n  /kv/app/leader = n1\nput: done\n"
     wrong = driven.run("kv", "txn", stdin=b"[1]")
-    assert (wrong.exit, "is no JSON object" in wrong.talk) == (64, True)
+    assert (wrong.exit, "is not a JSON object" in wrong.talk) == (64, True)
 
 
 def test_a_watch_goes_on_where_it_was_through_a_coordinator_that_restarts(driven: terminal.Terminal) -> None:
@@ -142,11 +142,11 @@ def test_a_watch_goes_on_where_it_was_through_a_coordinator_that_restarts(driven
 
 def test_leases_are_granted_kept_listed_and_ended(driven: terminal.Terminal) -> None:
     assert driven.run("kv", "lease", "grant", "10s").out == "7\n"
-    assert driven.run("kv", "lease", "keep-alive", "7", "--once").talk == "lease 7 kept for 10 s\n"
+    assert driven.run("kv", "lease", "keep-alive", "7", "--once").talk == "lease 7 renewed for 10 s\n"
     assert driven.run("kv", "lease", "list").out == (
         "LEASE  TTL   LEFT   HOLDER\n7      10 s  8.5 s  admin\n"
     )
-    assert driven.run("kv", "lease", "revoke", "7").talk == "lease 7 has ended, and its keys with it\n"
+    assert driven.run("kv", "lease", "revoke", "7").talk == "revoked lease 7 and deleted its keys\n"
     assert driven.run("kv", "usage").out == "3 of 500000 keys, 2.0 KiB of 256.0 MiB, revision 42\n"
 
 

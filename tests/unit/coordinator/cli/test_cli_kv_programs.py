@@ -214,7 +214,7 @@ def test_exported_keys_are_imported_byte_for_byte(driven: terminal.Terminal, tmp
 
 @pytest.mark.parametrize(
     ("key", "code", "told"),
-    [("/config/a", 9, "line 2 is not below /kv/"), ("k" * 1021, 3, "line 2 is too long (got 1025 bytes")],
+    [("/config/a", 9, "line 2 is not below /kv/"), ("k" * 1021, 3, "line 2 is too long: 1025 bytes")],
 )
 def test_a_key_that_mic_would_refuse_is_refused_before_the_others_are_written(
     driven: terminal.Terminal, key: str, code: int, told: str
@@ -236,23 +236,23 @@ def test_an_import_names_what_it_would_overwrite_and_asks(driven: terminal.Termi
     refused: Any = kv.Done(revision=9, succeeded=False)
     driven.system.answers[Verb.KV_TXN] = [looked, looked, looked, PUT, looked, refused]
     asked = driven.run("kv", "import", stdin=lines)
-    assert (asked.exit, "0 new, 1 to be overwritten, 1 the same\n  b\n" in asked.talk) == (64, True)
+    assert (asked.exit, "0 new, 1 to be overwritten, 1 unchanged\n  b\n" in asked.talk) == (64, True)
     assert driven.run("kv", "import", "--dry-run", stdin=lines).exit == 0
     assert not driven.system.request(Verb.KV_TXN).compare
     assert driven.run("kv", "import", "--yes", stdin=lines).exit == 0
     put = driven.system.request(Verb.KV_TXN)
     assert [(one.key, one.number) for one in put.compare] == [(coded(b"b"), 4)]
     changed = driven.run("kv", "import", "--yes", stdin=lines)
-    assert (changed.exit, "changed meanwhile" in changed.talk) == (4, True)
+    assert (changed.exit, "changed during the import" in changed.talk) == (4, True)
 
 
 @pytest.mark.parametrize(
     ("data", "told"),
     [
         (b'{"key": "a"}\nnothing\n', "line 2"),
-        (b'{"key": "a"}\n{"key": "a"}\n', "line 2 names a key again"),
-        (b'{"key": "a"}\n{"key": "/kv/a"}\n', "line 2 names a key again"),
-        (b'{"key": "_", "encoding": "base64"}', "line 1 is no key: its key or value is not base64"),
+        (b'{"key": "a"}\n{"key": "a"}\n', "line 2 repeats the key"),
+        (b'{"key": "a"}\n{"key": "/kv/a"}\n', "line 2 repeats the key"),
+        (b'{"key": "_", "encoding": "base64"}', "line 1 is invalid: its key or value is not base64"),
         (b'{"key": "/kv/"}', "empty key"),
         (b'{"key": ""}', "empty key"),
         (b'{"key": "a", "value": "\xff"}', "UTF-8"),

@@ -126,7 +126,7 @@ def test_the_waiting_command_asks_at_the_new_way_in_and_keeps_its_address(driven
     done = driven.run("apply", "system.yaml", "--yes")
     assert done.exit == 0
     assert f"waits until an administrator has been answered at {url}" in done.talk
-    assert f"the system is moving to {url}; the context has that address now" in done.talk
+    assert f"the system is moving to {url}; that address has been added to the context" in done.talk
     assert [verb for verb, _ in driven.system.asked].count(Verb.MIGRATION) == 3
 
 

@@ -39,7 +39,7 @@ def test_a_directory_holds_all_that_a_program_needs_for_its_owner_alone(
     assert known.contexts[known.current].token == fake_mic_people.ISSUED.token
     again = driven.run("admin", "token", "create", "ci", "--certificate", str(folder))
     assert again.exit != 0
-    assert "exists already" in again.talk
+    assert "already exists" in again.talk
 
 
 def test_a_certificate_is_renewed_with_the_same_key_and_the_programs_own_token(

@@ -42,7 +42,7 @@ def test_pages_follow_one_another_and_a_terminal_gets_no_controls(driven: termin
     ]
     done = driven.run("logs", "web1", colour=True)
     assert done.out == "2023-11-14 22:13:20.000Z  one\n2023-11-14 22:13:20.000Z  two\ufffd\n"
-    assert done.talk == "web1: lines before these are not kept any more\n"
+    assert done.talk == "web1: earlier lines have been deleted from the log\n"
     first, second = (request for _, request in driven.system.asked)
     assert (first.tail, first.after, second.after) == (programs.LAST_LINES, "", "1.4")
     assert driven.run("logs", "web1", "-o", "plain").out == "tw\x1b[31mo\x1b[0m\x07\n"
@@ -65,8 +65,8 @@ def test_what_is_asked_follows_from_the_options(driven: terminal.Terminal) -> No
 @pytest.mark.parametrize(
     ("options", "told"),
     [
-        ("", "web1: no lines on n1\n  hint: a program in Python prints at once with "),
-        ("-f", "web1: no lines yet on n1\n  hint: a program in Python prints at once with "),
+        ("", "web1: no lines on n1\n  hint: a Python program buffers its output "),
+        ("-f", "web1: no lines yet on n1\n  hint: a Python program buffers its output "),
         ("--since 5m", "web1: no lines on n1\n"),
         ("-f --tail 0", ""),
     ],
@@ -87,7 +87,7 @@ def test_follow_waits_at_the_server_over_its_absence_and_a_move(driven: terminal
     ]  # fmt: skip
     done = driven.run("logs", "web1", "-f", "-o", "plain")
     assert (done.exit, done.out) == (130, "one\ntwo\nthree\n")
-    assert done.talk == "web1: n1 does not answer now; trying again\nweb1 is on n2 now\n"
+    assert done.talk == "web1: n1 does not answer now; retrying\nweb1 has moved to n2\n"
     assert [request.wait_s for _, request in driven.system.asked][:2] == [0.0, 6.0]
     assert sum(driven.clock.slept) >= 3.0
 
@@ -95,14 +95,14 @@ def test_follow_waits_at_the_server_over_its_absence_and_a_move(driven: terminal
 def test_a_restart_waits_for_each_role_and_then_takes_the_next(driven: terminal.Terminal) -> None:
     starting = described("web1", "progressing")
     driven.system.answers[Verb.ROLE] = [
-        described("web1", "healthy"), described("web2", "healthy"), starting, described("web1", "healthy"),
+        described("web1", "healthy"), described("web2", "healthy"), described("web1", "healthy"), starting, described("web1", "healthy"),
         described("web2", "healthy"),
     ]  # fmt: skip
     done = driven.run("restart", "web1", "web2", "web1")
     assert done.exit == 0, done
     assert [line.partition(":")[0] for line in done.out.splitlines()] == ["web1 on n1", "web2 on n1"]
     verbs = [verb for verb, _ in driven.system.asked]
-    assert verbs == [Verb.ROLE, Verb.ROLE, Verb.RESTART, Verb.ROLE, Verb.ROLE, Verb.RESTART, Verb.ROLE]
+    assert verbs == [*[Verb.ROLE] * 3, Verb.RESTART, *[Verb.ROLE] * 3, Verb.RESTART, Verb.ROLE]
 
 
 def test_a_role_that_does_not_come_back_is_the_last_one(driven: terminal.Terminal) -> None:
@@ -110,7 +110,7 @@ def test_a_role_that_does_not_come_back_is_the_last_one(driven: terminal.Termina
     driven.system.answers[Verb.ROLE] = [*healthy, described("web1", "failed", detail="exited with status 1")]
     done = driven.run("restart", "web1", "web2", "web3")
     assert done.exit == 5
-    assert "error: web1 on n1 did not come back: exited with status 1" in done.talk
+    assert "error: web1 on n1 failed after the restart: exited with status 1" in done.talk
     assert "hint: tiercast describe web1" in done.talk  # it answers for a program that has never run too
     assert done.talk.endswith("not restarted: web2, web3\n")
     assert [verb for verb, _ in driven.system.asked].count(Verb.RESTART) == 1
@@ -118,7 +118,8 @@ def test_a_role_that_does_not_come_back_is_the_last_one(driven: terminal.Termina
 
 def test_ctrl_c_lets_the_present_turn_end(driven: terminal.Terminal) -> None:
     driven.system.answers[Verb.ROLE] = [
-        described("web1", "healthy"), described("web2", "healthy"), KeyboardInterrupt(), described("web1", "healthy"),
+        described("web1", "healthy"), described("web2", "healthy"), described("web1", "healthy"),
+        KeyboardInterrupt(), described("web1", "healthy"),
     ]  # fmt: skip
     done = driven.run("restart", "web1", "web2")
     assert done.exit == 130
@@ -129,12 +130,13 @@ def test_ctrl_c_lets_the_present_turn_end(driven: terminal.Terminal) -> None:
 def test_a_pattern_and_a_site_choose_and_a_dry_run_tells_the_turns(driven: terminal.Terminal) -> None:
     done = driven.run("restart", "web*", "--dry-run", "--at-once", "1")
     assert done.out.splitlines() == [
-        "TURN  ROLE  SERVER  SITE   STATE",
-        "1     web1  n1      north  ready",
-        "2     web2  n2      north  failed",
+        "BATCH  ROLE  STATE   SERVER  SITE",
+        "1      web1  ready   n1      north",
+        "2      web2  failed  n2      north",
     ]
     assert driven.system.request(Verb.ROLES) == views.Roles(limit=1000)
-    assert [verb for verb, _ in driven.system.asked] == [Verb.ROLES]
+    assert [verb for verb, _ in driven.system.asked] == [Verb.ROLES, Verb.SERVERS]
+    driven.system.answers[Verb.ROLES] = msgspec.structs.replace(fake_mic.GOOD[Verb.ROLES], roles=())
     assert driven.run("restart", "web1", "--site", "south").exit == 1
 
 
@@ -144,5 +146,5 @@ def test_nothing_is_restarted_where_one_of_them_cannot_be(driven: terminal.Termi
         described("web2", "stopped", enabled=False),
     ]
     done = driven.run("restart", "web1", "web2")
-    assert (done.exit, done.talk.splitlines()[0]) == (4, "error: web2 is disabled: nothing of it runs")
+    assert (done.exit, done.talk.splitlines()[0]) == (4, "error: web2 is disabled, so it cannot be restarted")
     assert Verb.RESTART not in [verb for verb, _ in driven.system.asked]

@@ -47,7 +47,7 @@ def test_an_address_without_a_ca_says_where_to_get_one(driven: terminal.Terminal
     done = driven.run("login", "ada", "--server", "https://x:1", "--password-stdin", stdin=b"a password\n")
     assert done.exit == 64
     assert done.talk.startswith(
-        "error: the CA of https://x:1 is not known here\n  hint: name its file: TIERCAST_CA="
+        "error: no CA certificate is configured for https://x:1\n  hint: set TIERCAST_CA="
     )
 
 
@@ -74,7 +74,7 @@ def test_where_no_system_is_known_it_is_said_what_to_do(tmp_path: pathlib.Path) 
     driven.environment["HOME"] = str(tmp_path / "elsewhere")
     done = driven.run("status")
     assert done.exit == 64
-    assert "no system is known here" in done.talk
+    assert "no system is configured" in done.talk
     assert "server init" in done.talk
 
 
@@ -84,7 +84,7 @@ def test_the_context_file_is_for_its_owner_alone(tmp_path: pathlib.Path) -> None
     assert stat.S_IMODE(place.stat().st_mode) == 0o600
     assert stat.S_IMODE(place.parent.stat().st_mode) == 0o700
     place.chmod(0o644)
-    with pytest.raises(errors.UsageError, match="can be read by others"):
+    with pytest.raises(errors.UsageError, match="readable by other users"):
         contexts.read(place)
 
 
@@ -153,7 +153,10 @@ def test_what_comes_from_elsewhere_cannot_take_over_a_terminal(driven: terminal.
 
 def test_a_context_is_told_at_which_servers_its_system_is_asked(driven: terminal.Terminal) -> None:
     done = driven.run("context", "servers", "https://10.1.0.11:8443", "https://10.2.0.11:8443")
-    assert (done.exit, done.talk) == (0, "demo is asked at https://10.1.0.11:8443, https://10.2.0.11:8443\n")
+    assert (done.exit, done.talk) == (
+        0,
+        "context demo now connects to https://10.1.0.11:8443, https://10.2.0.11:8443\n",
+    )
     driven.run("whoami")
     assert driven.connected[-1].servers == ("https://10.1.0.11:8443", "https://10.2.0.11:8443")
     assert driven.connected[-1].token == "secret-token"

@@ -141,7 +141,7 @@ def test_a_file_that_is_not_utf8_is_shown_where(folder: pathlib.Path) -> None:
         (("apply", "42", "--yes", "--timeout", "soon"), "not a duration"),
         (("apply", "42", "--yes", "--if-revision", "0"), "0 is not in the range"),
         (("status", "-o", "xml"), "'xml' is not one of"),
-        (("rollback", "--to", "x", "--yes"), "must be a whole number (got 'x')"),
+        (("rollback", "--to", "x", "--yes"), "'x' is not a whole number"),
     ],
 )
 def test_words_that_are_off_are_a_matter_of_usage(
@@ -305,3 +305,27 @@ def test_a_list_is_read_page_by_page_and_printed_as_one(driven: terminal.Termina
     done = driven.run("servers", "-o", "json")
     assert [one["server"] for one in done.json()] == [one.server for one in whole.servers]
     assert [asked.after for _, asked in driven.system.asked] == ["", "north/n1"]
+
+
+@pytest.mark.parametrize("columns", [68, 80])
+def test_tables_fit_the_terminal_without_breaking_or_losing_words(driven, columns):
+    for command in (
+        "audit",
+        "servers -o wide",
+        "roles -o wide",
+        "history -o wide",
+        "admin token list -o wide",
+        "token list",
+    ):
+        driven.environment.pop("COLUMNS", None)
+        piped = driven.run(*command.split()).out.splitlines()
+        driven.environment["COLUMNS"] = str(columns)
+        fitted = driven.run(*command.split()).out
+        assert max(map(len, fitted.splitlines())) <= columns, fitted
+        words = {word.rstrip(";") for word in fitted.split()}
+        assert {word.rstrip(";") for line in piped[1:] for word in line.split()} - {"-"} <= words, fitted
+
+
+@pytest.mark.parametrize("noun", ["servers", "roles", "nodes", "sites", "events"])
+def test_list_after_a_list_command_is_not_taken_for_a_name(driven, noun):
+    assert f"did you mean `tiercast {noun}`?" in driven.run(noun, "list").talk

@@ -65,7 +65,7 @@ def test_a_command_that_writes_for_ever_is_not_waited_for(
 ) -> None:
     place = private(tmp_path / "contexts.yaml", "")
     monkeypatch.setattr(contexts, "WAIT_S", 0.02)
-    with contexts._held(place), pytest.raises(errors.InUseError, match="another command"):
+    with contexts._file_lock(place), pytest.raises(errors.InUseError, match="another command"):
         contexts.write(place, contexts.Contexts())
 
 
@@ -109,7 +109,7 @@ def test_what_was_written_by_hand_keeps_its_comments(tmp_path: pathlib.Path) -> 
 def test_what_cannot_be_changed_in_place_is_left_alone(tmp_path: pathlib.Path) -> None:
     text = "current: a\ncontexts:\n  a: &same {server: 'https://a:1'}\n  b: *same\n"
     place = private(tmp_path / "contexts.yaml", text)
-    with pytest.raises(errors.UsageError, match="written by hand and cannot be changed"):
+    with pytest.raises(errors.UsageError, match="written by hand and cannot be updated"):
         contexts.write_context(place, "a", "https://c:1", b"PEM", "t")
     assert place.read_text() == text
 

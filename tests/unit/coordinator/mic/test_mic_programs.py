@@ -7,11 +7,14 @@ import pytest
 
 from coordinator import errors, names
 from coordinator.apitypes import base, programs
-from coordinator.mic import service
+from coordinator.domains import accounts
+from coordinator.mic import dispatch, service
 from coordinator.mic.programs import logs
+from coordinator.mic.request import context, program_output
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import messages, orders
 from coordinator.trust import signing
+from nodeagent.roles.programs import captured
 from tests.support import builders, mic_world
 
 pytestmark = pytest.mark.anyio
@@ -64,7 +67,11 @@ async def test_a_role_is_described_by_its_server_with_its_last_exits_first() -> 
     assert (code, found["state"]["health"], found["exits"]) == ("", "healthy", [])
     tree.leave(next(one for one in tree.links if one != mic_world.FIRST))
     code, found = await world.ask(served, Verb.ROLE, programs.DescribeRole("web1"))
-    assert (code, found["state"], found["reason"]) == ("", None, "n1 could not be asked: unreachable")
+    assert (code, found["state"], found["reason"]) == (
+        "",
+        None,
+        "n1 is offline or did not respond (unreachable)",
+    )
 
 
 async def test_a_log_is_asked_of_the_server_that_has_it_with_all_that_was_wanted() -> None:
@@ -98,18 +105,18 @@ async def test_only_so_many_wait_at_their_servers_and_the_others_are_answered_at
     [
         (Verb.LOG, {"role": "web11"}, None, "not_found", "did you mean 'web1'?"),
         (Verb.LOG, {"role": "web1", "on": "n11"}, None, "not_found", "did you mean 'n1'?"),
-        (Verb.LOG, {"role": "web1"}, "not_allowed", "refused", "n1 runs Tiercast 0.1.0, which cannot show logs"),
-        (Verb.LOG, {"role": "web1"}, "unreachable", "unreachable", "n1 does not answer now"),
-        (Verb.LOG, {"role": "web1"}, requests.NO_LOG, "not_found", "web1 has never run on n1"),
-        (Verb.LOG, {"role": "web1"}, requests.NO_RUN, "not_found", "there is no run before"),
-        (Verb.LOG, {"role": "web1"}, requests.BAD_CURSOR, "usage", "none of our cursors"),
-        (Verb.LOG, {"role": "web1"}, "strange", "protocol", "n1 answered strange"),
+        (Verb.LOG, {"role": "web1"}, "not_allowed", "refused", "n1 runs Tiercast 0.1.0, which cannot send logs"),
+        (Verb.LOG, {"role": "web1"}, "unreachable", "unreachable", "n1 is offline"),
+        (Verb.LOG, {"role": "web1"}, requests.NO_LOG, "not_found", "web1 has no log on n1"),
+        (Verb.LOG, {"role": "web1"}, requests.NO_RUN, "not_found", "has no previous run"),
+        (Verb.LOG, {"role": "web1"}, requests.BAD_CURSOR, "usage", "not a valid cursor"),
+        (Verb.LOG, {"role": "web1"}, "strange", "protocol", "unexpected error strange"),
         (Verb.ROLE, {"role": "wbe1"}, None, "not_found", "did you mean 'web1'?"),
         (Verb.RESTART, {"role": "web11"}, None, "not_found", "did you mean 'web1'?"),
         (Verb.RESTART, {"role": "web1"}, "not_allowed", "refused", "n1 runs Tiercast 0.1.0, which cannot restart"),
-        (Verb.RESTART, {"role": "web1"}, requests.NO_NODE, "refused", "being started on n1 already"),
-        (Verb.RESTART, {"role": "web1"}, "lost", "unknown_outcome", "did not say whether web1 restarts"),
-        (Verb.RESTART, {"role": "web1"}, "conflict", "conflict", "n1 has just begun anew"),
+        (Verb.RESTART, {"role": "web1"}, requests.NO_NODE, "refused", "already being started on n1"),
+        (Verb.RESTART, {"role": "web1"}, "lost", "unknown_outcome", "did not confirm the restart of web1"),
+        (Verb.RESTART, {"role": "web1"}, "conflict", "conflict", "n1 has just restarted"),
     ],
 )  # fmt: skip
 async def test_what_cannot_be_answered_is_told_with_its_cause(
@@ -156,7 +163,38 @@ async def test_a_disabled_role_is_named_so() -> None:
     code, answer = await world.apply(served, msgspec.structs.replace(document, roles=roles))
     assert code == "", answer
     code, problem = await world.ask(served, Verb.RESTART, programs.Restart("web1"))
-    assert (code, problem["detail"]) == ("refused", "web1 is disabled: nothing of it runs")
+    assert (code, problem["detail"]) == ("refused", "web1 is disabled, so it cannot be restarted")
     tree.answers[requests.LOG] = (requests.NO_LOG, b"")
     code, problem = await world.ask(served, Verb.LOG, programs.ReadLog(role="web1"))
     assert (code, problem["detail"]) == ("not_found", "web1 is disabled and has never run on n1")
+
+
+async def test_following_a_deleted_log_waits_for_the_next_output() -> None:
+    world, served, tree = await placed()
+    tree.answers[requests.LOG] = (requests.NO_LOG, b"")
+    code, page = await world.ask(served, Verb.LOG, programs.ReadLog(role="web1", follow=True, after="1.8"))
+    assert (code, page["lines"], page["next"]) == ("", [], "1.8")
+    assert (await world.ask(served, Verb.LOG, programs.ReadLog(role="web1")))[0] == "not_found"
+
+
+@pytest.mark.parametrize(("rank", "visible"), [(accounts.Rank.VIEWER, False), (accounts.Rank.OPERATOR, True)])
+async def test_program_output_needs_the_permission_to_read_logs(rank, visible) -> None:
+    _, served, tree = await placed()
+    crashed = msgspec.structs.replace(ROLE, detail="exited with status 1; its log ends with: fatal")
+    tree.answers["status"] = (
+        "",
+        msgspec.json.encode({"nodes": [base.NodeView("n", "running", 7, 0, (crashed,))]}),
+    )
+    person = msgspec.structs.replace(accounts.NOBODY, name="vic", rank=rank, domain=served.ctx.master_domain)
+    caller = context.Caller("vic", "", "", "", person)
+    for verb, body in ((Verb.ROLE, b'{"role": "web1"}'), (Verb.DESCRIBE, b'{"server": "n1"}')):
+        response = msgspec.json.encode(await dispatch.VERBS[verb](served.ctx, caller, body))
+        assert (b"fatal" in response, b"exited with status 1" in response) == (visible, True)
+
+
+@pytest.mark.parametrize("status", [1, -9, None])
+def test_the_output_of_a_failed_probe_is_recognised(status) -> None:
+    with_output, without = (
+        captured.Outcome(status, text).describe("probe", 0.5) for text in ("card 4111", "")
+    )
+    assert program_output.without_output(with_output, "detail") == without

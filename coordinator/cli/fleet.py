@@ -1,0 +1,210 @@
+"""Selectors and offline handling for the commands that address several servers.
+
+A command adds `@fleet.selectors`, finds its roles with `fleet.targets`, records the servers that it cannot reach in an
+`Offline`, acts on the others, and returns `Offline.finish()` as its exit code.
+"""
+
+import fnmatch
+import functools
+import urllib.parse
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+import click
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import base, programs, views
+from coordinator.cli import completion, exits, session
+from coordinator.cli.http import api_client
+from coordinator.config import findings, model, selection
+from coordinator.host import durations
+from coordinator.support import wording
+
+PAGE = 1_000
+SERVERS_LISTED = 100  # offline servers that get their own line
+_OPTIONS = (
+    click.option("--site", multiple=True, metavar="SITE", shell_complete=completion.sites,
+                 help="Select a site by name or pattern. Can be repeated."),
+    click.option("--on", multiple=True, metavar="SERVER", shell_complete=completion.servers,
+                 help="Select a server by name or pattern. Can be repeated."),
+    click.option("--label", multiple=True, metavar="KEY=VALUE",
+                 help="Select servers by their own or their site's label. KEY!=VALUE and KEY also work. Can be repeated."),
+    click.option("--like", multiple=True, metavar="TEMPLATE",
+                 help="Select the roles that are based on this template or, if there is none, whose name matches."),
+)  # fmt: skip
+
+
+class Target(msgspec.Struct, frozen=True):
+    """A role that a command acts on."""
+
+    role: str
+    server: str
+    site: str
+    state: str
+
+
+def selectors(command: Callable[..., int]) -> Callable[..., int]:
+    """Add `--site`, `--on`, `--label` and `--like` to a command, and pass them to it as `selector`."""
+
+    @functools.wraps(command)
+    def with_selector(**options: Any) -> int:  # noqa: ANN401 click's options
+        values = (",".join(options.pop(name)) for name in ("site", "on", "label", "like"))
+        return command(selector=selection.Selector(*values), **options)
+
+    return functools.reduce(lambda decorated, option: option(decorated), reversed(_OPTIONS), with_selector)
+
+
+def pages(
+    client: api_client.Client, kind: str, selector: selection.Selector, extra: Mapping[str, str] | None = None
+) -> dict[str, Any]:
+    """Fetch all pages of the list of `servers`, `nodes` or `roles`, and return them merged into one response."""
+    query = {**msgspec.structs.asdict(selector), **(extra or {}), "limit": str(PAGE)}
+    entries: list[Any] = []
+    while True:
+        encoded = urllib.parse.urlencode({key: value for key, value in query.items() if value})
+        page = client.call(api_client.Ask(path=f"{api_client.CFG}/{kind}?{encoded}")).as_(dict[str, Any])
+        entries += page[kind]
+        query["after"] = str(page.pop("next", ""))
+        if not query["after"]:
+            return {**page, kind: entries}
+
+
+def servers(client: api_client.Client, selector: selection.Selector) -> tuple[base.ServerView, ...]:
+    """Return the servers that a selector matches."""
+    return msgspec.convert(pages(client, "servers", selector)["servers"], tuple[base.ServerView, ...])
+
+
+def describe_role(client: api_client.Client, role: str) -> programs.RoleDescribed:
+    """Return a role's current state. The coordinator requests it from the role's server."""
+    return client.call(api_client.Ask(path=role_path(role), patient=False)).as_(programs.RoleDescribed)
+
+
+def role_path(role: str) -> str:
+    """Return the API path of a role."""
+    return f"{api_client.CFG}/roles/{urllib.parse.quote(role, safe='')}"
+
+
+def is_pattern(word: str) -> bool:
+    """Return whether an argument is a shell pattern rather than a name."""
+    return bool(set(word) & set("*?["))
+
+
+def targets(client: api_client.Client, words: Sequence[str], selector: selection.Selector) -> list[Target]:
+    """Return the selected roles that the words name or match, in the order of the words and then by site and server.
+
+    A pattern never matches Tiercast's own roles. Raises `NotFoundError` with a suggestion if nothing matches.
+    """
+    rows = _roles(client, selector)
+    matched: dict[str, Target] = {}
+    for word in words:
+        for row in rows:
+            if not fnmatch.fnmatchcase(row.role, word) or (is_pattern(word) and row.type in model.CORE_TYPES):
+                continue
+            target = Target(row.role, row.server, row.site, row.state)
+            # A role with `standby_on` has a row for each instance. Prefer the one that the API addresses by default.
+            if (
+                matched.setdefault(row.role, target) != target
+                and describe_role(client, row.role).server == row.server
+            ):
+                matched[row.role] = target
+    if not matched:
+        raise nothing_selected(client, selector, words)
+    return list(matched.values())
+
+
+def nothing_selected(
+    client: api_client.Client, selector: selection.Selector, words: Sequence[str] = ()
+) -> errors.NotFoundError:
+    """Return the error for an empty selection, which names the mistyped site, server or role if there is one."""
+    if unknown := next(unknown_names(client, selector), None):
+        return unknown
+    if not words:
+        return errors.NotFoundError(
+            "no server matches all the selectors", hint="try them one at a time with `tiercast servers`"
+        )
+    known = [row.role for row in _roles(client, selector) if row.type not in model.CORE_TYPES]
+    scope = "" if selector == selection.Selector() else " on the selected servers"
+    otherwise = (
+        f"the roles{scope} are {wording.listing(known)}" if known else "`tiercast roles` lists all roles"
+    )
+    return errors.NotFoundError(
+        f"no role{scope} matches {wording.listing(map(repr, words))}",
+        hint=findings.near(words[0].strip("*?"), known, otherwise),
+    )
+
+
+def unknown_names(client: api_client.Client, selector: selection.Selector) -> Iterator[errors.NotFoundError]:
+    """Yield an error with a suggestion for each value of `--site` and `--on` that matches nothing."""
+    if not selector.site and not selector.server:
+        return
+    everything = servers(client, selection.Selector())
+    for kind, patterns, known in (
+        ("site", selector.site, {server.site for server in everything}),
+        ("server", selector.server, {server.server for server in everything}),
+    ):
+        for pattern in filter(None, patterns.split(",")):
+            if not any(selection.matches(name, pattern) for name in known):
+                hint = findings.near(pattern, sorted(known), f"`tiercast {kind}s` lists the {kind}s")
+                yield errors.NotFoundError(f"there is no {kind} {pattern}", hint=hint)
+
+
+def _roles(client: api_client.Client, selector: selection.Selector) -> tuple[views.RoleRow, ...]:
+    return msgspec.convert(pages(client, "roles", selector)["roles"], tuple[views.RoleRow, ...])
+
+
+def server_is_unreachable(error: errors.TiercastError) -> bool:
+    """Return whether the coordinator responded, but could not reach the server that the request was about."""
+    return isinstance(error, api_client.ProblemError) and error.problem.code == errors.UnreachableError.code
+
+
+class Offline:
+    """The roles that a command skipped because their servers are offline."""
+
+    def __init__(self) -> None:
+        self._roles: dict[str, list[str]] = {}
+        self._states: dict[str, str] = {}
+
+    def reachable(
+        self, client: api_client.Client, wanted: Sequence[Target], selector: selection.Selector
+    ) -> list[Target]:
+        """Return the targets whose servers are connected, and record the others."""
+        # Coordinators of older releases accept only `site` for the list of servers.
+        for server in servers(client, selection.Selector(site=selector.site)):
+            if not server.linked:
+                self._states[server.server] = _offline_state(server)
+        for target in wanted:
+            if target.server in self._states:
+                self.add(target)
+        return [target for target in wanted if target.server not in self._states]
+
+    def add(self, target: Target) -> None:
+        """Record that the server of a role could not be reached."""
+        self._roles.setdefault(target.server, []).append(target.role)
+
+    def report(self, console: session.Session) -> None:
+        """List the offline servers and their skipped roles on stderr."""
+        if not self._roles:
+            return
+        console.message(f"skipped {wording.count(len(self._roles), 'offline server')}:")
+        lines = (
+            f"  {server} ({self._states.get(server, 'not responding')}): {wording.listing(roles)}"
+            for server, roles in self._roles.items()
+        )
+        console.message(wording.listing(lines, SERVERS_LISTED, separator="\n"))
+
+    def finish(self, console: session.Session, total: int) -> exits.Exit:
+        """Report the skipped roles, and return the exit code of a command that succeeded on all the others."""
+        self.report(console)
+        skipped = sum(map(len, self._roles.values()))
+        if not skipped:
+            return exits.Exit.OK
+        return exits.Exit.ABSENT if skipped < total else exits.Exit.NO_COORDINATOR
+
+
+def _offline_state(server: base.ServerView) -> str:
+    if server.sync == "maintenance":
+        return "in maintenance"
+    if not server.revision:
+        return "never connected"
+    return "offline" if server.since_s is None else f"offline for {durations.written(server.since_s)}"

@@ -1,0 +1,130 @@
+"""Every command that addresses several servers tolerates an offline server and takes the same selectors.
+
+The commands run against the real coordinator handlers, with one connected and one offline server.
+"""
+
+import anyio.from_thread
+import msgspec
+import pytest
+
+from coordinator.apitypes import base
+from coordinator.cli.http import api_client
+from coordinator.config import model
+from coordinator.propagation.parent import requests
+from tests.support import builders, mic_world, terminal
+
+replace = msgspec.structs.replace
+
+
+class Fleet:
+    """The coordinator of two sites. `shop-c` runs on c1, and `shop-n` on n1, which has gone offline."""
+
+    place = "https://127.0.0.1:8443"
+
+    def __init__(self, portal):
+        self._portal = portal
+        self.restarted = []
+        portal.call(self._start)
+
+    async def _start(self):
+        self.world = mic_world.World()
+        self.served, self.tree = await self.world.open()
+        n1 = await self.world.enroll(self.served, "n1")
+        self.document = labelled_document()
+        code, answer = await self.world.apply(self.served, self.document)
+        assert code == "", answer
+        for server in (mic_world.FIRST, n1):
+            self.tree.connect(server)
+            self.tree.ack(server)
+        self.tree.leave(n1)
+        role = base.RoleView("shop-c", "process", "healthy", "ready", "r2", "", "")
+        self.tree.answers = {
+            "status": ("", msgspec.json.encode({"nodes": [base.NodeView("shop", "running", 7, 0, (role,))]})),
+            requests.LOG: ("", b'{"lines": [{"at": 1.0, "text": "shop is open"}], "next": "1.1"}'),
+            requests.RESTART: ("", b""),
+        }
+
+    def apply(self, document):
+        code, answer = self._portal.call(self.world.apply, self.served, document)
+        assert code == "", answer
+
+    def call(self, ask):
+        route, request = terminal.understood(ask)
+        code, answer = self._portal.call(self.world.ask, self.served, route.verb, request)
+        if route.verb is base.Verb.RESTART and not code:
+            self.restarted.append(request.role)
+        return api_client.answered(400 if code else 200, msgspec.json.encode(answer))
+
+
+def labelled_document():
+    document = msgspec.to_builtins(builders.document())
+    document.setdefault("templates", {})["shop"] = {"type": "process", "params": {"command": ["shop"]}}
+    for role, site, server in (("shop-c", "central", "c1"), ("shop-n", "north", "n1")):
+        document["roles"][role] = {"like": "shop"}
+        document["structure"][site][server] = [*document["structure"][site][server], role]
+        document["sites"][site]["labels"] = {"region": site, "kind": "shop"}
+    document["servers"]["c1"]["labels"] = {"region": "west"}
+    return msgspec.convert(document, model.Document)
+
+
+@pytest.fixture
+def driven(tmp_path):
+    with anyio.from_thread.start_blocking_portal() as portal:
+        driven = terminal.Terminal(tmp_path)
+        driven.system = Fleet(portal)
+        yield driven
+
+
+@pytest.mark.parametrize(
+    ("command", "code", "reachable", "offline"),
+    [
+        ("restart shop*", 7, "shop-c on c1: ready", "): shop-n"),
+        ("restart shop-n shop-c", 7, "shop-c on c1: ready", "): shop-n"),
+        ("restart --like shop --at-once 2", 7, "shop-c on c1: ready", "): shop-n"),
+        ("restart shop* --dry-run", 0, "shop-c", "n1 (offline for"),
+        ("restart shop* --site north", 8, "", "): shop-n"),
+        ("logs shop*", 7, "shop is open", "n1 (offline for"),
+        ("logs shop-n shop-c", 7, "shop is open", "n1 (not responding): shop-n"),
+        ("logs shop-n", 8, "", "n1 (not responding): shop-n"),
+        ("maintenance --like shop --until 1h", 0, "c1", "n1"),
+        ("servers --like shop", 0, "c1", "n1"),
+        ("nodes --like shop", 0, "c1", "n1"),
+        ("roles --like shop", 0, "shop-c", "shop-n"),
+        ("sites", 0, "central", "north"),
+        ("status -o wide", 0, "c1", "n1"),
+    ],
+)
+def test_a_command_acts_on_reachable_servers_and_lists_the_others(driven, command, code, reachable, offline):
+    done = driven.run(*command.split())
+    assert done.exit == code, done
+    assert reachable in done.out + done.talk
+    assert offline in done.out + done.talk
+    assert driven.system.restarted == (["shop-c"] if reachable.endswith("ready") else [])
+
+
+def test_selectors_narrow_each_other_and_repeated_values_widen(driven):
+    for selector, roles in {
+        "--label region=west": ["shop-c"],
+        "--label region=north": ["shop-n"],
+        "--label region!=west --label kind": ["shop-n"],
+        "--label kind=shop --site c*": ["shop-c"],
+        "--on c1 --on n1": ["shop-c", "shop-n"],
+        "--on c1 --site north": [],
+    }.items():
+        listed = driven.run("roles", "--like", "shop", "-o", "json", *selector.split()).json()
+        assert ([row["role"] for row in listed["roles"]], listed["total"]) == (roles, len(roles)), selector
+    assert driven.run("roles", "--like", "shop-c*", "-o", "name").out == "shop-c\n"
+
+
+def test_a_selector_that_matches_nothing_suggests_a_close_name(driven):
+    for selector, meant in {
+        "--site nrth": "north",
+        "--on c11": "c1",
+        "--label regoin=west": "region",
+        "--label region!=wset": "west",
+        "--like shpo": "shop",
+    }.items():
+        for command in ("restart", "logs", "maintenance --until 1h"):
+            done = driven.run(*command.split(), *selector.split())
+            assert (done.exit, f"did you mean {meant!r}?" in done.talk) == (1, True), (command, done)
+    assert driven.system.restarted == []
