@@ -1,13 +1,16 @@
-"""S08 for `{address:ROLE}` and `{port:ROLE}`: each names another role that has an address, or a port."""
+"""S08 for `{address:ROLE}` and `{port:ROLE}`: warns about each reference that has no value and therefore stays text.
+
+These are not errors, because release 0.1.0 accepted any text in braces and its revisions must remain valid.
+"""
 
 from coordinator.config import expansion, findings, references
 from coordinator.config.rules import rule_input
 
-_OWN_BRACES = "a file with braces of its own takes `placeholders: false`"
+_OWN_BRACES = "if the braces belong to the file, set `placeholders: false`"
 
 
 def resolve(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S08: every reference to a role resolves."""
+    """S08: warn about every reference to a role that does not resolve."""
     if not references.in_body(judged.body) or judged.doubt.names_of("roles"):
         return
     for placed in rule_input.enabled(judged):
@@ -26,27 +29,23 @@ def _unresolved(
     reference: str,
     collector: findings.Findings,
 ) -> None:
-    path, name = rule_input.written_at(judged, placed, "params", below), references.role_of(reference)
+    name = references.role_of(reference)
     meant = judged.expanded.roles.get(name)
     if meant is None:
-        if not references.is_text(reference):
-            hint = collector.near(name, judged.expanded.roles, _OWN_BRACES if below[0] == "files" else "")
-            collector.error("S08", path, f"no role is called {name!r}, which {{{reference}}} names", hint)
+        if references.is_text(reference):
+            return
+        cause = f"there is no role {name!r}"
+        hint = collector.near(name, judged.expanded.roles, _OWN_BRACES if below[0] == "files" else "")
     elif name == placed.name:
-        kind = reference.partition(":")[0]
-        hint = "write {address}" if kind == "address" else "write the number"
-        collector.error("S08", path, f"{{{reference}}} names the role itself", hint)
-    elif meant.server is None:
-        if not judged.doubt.misnamed:
-            message = f"{{{reference}}} has no value: the role {name} is on no server"
-            collector.error("S08", path, message, "place it in `structure`")
-    elif meant.address:  # otherwise S07 or S05 names the cause
-        probe = meant.type == references.PROCESS
-        hint = (
-            f"give {name} a probe with its port: `ready: {{tcp: 6379}}`"
-            if probe
-            else f"write `port` in the params of {name}"
-        )
-        collector.error(
-            "S08", path, f"{{{reference}}} has no value: the document names no port of {name}", hint
-        )
+        cause = "it refers to the role itself"
+        hint = "write {address}" if reference.startswith("address:") else "write the number"
+    elif meant.server is None and not judged.doubt.misnamed:
+        cause, hint = f"the role {name} is not placed on a server", "place it in `structure`"
+    elif meant.address:
+        cause, hint = f"the document defines no port for {name}", f"set `port` in the params of {name}"
+        if meant.type == references.PROCESS:
+            hint = f"give {name} a probe with its port: `ready: {{tcp: 6379}}`"
+    else:
+        return  # S07 or S05 reports the cause
+    path = rule_input.written_at(judged, placed, "params", below)
+    collector.warn("S08", path, f"{{{reference}}} stays as text, because {cause}", hint)

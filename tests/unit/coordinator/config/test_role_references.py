@@ -124,26 +124,36 @@ def test_a_changed_address_in_files_alone_is_a_reload() -> None:
     [
         (
             "{address:redis2}",
-            "no role is called 'redis2', which {address:redis2} names",
+            "{address:redis2} stays as text, because there is no role 'redis2'",
             "did you mean 'redis1'?",
         ),
-        ("{address:app1}", "{address:app1} names the role itself", "write {address}"),
+        (
+            "{address:app1}",
+            "{address:app1} stays as text, because it refers to the role itself",
+            "write {address}",
+        ),
         (
             "{port:dc1}",
-            "{port:dc1} has no value: the document names no port of dc1",
-            "write `port` in the params of dc1",
+            "{port:dc1} stays as text, because the document defines no port for dc1",
+            "set `port` in the params of dc1",
         ),
-        ("{port:lone}", "{port:lone} has no value: the role lone is on no server", "place it in `structure`"),
+        (
+            "{port:lone}",
+            "{port:lone} stays as text, because the role lone is not placed on a server",
+            "place it in `structure`",
+        ),
     ],
 )
-def test_a_reference_without_a_value_is_refused_where_it_stands(
+def test_a_reference_without_a_value_stays_text_with_a_warning_at_its_place(
     reference: str, message: str, hint: str
 ) -> None:
     plain = builders.written(document(environment={"A": "b", "REDIS": f"at {reference}"}))
     plain["roles"]["lone"] = {"type": "greeter", "params": {"port": 9000}}
     text = yaml.safe_dump(plain)
     checked = reading.check([reading.Source("a.yaml", text.encode())], role_types.load())
-    (fault,) = (one for one in checked.findings if one.severity == "error")
+    assert checked.valid
+    assert params_on(checked.document, N2, "app1")["environment"]["REDIS"] == f"at {reference}"
+    (fault,) = (one for one in checked.findings if one.rule == "S08")
     assert (fault.rule, fault.message, fault.hint) == ("S08", message, hint)
     assert fault.path == ("roles", "app1", "params", "environment", "REDIS")
     assert text.split("\n")[fault.line - 1][fault.column - 1 :] == f"at {reference}"
