@@ -321,6 +321,8 @@ class StatusView(msgspec.Struct, frozen=True):
     """The revision that is let out in stages; 0: none."""
     next_revision: NextRevision | None = None
     """How that revision stands."""
+    compatibility: str = ""
+    """`0.1` while the compatibility mode is on."""
 
 
 class Describe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

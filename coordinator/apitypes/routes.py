@@ -14,6 +14,7 @@ import msgspec
 from coordinator import limits
 from coordinator.apitypes import (
     base,
+    compatibility,
     holds,
     kv,
     migration,
@@ -435,6 +436,10 @@ ROUTES = (
           holds.Thaw, holds.Holds, "holds.verbs:thaw",
           "End a freeze before its time.",
           mutates=True, body=Body.SMALL, codes=("not_found",)),
+    Route(_V.COMPATIBILITY, "POST", CFG + "/compatibility", _ADMINISTRATOR,
+          compatibility.SetCompatibility, compatibility.CompatibilitySet, "compatibility_mode:switch",
+          "Turn the compatibility mode for release 0.1.0 off or on.",
+          mutates=True, body=Body.SMALL, codes=("refused",)),
     Route(_V.MIGRATION, "GET", CFG + "/migration", _VIEWER,
           migration.Look, migration.MigrationView, "migration.requests:look",
           "The change in several steps that is under way, or the last one; waits until its index is above the given one.",

@@ -26,6 +26,7 @@ class Verb(enum.StrEnum):
     END_MAINTENANCE = "cfg.end-maintenance"
     FREEZE = "cfg.freeze"
     THAW = "cfg.thaw"
+    COMPATIBILITY = "cfg.compatibility"
     STATUS = "cfg.status"
     DESCRIBE = "cfg.describe"
     ROLE = "cfg.role"

@@ -107,6 +107,9 @@ COMMANDS: dict[str, Listed] = {
     ),
     "rollback": Listed("undo", f"{_COMMANDS}.configuration.apply:rollback", "Go back to an old revision"),
     "audit": Listed("look", f"{_COMMANDS}.audit:audit", "Show changes and refused requests"),
+    "compat": Listed(
+        "server", f"{_COMMANDS}.compat:compat", "Turn the compatibility mode for 0.1.0 off or on"
+    ),
     "login": Listed("people", f"{_COMMANDS}.login:login", "Log in and store the token in the context"),
     "logout": Listed("people", f"{_COMMANDS}.login:logout", "Revoke the token of this context"),
     "whoami": Listed("people", f"{_COMMANDS}.context:whoami", "Show the account of this token"),

@@ -6,11 +6,15 @@ the server's directory. Worker processes read that file, and the web role passes
 """
 
 import pathlib
-from collections.abc import Mapping
-from typing import Final
+import re
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final
 
 from coordinator import errors
 from coordinator.host import settings
+
+if TYPE_CHECKING:
+    from coordinator.config import expansion
 
 MODE: Final = "0.1"
 """The value of the variable, the header and the fields while the mode is on."""
@@ -18,6 +22,9 @@ VARIABLE: Final = "TIERCAST_COMPAT"
 HEADER: Final = "Tiercast-Compat"
 MARKER: Final = "compat-0.1"
 """This file exists in the directory of a server while the mode is on there."""
+_PLACEHOLDERS = ("files", "server", "address", "role", "site")
+_BRACED = rf"\{{(?:{'|'.join(_PLACEHOLDERS)})\}}"
+_DIFFERING = re.compile(rf"(?<![{{$%])\{{state\}}|[$%]{_BRACED}|\{{{_BRACED}\}}")
 
 
 def requested(environment: Mapping[str, str]) -> bool:
@@ -48,3 +55,30 @@ def update_server(layout: settings.Layout, *, explicit: bool, published: bool | 
     else:
         (layout.root / MARKER).unlink(missing_ok=True)
     return explicit or published
+
+
+def fill(text: str, values: Mapping[str, str]) -> str:
+    """Replace placeholders as 0.1.0 did: five names, also inside other braces or after `$` and `%`."""
+    for name in _PLACEHOLDERS:
+        text = text.replace(f"{{{name}}}", values[name])
+    return text
+
+
+def sharing(node: Sequence["expansion.PlacedRole"]) -> list["expansion.PlacedRole"]:
+    """Return the programs of a worker process that share its folder as their working directory in this mode."""
+    programs = [role for role in node if role.type == "process" and not role.params.get("user")]
+    return programs if len(programs) > 1 else []
+
+
+def differing_placeholders(role: "expansion.PlacedRole") -> list[str]:
+    """Return the texts in a role's parameters that mean something else in this mode, such as `{state}`."""
+    from coordinator.config import references  # noqa: PLC0415 every command imports this module, and few need that one
+
+    texts = references.texts(role.params) if role.type == references.PROCESS else ()
+    found = {match[0] for _path, text in texts for match in _DIFFERING.finditer(text)}
+    return sorted(found.union(f"{{{reference}}}" for reference in role.references))
+
+
+def affected(node: Sequence["expansion.PlacedRole"]) -> Sequence["expansion.PlacedRole"]:
+    """Return the roles of a worker process if it must restart when the mode changes, or else none."""
+    return node if sharing(node) or any(map(differing_placeholders, node)) else ()

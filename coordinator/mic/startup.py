@@ -9,7 +9,7 @@ import msgspec
 from coordinator import errors
 from coordinator.config import expansion, model
 from coordinator.host import logs
-from coordinator.mic import service
+from coordinator.mic import compatibility_mode, service
 from coordinator.mic.migration import older_changes
 from coordinator.mic.people import login_attempts
 from coordinator.mic.request import context
@@ -63,6 +63,7 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Memor
     ctx = context.RequestContext(means, store, held, past, "")
     ctx.mark = memory.mark
     _check_key(ctx)
+    await compatibility_mode.settle(ctx)
     await login_attempts.recall(ctx)
     ctx.migration = await migrations.load(store)
     await older_changes.take(ctx, held)

@@ -6,7 +6,7 @@ node stores no configuration on disk, because its server's ledger is on the same
 only from a body that MIC signed and this node's server has accepted.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import msgspec
 
@@ -60,8 +60,12 @@ Output = hop.Dial | hop.Send | hop.Authenticated | hop.Close | hop.Note | Config
 class Follower:
     """Follows the ServerShell of this server."""
 
-    def __init__(self, identity: NodeIdentity) -> None:
-        """Raises `errors.SignatureError` if the trust does not verify itself."""
+    def __init__(self, identity: NodeIdentity, compatible: Callable[[], bool] = lambda: False) -> None:
+        """`compatible` returns whether the server is in the compatibility mode, in which references to roles stay text.
+
+        Raises `errors.SignatureError` if the trust does not verify itself.
+        """
+        self._compatible = compatible
         self.identity = identity
         self._reader = authorization.Reader()
         keyring = signing.Keyring.trusting(identity.trust, identity.cluster)
@@ -175,7 +179,7 @@ class Follower:
         assert expanded is not None
         place = (expanded, self.identity.server, self.identity.node)
         self.refers = any(active_references.followed(expanded, placed) for placed in _placed(*place))
-        return Configure(view, wanted_roles(*place, self.active))
+        return Configure(view, wanted_roles(*place, self.active, literal=self._compatible()))
 
 
 def wanted_roles(
@@ -183,8 +187,13 @@ def wanted_roles(
     server: names.ServerName,
     node: names.NodeName,
     active: active_references.Active = active_references.NOT_KNOWN,
+    *,
+    literal: bool = False,
 ) -> tuple[events.WantedRole, ...]:
-    """The roles of a node, with the parameters with which they run."""
+    """Return the roles of a node with their effective parameters. With `literal`, references to roles stay text."""
+    roles = _placed(expanded, server, node)
+    if literal:
+        roles = tuple(msgspec.structs.replace(placed, references={}) for placed in roles)
     return tuple(
         events.WantedRole(
             name=placed.name,
@@ -194,7 +203,7 @@ def wanted_roles(
             site=placed.site or names.SiteName(""),
             address=placed.address,
         )
-        for placed in _placed(expanded, server, node)
+        for placed in roles
     )
 
 

@@ -1,18 +1,21 @@
-"""`tiercast server clean`: deletes the data that a program has left in `state/<role>/`, once its role does not run
-here any more.
+"""`tiercast server clean`: deletes the data that a program left in `state/<role>/` after its role was removed from this server.
 
-Law: data of programs is deleted only on request, for one named role at a time.
+Data is deleted only on request, for one named role at a time, and never while another role uses it.
 """
 
 import os
 import pathlib
+import re
 import shutil
+from collections.abc import Iterator
 
 import click
 import msgspec
 
 from coordinator import errors
 from coordinator.host import settings
+from coordinator.support import wording
+from nodeagent.supervision import shared_data
 
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
@@ -77,10 +80,36 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
         hint = "`tiercast server clean` lists what there is"
         raise errors.NotFoundError(f"no program has kept data here as {role[:64]!r}", hint=hint)
     if role in present:
-        hint = "take it out of the document or disable it, and apply that, first"
+        hint = "remove or disable the role in the document, and apply that first"
         raise errors.InUseError(f"the role {role} runs on this server", hint=hint)
-    size = describe(size_bytes(folder))
+    shared = shared_data.borrowed(layout.state, role)
+    if use := next(
+        _other_uses(layout, folder, present, {link for links in shared.values() for link in links}), ""
+    ):
+        raise errors.InUseError(
+            f"the data of {role} is still in use: {use}", hint="remove that reference first"
+        )
+    users = wording.listing(sorted({link.parent.name for links in shared.values() for link in links}))
+    exception = f", except for {wording.listing(shared)}, which it shared with {users}" if shared else ""
     if not sure:
-        click.confirm(f"remove {folder} with {size} for good?", abort=True)
+        click.confirm(f"permanently delete {folder} ({describe(size_bytes(folder))}){exception}?", abort=True)
+    shared_data.hand_over(layout.state, role, present)
+    size = describe(size_bytes(folder))
     shutil.rmtree(folder)
-    return f"removed {folder} ({size})"
+    return f"removed {folder} ({size}){exception}"
+
+
+def _other_uses(
+    layout: settings.Layout, folder: pathlib.Path, present: frozenset[str], shared: set[pathlib.Path]
+) -> Iterator[str]:
+    """Describe each parameter or link of a running role that points into the folder, other than the links in `shared`."""
+    mention = re.compile(rf"(?:{re.escape(str(folder))}|\.\./{re.escape(folder.name)})(?![\w.-])")
+    for role in sorted(present):
+        for parameters in layout.nodes.glob(f"*/last-good/{role}.json"):
+            if mention.search(parameters.read_text(encoding="utf-8", errors="replace")):
+                yield f"the parameters of {role} refer to {folder}"
+        for parent, folders, files in os.walk(layout.state / role):
+            for path in (pathlib.Path(parent, name) for name in (*folders, *files)):
+                target = shared_data.link_target(path)
+                if target is not None and path not in shared and target.is_relative_to(folder.resolve()):
+                    yield f"{path} is a link to {target}"

@@ -12,7 +12,7 @@ import anyio.abc
 
 from coordinator import errors, limits, role
 from coordinator.hop import driver
-from coordinator.host import clock, disk, event_loop, logs, role_types, settings
+from coordinator.host import clock, compatibility, disk, event_loop, logs, role_types, settings
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, follower, host, role_runner
 from nodeagent.supervision import active_state, child_setup, launcher, output, ready_marks, reaping, spec
@@ -36,7 +36,8 @@ class Node:
         self._follower = follower.Follower(
             follower.NodeIdentity(
                 given.cluster, given.server, given.node, given.boot, given.trust, given.socket
-            )
+            ),
+            lambda: compatibility.on_server(given.server_directory),
         )
         ground = driver.DriverEnv(self._clock, self._random, None)
         self._driver = driver.Driver(self._follower, ground, self._perform)

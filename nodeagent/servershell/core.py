@@ -345,6 +345,9 @@ class Shell:
             case events.Refresh(everything):
                 self.crew.refresh.begin(self.nodes, everything=everything)
                 return []
+            case events.RestartNodes(node_names):
+                self.crew.refresh.add(node_names)
+                return []
             case _:
                 return list(self.crew.heard(event, now))
 

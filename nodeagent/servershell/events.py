@@ -58,8 +58,23 @@ class Refresh(msgspec.Struct, frozen=True):
     everything: bool
 
 
+class RestartNodes(msgspec.Struct, frozen=True):
+    """Restart these nodes one after the other."""
+
+    nodes: tuple[names.NodeName, ...]
+
+
 NodeInput = (
-    NodeAdopted | NodeStarted | NodeNotStarted | NodeExited | Begin | Retry | StopNodes | Rest | Refresh
+    NodeAdopted
+    | NodeStarted
+    | NodeNotStarted
+    | NodeExited
+    | Begin
+    | Retry
+    | StopNodes
+    | Rest
+    | Refresh
+    | RestartNodes
 )
 
 

@@ -1,8 +1,11 @@
-"""The folder of a worker node, `nodes/<node>/`: Tiercast's own files are deleted with the node, all others stay.
+"""The folder of a worker process, `nodes/<node>/`. Tiercast's own files are deleted with the node; all others are kept.
 
-Programs of version 0.1.0 work in that folder; their files are moved to `state/<role>/`, where they run at present. Links
-in the folder let a server that goes back to 0.1.0 find them, and what was made since. Laws: a program finds the data that it
-used last, whichever version runs; only files that Tiercast wrote are deleted; a file that cannot be moved stays where it is.
+Release 0.1.0 ran programs in this folder. Their files move to `state/<role>/`, except in the compatibility mode, where programs
+that share a node still run here. A program runs in this folder exactly if `files/<role>/` exists in it. Links in the folder let
+a server that is downgraded to 0.1.0 find the data.
+
+Invariants: a program finds the data that it used last, whichever version runs. Only files that Tiercast wrote are deleted. A file
+that cannot be moved stays where it is.
 """
 
 import contextlib
@@ -10,13 +13,14 @@ import hashlib
 import os
 import pathlib
 import shutil
+import threading
 from collections.abc import Collection
 
 import msgspec
 
 from coordinator.host import logs
 from coordinator.support import redaction
-from nodeagent.supervision import control_group, orphans, ready_marks, spec
+from nodeagent.supervision import control_group, orphans, ready_marks, shared_data, spec
 
 OWN = (
     spec.FILE,
@@ -30,6 +34,8 @@ OWN = (
 )
 FILES = "files"
 _LOG = logs.Log("servershell")
+_MOVING = threading.RLock()
+"""Nodes are started and removed in parallel threads, and one of them may move the data of another."""
 
 
 class _Good(msgspec.Struct):
@@ -38,8 +44,45 @@ class _Good(msgspec.Struct):
     params: dict[str, msgspec.Raw]
 
 
+def prepare(
+    directory: pathlib.Path,
+    state: pathlib.Path,
+    roles: Collection[str],
+    sharing: Collection[str],
+    on_server: Collection[str],
+) -> None:
+    """Put the data of a node's `roles` where they expect it, before the node starts. Raises `OSError`.
+
+    The roles in `sharing` run in the node's folder. `on_server` are all roles that run on this server.
+    """
+    with _MOVING:
+        for folder in sorted(directory.parent.iterdir()):
+            if set(_working_in(folder)).intersection(roles) and not (sharing and folder == directory):
+                take_along(folder, state)
+        try:
+            shared_data.rescue(state, on_server)
+        except OSError as problem:
+            _LOG.error("shared data stays in the folder of a removed role", reason=redaction.reason(problem))
+        for role in set(sharing).difference(_working_in(directory)):
+            _link_state(directory, state, role)
+            (directory / FILES / role).mkdir(mode=0o700, parents=True)
+
+
+def _working_in(directory: pathlib.Path) -> list[str]:
+    """Return the programs that run in this folder. A name with a dot is not that of a role."""
+    return sorted(
+        path.name for path in directory.glob(f"{FILES}/*") if path.is_dir() and "." not in path.name
+    )
+
+
 def remove(directory: pathlib.Path) -> None:
-    """Delete our files of a removed node. The folder stays if it has other content."""
+    """Delete Tiercast's files of a removed node. The folder stays if it has other content."""
+    with _MOVING:
+        take_along(directory, directory.parents[1] / "state")
+        _delete_own_files(directory)
+
+
+def _delete_own_files(directory: pathlib.Path) -> None:
     links = [path.name for path in directory.glob("*") if _is_taken(path)]
     for name in (*OWN, *links):
         path = directory / name
@@ -59,33 +102,50 @@ def _is_taken(path: pathlib.Path) -> bool:
 
 
 def take_along(directory: pathlib.Path, state: pathlib.Path) -> None:
-    """Move the files, while the node does not run. Programs that shared the folder continue to share its files."""
-    if not (directory / FILES).is_dir():
-        return
-    roles = sorted(path.name for path in (directory / FILES).iterdir() if path.is_dir())
-    if not roles:
-        return
-    left = [path for path in directory.iterdir() if path.name not in {*OWN, FILES} and not _is_taken(path)]
-    try:
-        for role in roles:
-            (state / role / FILES).mkdir(mode=0o700, parents=True, exist_ok=True)
-            _take_files(directory, state, role)
-        for path in left:
-            kept = state / roles[0] / path.name
-            _move(path, kept)
-            path.symlink_to(kept)
-            for other in roles[1:]:
-                if not (state / other / path.name).exists():
-                    (state / other / path.name).symlink_to(kept)
-    except (OSError, shutil.Error) as problem:
-        _LOG.error(
-            "data of programs stays in the old place",
-            directory=str(directory),
-            reason=redaction.reason(problem),
-        )
-        return
-    if left:
+    """Move the programs' files to `state/` while the node is stopped. `shared_data` describes files with several users."""
+    with _MOVING:
+        roles = _working_in(directory)
+        if not roles:
+            return
+        data = [
+            path for path in directory.iterdir() if path.name not in {*OWN, FILES} and not _is_taken(path)
+        ]
+        try:
+            for role in roles:
+                (state / role / FILES).mkdir(mode=0o700, parents=True, exist_ok=True)
+            for path in data:
+                _take_data(path, [state / role / path.name for role in roles])
+            _share_links(directory, state, roles)
+            for role in roles:  # last, so that an interrupted move is repeated
+                _take_files(directory, state, role)
+        except (OSError, shutil.Error) as problem:
+            _LOG.error(
+                "data of programs stays in the old place",
+                directory=str(directory),
+                reason=redaction.reason(problem),
+            )
+            return
+    if data:
         _LOG.info("data of programs moved", source=str(directory), target=str(state / roles[0]))
+
+
+def _take_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
+    """Move a file to the first of `places`, and link it at the others. Older files of that name are kept beside it."""
+    kept, *others = places
+    for link in others:
+        if os.path.lexists(link) and shared_data.link_target(link) != kept.parent.resolve() / kept.name:
+            link.rename(_free_name(link))
+        shared_data.point(link, kept)
+    _move(path, kept)
+    path.symlink_to(kept)
+
+
+def _share_links(directory: pathlib.Path, state: pathlib.Path, roles: list[str]) -> None:
+    """Give every role the files that it has reached through links in the node's folder."""
+    for path in filter(_is_taken, directory.iterdir()):
+        for link in (state / role / path.name for role in roles):
+            if path.exists() and not os.path.lexists(link):
+                link.symlink_to(path.readlink())
 
 
 def leave_links(nodes: pathlib.Path, state: pathlib.Path) -> None:
@@ -100,19 +160,29 @@ def _link(directory: pathlib.Path, state: pathlib.Path) -> None:
         if _is_taken(path) and not path.exists():
             path.unlink()
     for role in directory.name.partition("@")[0].split("+"):
-        if not (state / role / FILES / role).is_dir():
-            continue  # a role of Tiercast's own
-        for path in (state / role).iterdir():
-            link = directory / path.name
-            if path.name not in {*OWN, FILES} and not os.path.lexists(link):
-                link.symlink_to(path)
+        if role not in _working_in(directory):
+            _link_state(directory, state, role)
+
+
+def _link_state(directory: pathlib.Path, state: pathlib.Path, role: str) -> None:
+    if not (state / role / FILES / role).is_dir():
+        return  # not a program, or one that has never run in its state folder
+    for path in (state / role).iterdir():
+        link = directory / path.name
+        if path.name not in {*OWN, FILES} and not os.path.lexists(link):
+            link.symlink_to(path)
+
+
+def _free_name(path: pathlib.Path) -> pathlib.Path:
+    number = 2
+    while os.path.lexists(free := path.with_name(f"{path.name}.{number}")):
+        number += 1
+    return free
 
 
 def _move(source: pathlib.Path, target: pathlib.Path) -> None:
-    """What is there already was in use before: it goes aside, under a free name."""
-    number = 2
-    while os.path.lexists(aside := target.with_name(f"{target.name}.{number}")):
-        number += 1
+    """Move a file. One that is already at `target` was in use earlier, and is kept under a free name."""
+    aside = _free_name(target)
     fresh = aside.with_name(f"{aside.name}.new")
     shutil.move(source, fresh)
     if os.path.lexists(target):
@@ -131,6 +201,9 @@ def _take_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None
         if there.is_file() and _digest(there) == former.get(path.name):
             there.unlink()  # Tiercast wrote it
         _move(path, there)
+    if (aside := source.with_name(f"{role}.aside")).is_dir():
+        _move(aside, target.with_name(aside.name))
+    source.with_name(record.name).unlink(missing_ok=True)
     source.rmdir()
     present = {name: _digest(target / name) for name in listed if (target / name).is_file()}
     if former or present:

@@ -5,7 +5,7 @@ time, and the next one only once the last is ready again; a node that does not b
 with a `mic` come last.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from coordinator import names, program
 from coordinator.config import model
@@ -40,6 +40,10 @@ class Refresh:
         """`everything`: include the nodes that run roles of users."""
         result = [item for item in nodes.values() if is_outdated(item) and (everything or is_ours(item))]
         self._waiting = [item.name for item in sorted(result, key=lambda item: (_leads(item), item.name))]
+
+    def add(self, node_names: Iterable[names.NodeName]) -> None:
+        """Restart these nodes too, whichever version they run."""
+        self._waiting += [name for name in node_names if name not in self._waiting]
 
     def held(self, nodes: Mapping[names.NodeName, node.Node]) -> names.NodeName | None:
         """The node that must be stopped at this moment."""

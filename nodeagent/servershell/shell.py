@@ -17,6 +17,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import effects, errors, limits, names, role
+from coordinator.config import topology
 from coordinator.hop import credentials, driver, enrollment, former_addresses, ledger, parent_requests
 from coordinator.host import disk, logs, procfs, role_types, settings
 from coordinator.propagation import mirror
@@ -30,6 +31,7 @@ from coordinator.trust import authority, signing
 from nodeagent.servershell import (
     active_roles,
     certificate_renewal,
+    compatibility_mode,
     core,
     events,
     listeners,
@@ -111,6 +113,7 @@ class ServerShell:
         self.machine = core.Shell(me, content, shelf, boot, place.joined, floor)
         if (began := self._book.trial()) is not None:
             self.machine.running.resume(began, procfs.boot_id())
+        self._mode = compatibility_mode.Mode(place.layout, content)
         self._timed = timed.Timed(self.machine)
         self.driver = driver.Driver(self._timed, place.ground, self._perform, self._book)
         self._node_boots = boot * _BOOTS_PER_START
@@ -313,6 +316,7 @@ class ServerShell:
             case events.ContentChanged():
                 self._window.notify()
                 self._listeners.notify()
+                self._follow_mode()
             case events.Decided() | requests.Asked():
                 self._tasks.start_soon(self._respond, output)
             case _:
@@ -338,7 +342,29 @@ class ServerShell:
         request = set(orphans.recorded(directory))  # the kernel has signalled them when the node ended
         await orphans.ask(directory, None, machine.SIGTERM, limits.STOP_TIMEOUT_S, request)
         await anyio.to_thread.run_sync(orphans.end, directory)
-        await anyio.to_thread.run_sync(node_folder.take_along, directory, self._layout.state)
+        if not self._mode.enabled:
+            await anyio.to_thread.run_sync(node_folder.take_along, directory, self._layout.state)
+
+    def _planned(self) -> list[topology.Node]:
+        return [item.planned for item in self.machine.nodes.values() if item.planned is not None]
+
+    def _follow_mode(self) -> None:
+        if restarting := self._mode.follow(self.machine.content, self._planned()):
+            self._tasks.start_soon(self._restart, restarting)
+
+    async def _restart(self, nodes: tuple[names.NodeName, ...]) -> None:
+        self.driver.feed(events.RestartNodes(nodes))
+
+    async def _prepare_folder(self, name: names.NodeName) -> None:
+        """Raises `OSError`."""
+        planned = {node.name: node for node in self._planned()}
+        if (node := planned.get(name)) is not None:
+            roles = [placed.name for placed in node.roles]
+            on_server = {placed.name for other in planned.values() for placed in other.roles}
+            place = (self._directory(name), self._layout.state)
+            await anyio.to_thread.run_sync(
+                node_folder.prepare, *place, roles, self._mode.sharing(node), on_server
+            )
 
     async def _spawn(self, wanted: events.SpawnNode, version: names.Version) -> None:
         """`version` was accepted when the start was decided; `given_up` refers to it."""
@@ -350,6 +376,7 @@ class ServerShell:
         try:
             directory.mkdir(mode=0o700, exist_ok=True)
             await anyio.to_thread.run_sync(orphans.end, directory)
+            await self._prepare_folder(name)
             process = self._place.launcher.spawn(self._command(wanted, version))
             self._record(directory, process)
         except OSError as problem:

@@ -15,7 +15,7 @@ from coordinator.apitypes import people
 from coordinator.config import model
 from coordinator.domains import accounts
 from coordinator.hop import ledger
-from coordinator.host import contexts, lock, settings
+from coordinator.host import compatibility, contexts, lock, settings
 from coordinator.mic.servers import ws_certificate as servers_ws_certificate
 from coordinator.mic.state import bootstrap, chunks, high_water_mark, join_tokens
 from coordinator.mic.state import keys as state_keys
@@ -96,7 +96,7 @@ def _files() -> dict[str, Any]:
         "ledger file": [ledger.HEAD, ledger.NEWEST, ledger.BOOT, ledger._body_name(names.Digest("digest"))],
         "ledger object": [mirror.TARGET_KEY, mirror.RECORD_KEY, mirror.TRUST_KEY, mirror.ADMISSION_PREFIX],
         "store file": [journal._name(7), snapshot.name_of(7)],
-        "server file": [engine.FILE, snapshots.DIRECTORY, snapshots.PREFIX, high_water_mark.NAME],
+        "server file": [compatibility.MARKER, engine.FILE, snapshots.DIRECTORY, snapshots.PREFIX, high_water_mark.NAME],
         "role file": [dc.FILE, roles_ws_certificate.KEY_FILE, roles_ws_certificate.CERTIFICATE_FILE, role_runner.REMEMBERED],
         "node file": [spec.FILE, shell.PROCESS_FILE, orphans.RECORDS, orphans.MARK, orphans.ROLE_MARK],
         "socket": [layout.socket(one) for one in (shell.SOCKET, view_socket.SOCKET, control_socket.NAME)],

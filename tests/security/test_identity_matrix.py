@@ -51,6 +51,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.END_MAINTENANCE: Who(O, True, True),
     Verb.FREEZE: Who(A, True, True),
     Verb.THAW: Who(A, True, True),
+    Verb.COMPATIBILITY: Who(A, True, True),
     Verb.DRAFTS: Who(V, True, False),
     Verb.ROLLOUT: Who(V, True, False),
     Verb.TRACE: Who(V, True, False),

@@ -60,6 +60,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("POST", "/api/admin/v1/cfg/maintenance/end"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/cfg/freeze"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/cfg/thaw"): Permission.ADMINISTRATOR,
+    ("POST", "/api/admin/v1/cfg/compatibility"): Permission.ADMINISTRATOR,
     ("GET", "/api/admin/v1/cfg/migration"): Permission.VIEWER,
     ("POST", "/api/admin/v1/cfg/migration/{act}"): Permission.ADMINISTRATOR,
     ("GET", "/api/admin/v1/kv/keys"): Permission.VIEWER,

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from coordinator import limits, names
-from coordinator.apitypes import base, routes, servers
+from coordinator.apitypes import base, compatibility, routes, servers
 from coordinator.config import schema
 from tests.support import (
     builders,
@@ -153,6 +153,7 @@ GOOD: dict[str, Any] = {
     **fake_mic_kv.GOOD,
     **fake_mic_prepare.GOOD,
     **fake_mic_holds.GOOD,
+    base.Verb.COMPATIBILITY: compatibility.CompatibilitySet(False, True, ("web1",)),
     **fake_mic_migration.GOOD,
     **fake_mic_views.GOOD,
     base.Verb.LINE_CREATE: servers.LineMade(

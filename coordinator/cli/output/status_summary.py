@@ -101,6 +101,7 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
         until, number = printing.moment(view.trial.until), view.trial.version.revision
         yield f"revision {number} by {view.trial.author} needs a confirmation until {until}: tiercast confirm"
     yield from hold_lines(view.holds)
+    yield from _compatibility(view)
     if view.left_out:
         yield f"and {printing.count(view.left_out, 'server')} more by name: tiercast servers"
     if view.parked:
@@ -115,6 +116,11 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
 def _stages(following: base.NextRevision | None) -> str:
     """Nothing from a system that does not say it."""
     return "" if following is None else f", {following.state}, {rollouts.numbers(following)}"
+
+
+def _compatibility(view: base.StatusView) -> Iterator[str]:
+    if view.compatibility:
+        yield f"compatibility mode {view.compatibility} is on; to review the switch, run `tiercast compat off --dry-run`"
 
 
 def hold_lines(held: Iterable[holds.Hold]) -> Iterator[str]:

@@ -12,10 +12,12 @@ import msgspec
 
 from coordinator import errors, names, role
 from coordinator.apitypes import base
-from coordinator.config import addresses, findings, model, reading, validation
+from coordinator.config import addresses, expansion, findings, model, reading, validation
 from coordinator.config.changes import rendering
+from coordinator.host import compatibility
 from coordinator.mic.request import context
 from coordinator.mic.state import chunks, keys, records
+from coordinator.support import wording
 
 FILES = 1_000  # one per site
 NAME_CHARACTERS = 1_024  # a path, as the command line sends it
@@ -108,7 +110,29 @@ def _check_names(called: Sequence[str]) -> None:
 
 async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared:
     """The document named by `source`, as `as_written_now`. Raises `InvalidError`, `NotFoundError`, `UsageError`."""
-    return as_written_now(ctx, await _named(ctx, source))
+    ready = as_written_now(ctx, await _named(ctx, source))
+    if not ctx.compatible:
+        return ready
+    warnings = await anyio.to_thread.run_sync(_compatibility_warnings, ready.document)
+    return msgspec.structs.replace(ready, warnings=(*ready.warnings, *faults(warnings)))
+
+
+def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
+    """Warn once about the placeholders that have their meaning of release 0.1.0 in the compatibility mode."""
+    roles = expansion.expand(document).roles.values()
+    texts = {
+        placed.name: found for placed in roles if (found := compatibility.differing_placeholders(placed))
+    }
+    if not texts:
+        return []
+    listed = wording.listing(sorted({text for found in texts.values() for text in found}))
+    message = f"the compatibility mode is on, so release 0.1.0 defines the meaning of {listed} in {wording.listing(texts)}"
+    hint = "for the current meaning of placeholders, run `tiercast compat off`"
+    return [
+        findings.Finding(
+            rule="S08", severity="warning", path=("roles", next(iter(texts))), message=message, hint=hint
+        )
+    ]
 
 
 def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:

@@ -13,6 +13,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.apitypes import base
 from coordinator.config import expansion, findings, topology
+from coordinator.host import compatibility
 from coordinator.mic.config import revision_traces
 from coordinator.mic.holds import verbs
 from coordinator.mic.request import context, long_poll, other_names
@@ -223,6 +224,7 @@ async def status(
         programs=_programs(ctx, wanted, sites),
         trial=trials.waiting(ctx),
         holds=verbs.views(ctx)[:NAMED],
+        compatibility=compatibility.MODE if ctx.compatible else "",
         staged=0 if following is None else following.version.revision,
         next_revision=following,
         migration=ctx.migration.head.id

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 import anyio
 
 from coordinator import effects, role
+from coordinator.host import compatibility
 from nodeagent.roles import placeholders, ports, process_params
 from nodeagent.roles.programs import accounts, executables, program_files, resource_limits
 from nodeagent.supervision import control_group, orphans
@@ -30,12 +31,20 @@ class Program:
         self.notify_address = notify_address
         """The socket on which the program may report its state, as in sd_notify(3)."""
         self.state = pathlib.Path(context.state_directory)
-        self.files = program_files.Files(self.state, context.role)
+        node = pathlib.Path(context.node_directory)
+        shares_node_folder = (
+            not params.user and (node / "files" / context.role).is_dir()
+        )  # see `node_folder.prepare`
+        self._home = node if shares_node_folder else self.state
+        self.files = program_files.Files(self._home, context.role)
+        self._fill = (
+            compatibility.fill if compatibility.on_server(context.server_directory) else placeholders.fill
+        )
 
     @property
     def directory(self) -> pathlib.Path:
         """The program's working directory."""
-        return pathlib.Path(self.params.directory or self.state)
+        return pathlib.Path(self.params.directory or self._home)
 
     @functools.cached_property
     def account(self) -> accounts.Account:
@@ -121,6 +130,7 @@ class Program:
     def prepare(self) -> None:
         """Create the program's directories and make its user their owner. Raises like `accounts.hand_over`."""
         self.files.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (self.state / "files").mkdir(mode=0o700, exist_ok=True)
         for folder in (self.state, self.files.directory.parent, self.files.directory):
             self.hand_over(folder)
 
@@ -174,7 +184,7 @@ class Program:
             "role": context.role,
             "site": context.site,
         }
-        return placeholders.fill(text, values)
+        return self._fill(text, values)
 
 
 def _check_port(address: str, port: int) -> None:

@@ -4,6 +4,7 @@ import io
 import json
 import os
 import pathlib
+import shutil
 
 import click
 import pytest
@@ -151,3 +152,68 @@ def test_the_version_before_finds_data_that_was_taken_along(tmp_path: pathlib.Pa
     node_folder.remove(directory)
     assert not directory.exists()
     assert (state / "web" / "data").read_text() == "2"
+
+
+def shared_node(root):
+    """Two programs of one node, after their files were moved as 0.2.0 moved them: all into the folder of `api`."""
+    layout = settings.Layout(root)
+    node_folder.take_along(old_node(root, "api", "db", "web"), layout.state)
+    assert not (layout.state / "api" / "dump.rdb").is_symlink()
+    return layout
+
+
+def data_of(layout, role):
+    return [(layout.state / role / name).read_text() for name in ("dump.rdb", "appendonly/1.aof")]
+
+
+def test_shared_data_is_deleted_only_with_its_last_user(tmp_path):
+    layout = shared_node(tmp_path)
+    (layout.state / "api" / "private").write_text("of api")
+    clean.clean(layout, "api", frozenset({"web"}), sure=True)
+    assert not list(tmp_path.rglob("private"))
+    assert data_of(layout, "db") == data_of(layout, "web") == ["keys", "more keys"]
+    assert (tmp_path / "nodes" / NODE / "dump.rdb").read_text() == "keys"  # for a downgrade to 0.1.0
+    clean.clean(layout, "web", frozenset(), sure=True)
+    assert data_of(layout, "db") == ["keys", "more keys"]
+    clean.clean(layout, "db", frozenset(), sure=True)
+    assert not list(layout.state.iterdir())
+
+
+def test_shared_data_leaves_the_folder_of_a_removed_role_when_its_neighbour_starts(tmp_path):
+    layout = shared_node(tmp_path)
+    node_folder.prepare(tmp_path / "nodes" / "db@10.0.0.1", layout.state, ["db"], [], {"db"})
+    assert data_of(layout, "api") == ["keys", "more keys"]
+    shutil.rmtree(layout.state / "api")
+    assert data_of(layout, "db") == data_of(layout, "web") == ["keys", "more keys"]
+
+
+@pytest.mark.parametrize("use", ["link", "directory", "relative path"])
+def test_a_folder_that_a_running_role_refers_to_is_not_deleted(tmp_path, use):
+    layout = shared_node(tmp_path)
+    parameters = {
+        "directory": {"directory": str(layout.state / "api")},
+        "relative path": {"command": ["cat", "{state}/../api/x"]},
+    }
+    if use == "link":
+        (layout.state / "db" / "files" / "cache").symlink_to("../../api/appendonly")
+    else:
+        (layout.nodes / NODE / "last-good" / "db.json").write_text(json.dumps({"params": parameters[use]}))
+    with pytest.raises(errors.InUseError):
+        clean.clean(layout, "api", frozenset({"db"}), sure=True)
+    assert not (layout.state / "api" / "dump.rdb").is_symlink()
+
+
+def test_in_the_compatibility_mode_shared_data_stays_in_place_until_the_node_changes(tmp_path):
+    directory, layout = old_node(tmp_path, "api", "db"), settings.Layout(tmp_path)
+    both = ["api", "db"]
+    node_folder.prepare(directory, layout.state, both, both, both)
+    assert not (directory / "dump.rdb").is_symlink()
+    three, larger = [*both, "web"], layout.nodes / "api+db+web@10.0.0.1"
+    larger.mkdir()
+    node_folder.prepare(larger, layout.state, three, three, three)
+    assert (larger / "dump.rdb").read_text() == "keys"
+    (larger / "new").write_text("newer keys")
+    (larger / "new").replace(larger / "dump.rdb")
+    node_folder.remove(larger)
+    assert not larger.exists()
+    assert [data_of(layout, role)[0] for role in three] == ["newer keys"] * 3

@@ -1,0 +1,17 @@
+"""The request that switches the compatibility mode, and its response."""
+
+import msgspec
+
+
+class SetCompatibility(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    enabled: bool
+    """Whether the system behaves like release 0.1.0."""
+    dry_run: bool = False
+
+
+class CompatibilitySet(msgspec.Struct, frozen=True):
+    enabled: bool
+    changed: bool
+    """False if the system was already in the requested mode."""
+    roles: tuple[str, ...] = ()
+    """The roles whose behaviour depends on the mode. Their worker processes restart when the mode changes."""

@@ -1,0 +1,56 @@
+"""`tiercast compat`: turns the compatibility mode off or on."""
+
+import click
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import compatibility
+from coordinator.cli import exits, options, session
+from coordinator.cli.http import api_client
+from coordinator.cli.output import printing
+from coordinator.support import wording
+
+ROLES_LISTED = 20
+
+
+@click.command(epilog=options.examples("tiercast compat off --dry-run", "tiercast compat off"))
+@click.argument("mode", type=click.Choice(("off", "on")))
+@options.yes
+@options.dry_run
+@options.system
+@printing.output("table", "json", "yaml")
+def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
+    """Turn the compatibility mode off or on for the whole system.
+
+    A system that was upgraded directly from release 0.1.0 keeps the exit codes, placeholders and working directories of that
+    release until you turn the mode off. The roles whose behaviour depends on the mode restart; use --dry-run to list them.
+    """
+    console = session.current()
+    if not (yes or dry_run or console.terminal):
+        raise errors.UsageError("there is no terminal to ask for a confirmation", hint="add --yes")
+    response = _send(console, enabled=mode == "on", dry_run=dry_run or not yes)
+    result = response.as_(compatibility.CompatibilitySet)
+    if result.changed:
+        roles = wording.listing(result.roles, ROLES_LISTED)
+        console.message(f"roles that restart: {roles}" if roles else "no role restarts")
+    if result.changed and not (yes or dry_run):
+        if not console.confirmed(f"turn the compatibility mode {mode}?"):
+            console.message("nothing was changed")
+            return exits.Exit.OK
+        response = _send(console, enabled=mode == "on", dry_run=False)
+    if (structured := printing.structured(form, response.body)) is not None:
+        console.say(structured)
+    if not result.changed:
+        console.message(f"the compatibility mode is already {mode}")
+    else:
+        console.message(
+            "dry run: nothing was changed" if dry_run else f"the compatibility mode is now {mode}"
+        )
+    return exits.Exit.OK
+
+
+def _send(console: session.Session, *, enabled: bool, dry_run: bool) -> api_client.Answer:
+    body = msgspec.json.encode(compatibility.SetCompatibility(enabled=enabled, dry_run=dry_run))
+    return console.client().call(
+        api_client.post(f"{api_client.CFG}/compatibility", body, console.random.token(16))
+    )

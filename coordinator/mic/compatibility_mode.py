@@ -1,0 +1,89 @@
+"""Decides whether the system is in the compatibility mode (`host.compatibility`), publishes the mode and switches it.
+
+The mode is stored under its own key as well as in the target, because an older coordinator issues targets without it.
+"""
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import compatibility as apitypes
+from coordinator.config import topology
+from coordinator.host import compatibility
+from coordinator.mic.request import context
+from coordinator.mic.state import holds, keys
+from coordinator.propagation import signed_revision
+from coordinator.store import commands, port
+
+_ON, _OFF = compatibility.MODE.encode(), b"off"
+
+
+async def settle(ctx: context.RequestContext) -> None:
+    """Decide the mode when this coordinator becomes the leader, and publish it if the target does not carry it."""
+    if ctx.state.content.target is None:
+        return
+    published = ctx.state.content.target.content.published_mode
+    stored = await ctx.store.get(keys.COMPATIBILITY)
+    if stored is not None:
+        enabled = stored.value == _ON
+    else:
+        enabled = not await _ran_later_release(ctx.store) if published is None else published
+    if enabled != published or (enabled and stored is None):
+        async with ctx.write_lock:
+            await ctx.commit(_change(ctx, None, enabled=enabled))
+
+
+async def _ran_later_release(store: port.Store) -> bool:
+    """Return whether the store has any of the keys that only coordinators since 0.2.0 write."""
+    for prefix in (keys.EVENTS, keys.TRACES, keys.HOLDS, keys.TRIES):
+        if (await store.scan(prefix)).items:
+            return True
+    return False
+
+
+def _change(ctx: context.RequestContext, caller: context.Caller | None, *, enabled: bool) -> context.Change:
+    """Return the change that stores the mode and issues the target of the active revision again."""
+    current = ctx.state
+    assert current.content.target is not None
+    target = current.content.target.content
+    target = msgspec.structs.replace(
+        target, seq=target.seq + 1, term=ctx.may_change().term, compatible=enabled
+    )
+    signed = signed_revision.sign_target(ctx.signer, target, current.content.record)
+    return context.Change(
+        (commands.put(keys.TARGET, signed.raw), commands.put(keys.COMPATIBILITY, _ON if enabled else _OFF)),
+        msgspec.structs.replace(current, content=current.content.take(signed)),
+        compare=(commands.compare_mod(keys.TARGET, current.target_mod),),
+        caller=caller,
+        detail=f"compatibility mode {'on' if enabled else 'off'}",
+        publish=caller is not None,  # a new leader publishes when it starts to serve
+    )
+
+
+async def switch(
+    ctx: context.RequestContext, caller: context.Caller, request: apitypes.SetCompatibility
+) -> apitypes.CompatibilitySet:
+    """Turn the mode on or off for the whole system. Raises `RefusedError` if that would restart roles during a freeze."""
+    async with ctx.write_lock:
+        ctx.may_change()
+        current = ctx.state
+        assert current.content.target is not None
+        changed = current.content.target.content.compatible != request.enabled
+        nodes = (
+            node for server in current.expanded.by_server for node in topology.nodes(current.expanded, server)
+        )
+        affected = [role for node in nodes for role in compatibility.affected(node.roles)]
+        if changed and not request.dry_run:
+            _check_freezes(ctx, {role.site or "" for role in affected})
+            await ctx.commit(_change(ctx, caller, enabled=request.enabled))
+    return apitypes.CompatibilitySet(
+        request.enabled, changed, tuple(sorted({role.name for role in affected}))
+    )
+
+
+def _check_freezes(ctx: context.RequestContext, sites: set[str]) -> None:
+    for freeze in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE):
+        if not freeze.site or freeze.site in sites:
+            raise errors.RefusedError(
+                f"the mode cannot be switched while {f'site {freeze.site}' if freeze.site else 'the system'} is frozen",
+                hint=f"wait until the freeze ends, or run `tiercast thaw{freeze.site and f' --site {freeze.site}'}`",
+            )

@@ -1,0 +1,48 @@
+"""Keeps the compatibility mode of this server (`coordinator.host.compatibility`) in step with the system."""
+
+import os
+from collections.abc import Iterable
+
+from coordinator import names
+from coordinator.config import topology
+from coordinator.host import compatibility, logs, settings
+from coordinator.propagation import mirror
+from coordinator.support import redaction
+
+_LOG = logs.Log("servershell")
+
+
+class Mode:
+    def __init__(self, layout: settings.Layout, content: mirror.Content) -> None:
+        self._layout = layout
+        self._explicit = compatibility.requested(os.environ)
+        self._published: tuple[bool | None] | None = None
+        self.enabled = False
+        self.follow(content, ())
+
+    def follow(self, content: mirror.Content, nodes: Iterable[topology.Node]) -> tuple[names.NodeName, ...]:
+        """Record the mode of the accepted target. Return the nodes that must restart because the mode has changed."""
+        if content.target is None or self._published == (content.target.content.published_mode,):
+            return ()
+        published, first, before = (
+            content.target.content.published_mode,
+            self._published is None,
+            self.enabled,
+        )
+        try:
+            self.enabled = compatibility.update_server(
+                self._layout, explicit=self._explicit, published=published
+            )
+        except OSError as problem:
+            _LOG.error("compatibility mode not recorded", reason=redaction.reason(problem))
+            self.enabled = compatibility.on_server(self._layout.root)
+            return ()
+        self._published = (published,)
+        if self.enabled == before:
+            return ()
+        _LOG.info("compatibility mode", enabled=self.enabled)
+        return () if first else tuple(node.name for node in nodes if compatibility.affected(node.roles))
+
+    def sharing(self, node: topology.Node) -> list[str]:
+        """Return the roles that run in the folder of this node."""
+        return [role.name for role in compatibility.sharing(node.roles)] if self.enabled else []

@@ -1,0 +1,60 @@
+"""Data that several roles share, because they had one working directory under release 0.1.0.
+
+The files are in the state folder of one role, and the state folder of every other role has a link of the same name. Before the
+owner's folder is deleted, `hand_over` moves each linked file to another role. Shared data is thus deleted only with its last user.
+"""
+
+import os
+import pathlib
+from collections.abc import Collection
+
+
+def link_target(path: pathlib.Path) -> pathlib.Path | None:
+    """Return the path that a symbolic link points to, without following a further link. Return None for other files."""
+    if not path.is_symlink():
+        return None
+    target = path.parent / path.readlink()
+    return target.parent.resolve() / target.name
+
+
+def borrowed(state: pathlib.Path, owner: str) -> dict[str, list[pathlib.Path]]:
+    """Return the names in the owner's folder that other roles link to, each with those links."""
+    folder = (state / owner).resolve()
+    links: dict[str, list[pathlib.Path]] = {}
+    for path in sorted(state.glob("*/*")):
+        if path.parent.name != owner and link_target(path) == folder / path.name and path.exists():
+            links.setdefault(path.name, []).append(path)
+    return links
+
+
+def hand_over(state: pathlib.Path, owner: str, running: Collection[str]) -> None:
+    """Move what other roles use out of the owner's folder, if possible to a role in `running`. Raises `OSError`."""
+    for name, links in borrowed(state, owner).items():
+        source = state / owner / name
+        heir, *others = sorted(links, key=lambda link: link.parent.name not in running)
+        former = link_target(heir)
+        others += [path for path in state.parent.glob("nodes/*/*") if link_target(path) == former]
+        if source.is_dir() and not source.is_symlink():  # a folder cannot replace a link in one step
+            incoming = source.rename(heir.with_name(f"{name}.from-{owner}"))
+            heir.unlink()
+            incoming.rename(heir)
+        else:
+            source.replace(heir)
+        for link in (source, *others):
+            point(link, heir)
+
+
+def rescue(state: pathlib.Path, running: Collection[str]) -> None:
+    """Hand over what the running roles use in the folders of roles that no longer run here. Raises `OSError`."""
+    targets = (link_target(path) for role in running for path in (state / role).glob("*"))
+    owners = {target.parent.name for target in targets if target and target.parent.parent == state.resolve()}
+    for owner in sorted(owners.difference(running)):
+        hand_over(state, owner, running)
+
+
+def point(link: pathlib.Path, target: pathlib.Path) -> None:
+    """Create or replace a link atomically."""
+    fresh = link.with_name(".link.new")
+    fresh.unlink(missing_ok=True)
+    fresh.symlink_to(os.path.abspath(target))  # noqa: PTH100 resolve() would follow links
+    fresh.replace(link)
