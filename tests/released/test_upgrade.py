@@ -40,6 +40,12 @@ def test_stored_data_opens_complete_and_can_be_changed(name: str) -> None:
     assert code == 0, out
 
 
+@pytest.mark.parametrize("release", releases.ALL, ids=str)
+def test_the_recorded_session_of_a_release_gives_the_same_results(release: releases.Release) -> None:
+    code, out = run("session", TIERCAST, release.version)
+    assert code == 0, out
+
+
 def test_a_system_with_every_kind_of_object_opens_and_offers_callers_what_it_did(
     tmp_path: pathlib.Path,
 ) -> None:
