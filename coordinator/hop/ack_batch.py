@@ -1,13 +1,16 @@
-"""Acks of many children go to the state machine together, and so do their heartbeats.
+"""Batches the acks and heartbeats of many children, so that the state machine handles them in one call.
 
-After every revision an IC gets an ack from each of its servers. They wait for one another until as many have arrived as
-are awaited, at most `WAIT_S`: one pass over all of them costs a fraction of as many calls. Heartbeats wait for others up
-to `BEATS_WAIT_S`. Law: what a link sends is handled in its order, and every other input of the machine after the acks
-and heartbeats that had arrived before it. Within a batch, epochs order the acks instead: those with problems go first
-and ready servers last, so that no roll-up completes a rollout while a known failure still waits here.
+After every revision, a site relay receives an ack from each of its servers. Acks are held until all expected ones
+have arrived, for at most `WAIT_S`, because one pass over a batch costs much less than one call per ack.
+Heartbeats are held for at most `BEATS_WAIT_S`.
 
-While acks arrive densely, the process sleeps for `PAUSE_S` between two turns of its loop, and then reads many of them:
-to be woken for each one costs more than to handle it. The pause of a timer would not do, because sockets end it.
+While acks arrive in quick succession, the process sleeps for `PAUSE_S` between two iterations of its event loop
+and then reads many at a time. Waking up for each ack costs more than handling it. A timer would not work, because
+socket activity would end the wait.
+
+Invariants: the frames of one connection are handled in order, and any other input is handled after the acks and
+heartbeats that arrived before it. Within a batch, epochs order the acks instead. Acks with problems go first and
+ready servers last, so that no roll-up completes a rollout while a known failure is still waiting here.
 """
 
 import asyncio
@@ -27,17 +30,17 @@ DENSE = 4  # acks within `PAUSE_S`; twice what one child may send for long (`lim
 FEW = 8  # the last acks are read at once, so that a small site and the end of a rollout are not delayed
 
 Acks = list[tuple[names.LinkId, messages.AckState, float]]
-"""Each with the second at which it arrived."""
+"""Acks, each with its connection and arrival time."""
 Parts = list[tuple[names.LinkId, bytes, float]]
-"""As `Acks`: the own parts of split acks with one shared part."""
+"""The per-server parts of split acks that have the same shared part, each with its connection and arrival time."""
 Beats = list[tuple[names.LinkId, messages.Heartbeat, float]]
-"""As `Acks`."""
+"""Heartbeats, each with its connection and arrival time."""
 _Frames = list[tuple[names.LinkId, bytes, float]]
 _SHARED, _OWN = slice(-messages.OWN_BYTES), slice(-messages.OWN_BYTES, None)
 
 
 class AckBatch:
-    """The acks that wait."""
+    """The acks and heartbeats that are waiting to be handled."""
 
     def __init__(
         self,
@@ -48,7 +51,9 @@ class AckBatch:
         refuse: Callable[[names.LinkId, bytes], None],
         now: Callable[[], float],
     ) -> None:
-        """`refuse` handles data that starts like an ack or a heartbeat and is none."""
+        """Create an empty batch. `refuse` is called with data that starts like an ack or a heartbeat but cannot
+        be decoded.
+        """
         self._awaited = awaited
         self._take = take
         self._take_group = take_group
@@ -61,16 +66,16 @@ class AckBatch:
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
         self._split: dict[bytes, Parts] = {}
-        """Split acks, by the bytes before their own part."""
+        """The waiting split acks, grouped by the bytes that precede their per-server part."""
         self._whole: _Frames = []
         self._arrivals: list[float] = []
-        """Of the acks of both forms."""
+        """The arrival times of the waiting acks, whole and split."""
         self._beats: dict[names.LinkId, tuple[bytes, float]] = {}
-        """Heartbeats, one of each link."""
+        """The waiting heartbeats, at most one per connection."""
         self.counters = link.Counters()
 
     def add(self, link_id: names.LinkId, data: bytes) -> bool:
-        """As `link.Acks`."""
+        """Implement the method of the same name in `link.Acks`."""
         if link_id in self._beats:
             self.end()
         now, parts = self._now(), self._split.get(data[_SHARED])
@@ -104,7 +109,9 @@ class AckBatch:
         self._beats[link_id] = (data, now)
 
     def _pause(self) -> None:
-        """Called after a turn of the loop that has read acks."""
+        """Sleep briefly if acks are arriving in quick succession. This runs after a loop iteration that has read
+        acks.
+        """
         self._pausing, arrivals = False, self._arrivals
         if DENSE <= len(arrivals) < self._enough - FEW and self._now() - arrivals[-DENSE] < PAUSE_S:
             time.sleep(PAUSE_S)
@@ -123,12 +130,12 @@ class AckBatch:
         self._timer, self._due = self._loop.call_later(wait_s, self._late), due
 
     def _late(self) -> None:
-        """The timer may belong to a batch that has ended, which is harmless."""
+        """Flush the batch when the timer fires. The timer may belong to an earlier batch, which is harmless."""
         self._timer = None
         self.end()
 
     def end(self) -> None:
-        """As `link.Acks`."""
+        """Implement the method of the same name in `link.Acks`."""
         if self._arrivals:
             split, whole = self._split, self._whole
             self._split, self._whole, self._arrivals = {}, [], []

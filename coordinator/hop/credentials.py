@@ -1,7 +1,9 @@
-"""TLS credentials of one server for its hops: contexts created once per identity, and the identity of peers.
+"""Holds a server's TLS contexts for its connections to parents and children, and identifies its peers.
 
-They are created anew when the identity is renewed or the roots of `trust` change. Law: once a CA is retired, its
-certificates open no link, and holders of links are notified, so that links opened with such a certificate end too.
+The contexts are rebuilt when the server's identity is renewed or the trusted CAs change.
+
+Invariant: once a CA is retired, its certificates cannot open a connection. The owners of open connections are
+notified, so that they close those that used such a certificate.
 """
 
 import asyncio
@@ -14,12 +16,14 @@ from coordinator.trust import authority, certificates, peers, tls
 
 
 class Credentials:
-    """The credentials of one server, for all its hops."""
+    """One server's TLS credentials, shared by all its connections."""
 
     def __init__(
         self, identity: authority.Identity, clock: effects.Clock, roots: Iterable[bytes] = ()
     ) -> None:
-        """`roots` are the CA certificates of `trust`, PEM; without them the identity's own root is trusted."""
+        """Create the credentials. `roots` are the trusted CA certificates in PEM; the default is the identity's
+        own CA.
+        """
         self.identity = identity
         self._clock = clock
         self._roots = tuple(roots)
@@ -27,15 +31,17 @@ class Credentials:
         self._watching: list[Callable[[], None]] = []
         self.revoked: frozenset[names.ServerId] = frozenset()
         self.pins: dict[names.ServerId, Callable[[str], bool]] = {}
-        """Checks a server's key where no hello contains an admission: between the members of the store."""
+        """For each store member's server, a check of its key digest. Store members send no hello with a
+        membership record.
+        """
 
     def renew(self, identity: authority.Identity) -> None:
-        """Use another identity for new handshakes; open links keep theirs."""
+        """Use a new identity for future handshakes. Open connections keep the old one."""
         self.identity = identity
         self._forget()
 
     def trust(self, roots: Iterable[bytes], revoked: Iterable[names.ServerId] = ()) -> None:
-        """Accept only certificates of these CAs, and end the links whose certificate is of another one."""
+        """Trust only these CAs from now on, and notify the watchers if a CA was removed."""
         self.revoked = frozenset(revoked)
         wanted = tuple(roots)
         if self._roots == wanted:
@@ -55,7 +61,7 @@ class Credentials:
         return self._roots or (self.identity.ca_pem,)
 
     def counts(self, peer: peers.PeerIdentity) -> bool:
-        """Whether the CA of its certificate has not been retired."""
+        """Return whether the CA that issued the peer's certificate is still trusted."""
         return peer.issuer not in self._dropped
 
     def watch(self, on_change: Callable[[], None]) -> None:
@@ -88,7 +94,7 @@ class Credentials:
         session: ssl.SSLObject = transport.get_extra_info("ssl_object")
         peer = tls.peer_identity(session, self.identity.cluster, self._clock.wall())
         if not self.counts(peer):  # it was retired during the handshake
-            raise errors.IdentityError("the peer's certificate is of a retired CA")
+            raise errors.IdentityError("the peer's certificate was issued by a retired CA")
         return peer
 
 

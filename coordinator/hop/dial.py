@@ -1,7 +1,7 @@
-"""Connects to a parent: one attempt, which ends as a link or as an error within `DIAL_TIMEOUT_S`.
+"""Makes one attempt to connect to a parent. The attempt succeeds or fails within `DIAL_TIMEOUT_S`.
 
-The subscriber decides when to try, and which parent. The link accepts small frames only until its owner calls
-`authenticated`, like an incoming one.
+The subscriber decides when to try and which parent to dial. Like an incoming connection, the new one accepts only
+small frames until its owner calls `authenticated`.
 """
 
 import asyncio
@@ -21,10 +21,10 @@ async def dial(
     *,
     local_address: str | None = None,
 ) -> link.Link:
-    """Connect; `events.opened` has been called when it returns.
+    """Connect over TLS, and return after `events.opened` has been called.
 
-    Raises `UnreachableError`, or `IdentityError` where the peer is not of this cluster. `local_address` is the source
-    address, for servers that share one machine.
+    `local_address` is the source address, for servers that share one machine. Raises `UnreachableError`, or
+    `IdentityError` if the peer does not belong to this cluster.
     """
     made = link.Link(events, own.peer)
     client = own.client
@@ -34,11 +34,11 @@ async def dial(
             await tls_transport.start(connected, client, made, server_side=False)
     except ssl.SSLCertVerificationError as wrong:
         raise errors.IdentityError(
-            f"{address}:{port} is not of this cluster: {wrong.verify_message}"
+            f"{address}:{port} does not belong to this cluster: {wrong.verify_message}"
         ) from wrong
     except TimeoutError as wrong:
         raise errors.UnreachableError(
-            f"{address}:{port} does not answer within {limits.DIAL_TIMEOUT_S} s"
+            f"{address}:{port} did not respond within {limits.DIAL_TIMEOUT_S} s"
         ) from wrong
     except OSError as wrong:
         raise errors.UnreachableError(
@@ -48,7 +48,9 @@ async def dial(
 
 
 async def dial_unix(path: str, events: link.LinkEvents) -> link.Link:
-    """Connect to the ServerShell at this socket. Raises `UnreachableError`, or `IdentityError` on another user's."""
+    """Connect to the server agent's Unix socket. Raises `UnreachableError`, or `IdentityError` if another user
+    owns it.
+    """
     loop = asyncio.get_running_loop()
     connected = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:

@@ -1,7 +1,10 @@
-"""Runs a state machine of `propagation`: passes link events and ticks to it, and carries out its outputs in order.
+"""Runs a state machine from `propagation`: feeds it connection events and ticks, and performs its outputs.
 
-It makes no decisions. Outputs that do not concern links (requests, acceptance, draining ...) go to the owner's
-`perform`. Law: outputs are carried out in the given order, and an input that arises meanwhile is handled after them.
+The driver makes no decisions. It passes outputs that do not concern connections, such as requests and accepted
+revisions, to the owner's `perform` callback.
+
+Invariant: outputs are performed in order, and an input that arrives while they are being performed is handled
+afterwards.
 """
 
 import asyncio
@@ -41,7 +44,7 @@ class Machine(Protocol):
 
 @typing.runtime_checkable
 class AckTable(Protocol):
-    """A state machine with many children: most acks change a table and nothing else."""
+    """A state machine with many children that can handle their acks and heartbeats in batches."""
 
     @property
     def awaited(self) -> int:
@@ -49,17 +52,19 @@ class AckTable(Protocol):
         ...
 
     def take_acks(self, acks: ack_batch.Acks, now: float) -> tuple[object, ...] | None:
-        """As `handle` of each ack; None where there are no outputs and `deadline` is unchanged."""
+        """Handle each ack as `handle` would. Return None if there are no outputs and `deadline` is unchanged."""
         ...
 
     def take_group(
         self, shared: messages.AckState, parts: ack_batch.Parts, now: float
     ) -> tuple[object, ...] | None:
-        """As `take_acks`, of split acks with one shared part. `handle` gets whole acks only."""
+        """Like `take_acks`, for split acks that have the same shared part. `handle` only ever receives whole
+        acks.
+        """
         ...
 
     def take_beats(self, beats: ack_batch.Beats) -> tuple[object, ...] | None:
-        """As `handle` of each heartbeat, none of which has a freshness object; None as in `take_acks`."""
+        """Like `take_acks`, for heartbeats that carry no freshness object."""
         ...
 
 
@@ -69,13 +74,13 @@ class DriverEnv(msgspec.Struct, frozen=True):
     clock: effects.Clock
     random: effects.Random
     own: link.Own | None
-    """None where only a Unix socket is dialled."""
+    """The TLS credentials, or None if the driver only dials a Unix socket."""
     local_address: str | None = None
     """Source address of outgoing connections, for servers that share one machine."""
 
 
 class Side:
-    """Handles the events of the links of one listener, or of one dial."""
+    """Forwards the connection events of one listener or one dial to the driver."""
 
     def __init__(self, driver: "Driver", dial_number: int | None) -> None:
         self._driver = driver
@@ -115,7 +120,7 @@ class Driver:
         self._links: dict[names.LinkId, link.Link] = {}
         self._dialled: set[names.LinkId] = set()
         self._older: dict[names.LinkId, int] = {}
-        """Links that use an older protocol than this program's newest."""
+        """The protocol version of each connection that uses an older protocol than the newest."""
         self._inbox: deque[object] = deque()
         self._busy = False
         self._tasks: set[asyncio.Task[None]] = set()
@@ -128,9 +133,11 @@ class Driver:
         if ground.own is not None:
             ground.own.watch(self._weed)
         self.failed: asyncio.Future[Exception] = self._loop.create_future()
-        """Done when the state machine or the disk failed: the owner must end, and its supervisor restarts it."""
+        """Resolves to the exception if the state machine or the disk fails. The owner must then exit, so that its
+        supervisor restarts it.
+        """
         self.counters = link.Counters()
-        """Counters of ended links, and of frames to many at once; `traffic` adds the others."""
+        """The traffic of closed connections and of broadcasts. `traffic` adds that of the open connections."""
 
     # --- input ----------------------------------------------------------------------------------------------------
 
@@ -139,8 +146,8 @@ class Driver:
         self.feed(events.Tick())
 
     async def listen(self, address: str, port: int, strangers: serve.Strangers | None = None) -> serve.Server:
-        """Accept children over TLS, and requests of machines without an identity. Raises `InUseError`,
-        `UnreachableError`.
+        """Listen for children over TLS. `strangers` handles unauthenticated clients, such as joining machines.
+        Raises `InUseError` or `UnreachableError`.
         """
         assert self._ground.own is not None
         own, side = self._ground.own, Side(self, None)
@@ -189,7 +196,7 @@ class Driver:
         return 0 if self._table is None else self._table.awaited
 
     def _take_acks(self, acks: ack_batch.Acks) -> None:
-        """Pass acks to the state machine, by the shortest way that it has."""
+        """Pass a batch of acks to the state machine."""
         if self._table is not None:
             self._take(self._table.take_acks, acks, self._now())
 
@@ -232,7 +239,7 @@ class Driver:
             self._wake_at(self._machine.deadline)
 
     def _work_off(self) -> None:
-        """Handle the inputs that arrived meanwhile."""
+        """Handle the inputs that were queued while outputs were being performed."""
         while self._inbox:
             for output in self._machine.handle(self._inbox.popleft(), self._now()):
                 self._do(output)
@@ -259,9 +266,11 @@ class Driver:
             self.feed(events.Tick())
 
     def _weed(self) -> None:
-        """A CA was retired: close the links that its certificates opened; the children reconnect with new ones.
+        """Close the connections whose peer has a certificate from a retired CA, so that they reconnect with new
+        ones.
 
-        Spread over time, so that they do not all reconnect at once.
+        Outgoing connections are closed after a random delay, so that the children do not all reconnect
+        simultaneously.
         """
         own = self._ground.own
         for made in tuple(self._links.values()):
@@ -269,10 +278,10 @@ class Driver:
             if own is None or not isinstance(peer, peers.PeerIdentity) or own.counts(peer):
                 continue
             wait_s = self._ground.random.uniform(0.0, WEED_S) if made.id in self._dialled else 0.0
-            self._loop.call_later(wait_s, made.close, "its certificate is of a retired CA")
+            self._loop.call_later(wait_s, made.close, "the peer's certificate was issued by a retired CA")
 
     def opened(self, made: link.Link, dial_number: int | None) -> None:
-        """A link has opened."""
+        """Register a new connection and report it to the state machine."""
         self._links[made.id] = made
         if dial_number is not None:
             self._dialled.add(made.id)
@@ -283,7 +292,7 @@ class Driver:
             self.feed(events.Opened(dial_number, made.id, peer, proof))
 
     def closed(self, made: link.Link, reason: str) -> None:
-        """A link has ended."""
+        """Forget a closed connection and report it to the state machine."""
         self._links.pop(made.id, None)
         self._dialled.discard(made.id)
         self._older.pop(made.id, None)
@@ -348,13 +357,17 @@ class Driver:
                 self._spawn(self._watch(made))
 
     async def _watch(self, made: link.Link) -> None:
-        """One at a time for each link, however many chunks are written to it."""
+        """Notify the state machine when the connection's write buffer has drained. One such task runs per
+        connection.
+        """
         await made.drained()
         self._watched.discard(made.id)
         self.act(self._machine.drained(made.id, self._now()))
 
     def _store(self, output: events.Store) -> None:
-        """Blocks the loop for two fsyncs: later outputs must wait until this is durable."""
+        """Store a batch durably. This blocks the event loop for two fsyncs, because later outputs must wait for
+        it.
+        """
         stored = events.Stored(output.ticket)
         try:
             if self._book is not None:
@@ -367,7 +380,7 @@ class Driver:
         self._inbox.append(stored)
 
     async def _judge(self, output: events.Judge) -> None:
-        """Runs in a thread, so that the loop continues."""
+        """Validate a body in a thread, so that the event loop keeps running."""
         try:
             refusal = await asyncio.to_thread(output.check, output.body)
         except Exception as problem:  # noqa: BLE001 as in `act`
@@ -390,7 +403,10 @@ class Driver:
             self.feed(events.DialFailed(output.dial, problem.message))
         except Exception as problem:  # noqa: BLE001 whatever it is: an attempt without an answer would be the last one
             _LOG.error(
-                "dial broke", address=parent.address, port=parent.port, reason=redaction.summary(problem)
+                "unexpected error while connecting to a parent",
+                address=parent.address,
+                port=parent.port,
+                reason=redaction.summary(problem),
             )
             self.feed(events.DialFailed(output.dial, redaction.summary(problem)))
 
@@ -403,7 +419,7 @@ class Driver:
 
     @property
     def traffic(self) -> link.Counters:
-        """Frames and bytes of all links, ended and open."""
+        """Return the frame and byte counts of all connections, open and closed."""
         total = link.Counters()
         _add(total, self.counters)
         _add(total, self._acks.counters)

@@ -1,12 +1,17 @@
-"""Enrolment listener: accepts join requests of machines without an identity, on the port of the hop but outside its
-mutual TLS.
+"""The join endpoint: accepts join requests from machines that have no identity yet, on the same port as the
+mutual-TLS listener.
 
-A connection that starts with `join_messages.PREFACE` instead of TLS is handled here: TLS with this server's
-certificate alone, one greeting, one request of at most 4 KiB, one answer, then it is closed. The request is relayed
-to MIC; nothing else is possible. Laws: such a connection never becomes a link; at most `ROOM` requests are pending,
-and at most `ROOM` connections have not sent theirs, of which the oldest of the source with most is evicted for a new
-one; each source is rate-limited; no connection lasts longer than `limits.HELLO_S` without a request, or after its
-answer; no input ends the listener.
+A connection that starts with `join_messages.PREFACE` instead of a TLS handshake is handled here. It consists of
+TLS with only this server's certificate, one greeting, one request of at most 4 KiB, and one response. The request
+is relayed to the coordinator, and nothing else is possible.
+
+Invariants:
+
+- Such a connection never becomes a child's connection, and no input can stop the listener.
+- At most `ROOM` requests are pending, and each source address is rate-limited.
+- At most `ROOM` connections are still waiting to send their request. A new one evicts the oldest connection of the
+  source that has the most.
+- A connection stays open for at most `limits.HELLO_S` before its request, and as long after its response.
 """
 
 import asyncio
@@ -31,22 +36,26 @@ ANSWER_S = 35.0  # longer than a request to MIC may take
 _LOG = logs.Log("door")
 
 Ask = Callable[[bytes], Awaitable[tuple[str, bytes]]]
-"""Relays a request (`join_messages.Carried`) to MIC: (code, JSON); the code is empty on success."""
+"""Relays an encoded `join_messages.Carried` to the coordinator and returns (code, JSON). The code is empty on
+success.
+"""
 
 
 class Shown(msgspec.Struct, frozen=True):
-    """The certificate and roots that the listener shows."""
+    """The certificate and the CAs that the listener presents to a joining machine."""
 
     identity: authority.Identity
     roots: tuple[bytes, ...] = ()
-    """CA certificates, PEM, besides its own."""
+    """The trusted CA certificates in PEM, in addition to the identity's own CA."""
 
 
 class Door:
-    """The enrolment of one listener."""
+    """The join endpoint of one listener."""
 
     def __init__(self, shown: Callable[[], Shown], ask: Ask, clock: effects.Clock) -> None:
-        """`shown` is called for every connection, because identities are renewed."""
+        """Create the endpoint. `shown` is called for every connection, so that a renewed certificate takes
+        effect.
+        """
         self._shown = shown
         self._ask = ask
         self._clock = clock
@@ -57,9 +66,9 @@ class Door:
         self._full = False
 
     async def attend(self, connected: socket.socket, until: float) -> None:
-        """Handle one connection whose first byte is not of TLS. Raises nothing but cancellation.
+        """Handle a connection that does not start with a TLS handshake. Errors are logged, not raised.
 
-        `until` is the second of the loop at which its request must have arrived.
+        The request must arrive by `until`, which is a time on the event loop's clock.
         """
         source = str(connected.getpeername()[0]) if connected.family != socket.AF_UNIX else ""
         if not self._sources.admits(connection_limit.of_one(source), PACE, self._clock.monotonic()):
@@ -71,18 +80,20 @@ class Door:
         try:
             await self._talk(connected, source, (ticket, until))
         except (OSError, EOFError, errors.ProtocolError) as wrong:
-            _LOG.info("stranger closed", source=source, reason=redaction.reason(wrong))
+            _LOG.info("closed an unauthenticated connection", source=source, reason=redaction.reason(wrong))
         finally:
             self._quiet.leave(ticket)
 
     def _turned_away(self, source: str) -> None:
-        """Logged once until another connection is accepted."""
+        """Log that a join request was rejected. Further rejections are not logged until a request is accepted
+        again.
+        """
         if not self._full:
             _LOG.warning("too many join requests", source=source, asking=self._asking)
         self._full = True
 
     async def _talk(self, connected: socket.socket, source: str, inside: tuple[int, float]) -> None:
-        """`inside` is its ticket, and the deadline for its request."""
+        """Run the join exchange. `inside` is the connection's ticket and the deadline for its request."""
         shown, (ticket, until) = self._shown(), inside
         async with asyncio.timeout_at(until):
             await _preface(connected)
@@ -106,27 +117,29 @@ class Door:
             raise
 
     async def _answer(self, source: str, body: bytes) -> tuple[str, bytes]:
-        """MIC's answer; `busy` where too many requests are pending, which reveals nothing about the line."""
+        """Return the coordinator's response, or `busy` if too many requests are pending. `busy` reveals nothing
+        about the join token.
+        """
         if self._asking >= ROOM:
             self._turned_away(source)
             return requests.BUSY, b""
         self._full = False
         self._asking += 1
         try:
-            _LOG.info("asks to join", source=source)
+            _LOG.info("received a join request", source=source)
             return await self._ask(join_messages.encode(join_messages.Carried(source, body)))
         finally:
             self._asking -= 1
 
 
 async def _preface(connected: socket.socket) -> None:
-    """Read byte by byte up to the end of the preface, because TLS starts right after it. Raises `ProtocolError`."""
+    """Read exactly the preface and no further, because TLS starts right after it. Raises `ProtocolError`."""
     loop, data = asyncio.get_running_loop(), b""
     while len(data) < len(join_messages.PREFACE):
         piece = await loop.sock_recv(connected, len(join_messages.PREFACE) - len(data))
         data += piece
         if not piece or not join_messages.PREFACE.startswith(data):
-            raise errors.ProtocolError("neither TLS nor a join request")
+            raise errors.ProtocolError("the client sent neither a TLS handshake nor a join request")
 
 
 async def _encrypted(
@@ -142,10 +155,14 @@ async def _encrypted(
 
 
 async def _request(reader: asyncio.StreamReader) -> bytes:
-    """Read the request. Raises `ProtocolError` before reading one that is too large, `EOFError`."""
+    """Read the request. Raises `EOFError`, or `ProtocolError` if it is invalid. An oversized request is rejected
+    before it is read.
+    """
     size = int.from_bytes(await reader.readexactly(join_messages.HEADER_BYTES), "big")
     if size > join_messages.REQUEST_BYTES:
-        raise errors.ProtocolError(f"request too large (got {size}, have {join_messages.REQUEST_BYTES})")
+        raise errors.ProtocolError(
+            f"the join request is too large: {size} bytes (limit {join_messages.REQUEST_BYTES})"
+        )
     body = await reader.readexactly(size)
     join_messages.request(body)  # an invalid one is not relayed
     return body

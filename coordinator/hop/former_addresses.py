@@ -1,8 +1,8 @@
-"""Listeners at former addresses of a server, beside the one at its present address.
+"""Keeps a server listening on its previous addresses as well as on its current one.
 
-A document lists them while an address is being changed, so that servers and people that know only the
-old one find this server. The machine may not have an old address any more; that is no fault, and is tried again with
-the next document.
+The document lists the previous addresses during an address change, so that servers and users who know only an old
+address can still connect. If the machine no longer has an old address, that is not an error, and the address is
+tried again with the next document.
 """
 
 from collections.abc import Awaitable, Callable, Collection
@@ -19,7 +19,7 @@ class Listener(Protocol):
     """A server that listens at one address."""
 
     async def close(self, reason: str) -> None:
-        """Stop listening, and end its links."""
+        """Stop listening and close the open connections."""
         ...
 
 
@@ -27,22 +27,28 @@ class FormerAddresses:
     """The listeners of one service."""
 
     def __init__(self, listen: Callable[[str], Awaitable[Listener]]) -> None:
-        """`listen` takes an address; it raises a `TiercastError` or `OSError` where it cannot listen there."""
+        """Start without listeners. `listen` opens one on an address, and raises `TiercastError` or `OSError` if
+        it cannot.
+        """
         self._listen = listen
         self._open: dict[str, Listener] = {}
 
     @property
     def addresses(self) -> Collection[str]:
-        """Those at which it listens."""
+        """Return the previous addresses on which the service is listening."""
         return self._open.keys()
 
     async def follow(self, wanted: Collection[str]) -> None:
         """Listen at these addresses, and at no others."""
         for address in [address for address in self._open if address not in wanted]:
-            await self._open.pop(address).close("this address is not in use any more")
+            await self._open.pop(address).close("this address is no longer in use")
         for address in wanted:
             if address not in self._open:
                 try:
                     self._open[address] = await self._listen(address)
                 except (errors.TiercastError, OSError) as problem:
-                    _LOG.info("no former address", address=address, reason=redaction.reason(problem))
+                    _LOG.info(
+                        "cannot listen on a previous address",
+                        address=address,
+                        reason=redaction.reason(problem),
+                    )

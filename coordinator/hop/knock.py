@@ -1,7 +1,7 @@
-"""Tries whether one server reaches a port of another before anything depends on it.
+"""Checks that one server can reach a port on another before anything depends on that port.
 
-The one that will listen there answers handshakes and closes; the other one shakes hands and looks who it is. Law: nothing
-but certificates is exchanged.
+The server that is going to use the port accepts TLS handshakes on it and closes each connection. The other server
+completes a handshake and verifies who responded. Only certificates are exchanged.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from coordinator.support import redaction
 
 
 class Listener:
-    """Answers handshakes at one place until it is closed."""
+    """Accepts TLS handshakes on one address and port until it is closed."""
 
     def __init__(self, server: asyncio.Server) -> None:
         self._server = server
@@ -23,7 +23,9 @@ class Listener:
 
 
 async def listen(address: str, port: int, own: link.Own) -> Listener:
-    """Raises `UnreachableError` where the place is taken or is none of this machine."""
+    """Listen for connectivity checks. Raises `UnreachableError` if the port is in use or the address is not
+    local.
+    """
 
     async def attend(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.close()
@@ -38,14 +40,16 @@ async def listen(address: str, port: int, own: link.Own) -> Listener:
         )
     except OSError as wrong:
         raise errors.UnreachableError(
-            f"cannot listen at {address}:{port}: {redaction.reason(wrong)}"
+            f"cannot listen on {address}:{port}: {redaction.reason(wrong)}"
         ) from wrong
 
 
 async def knock(
     place: tuple[str, int], own: link.Own, wanted: names.ServerId, local_address: str | None = None
 ) -> None:
-    """Raises `UnreachableError`, `IdentityError` where another server answers."""
+    """Check that the server `wanted` responds at `place`. Raises `UnreachableError`, or `IdentityError` if a
+    different server responds.
+    """
     source = None if local_address is None else (local_address, 0)
     try:
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S):
@@ -54,11 +58,11 @@ async def knock(
             )
     except (OSError, TimeoutError) as wrong:
         raise errors.UnreachableError(
-            f"{place[0]}:{place[1]} does not answer: {redaction.reason(wrong)}"
+            f"{place[0]}:{place[1]} does not respond: {redaction.reason(wrong)}"
         ) from wrong
     try:
         peer = own.peer(writer.transport)
     finally:
         writer.transport.abort()
     if peer.server_id != wanted:
-        raise errors.IdentityError(f"another server answers at {place[0]}:{place[1]}")
+        raise errors.IdentityError(f"the server at {place[0]}:{place[1]} is not the expected one")

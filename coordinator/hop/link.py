@@ -1,9 +1,11 @@
-"""One connection of a hop: receives and sends frames, with bounded buffers. The same over TCP with TLS and over a
-Unix socket.
+"""One connection between a parent and a child, over TLS or a Unix socket. It sends and receives frames with
+bounded buffers.
 
-It knows neither parents nor children nor the meaning of frames; it calls its `LinkEvents` from the event loop, which
-must not block. Law: whatever a peer sends, the link ends with one `closed` and one reason, and costs at most a frame
-and a write buffer. After `close` nothing more is received.
+A `Link` does not interpret frames and does not know which end is the parent. It calls its `LinkEvents` from the
+event loop, so those callbacks must not block.
+
+Invariants: whatever the peer sends, the connection ends with exactly one `closed` call and one reason, and it
+uses at most one frame and one write buffer of memory. Nothing is received after `close`.
 """
 
 import asyncio
@@ -74,7 +76,7 @@ class Own(Protocol):
         ...
 
     def counts(self, peer: peers.PeerIdentity) -> bool:
-        """Whether the CA of its certificate has not been retired."""
+        """Return whether the CA that issued the peer's certificate is still trusted."""
         ...
 
     def watch(self, on_change: Callable[[], None]) -> None:
@@ -88,13 +90,14 @@ def unix_peer(connected: socket.socket) -> UnixPeer:
     pid, uid, _gid = _UCRED.unpack(connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
     if uid not in {os.geteuid(), _ROOT_UID}:
         raise errors.IdentityError(
-            f"the process at the socket is another user's (got {uid}, have {os.geteuid()})"
+            f"the process at the other end of the socket belongs to another user: uid {uid} "
+            f"(expected {os.geteuid()} or root)"
         )
     return UnixPeer(uid, pid)
 
 
 class LinkEvents(Protocol):
-    """The events of a link, in this order."""
+    """The callbacks of a connection, in the order in which they are called."""
 
     def opened(self, link: "Link") -> None:
         """The peer is authenticated and has sent nothing yet."""
@@ -102,31 +105,32 @@ class LinkEvents(Protocol):
     def received(self, link: "Link", frame: messages.AnyFrame) -> None: ...
 
     def closed(self, link: "Link", reason: str) -> None:
-        """Called once for every opened link, whichever side ended it."""
+        """Called exactly once for every opened connection, whichever side closed it."""
 
 
 class Acks(Protocol):
-    """Acks and heartbeats of many links that are handled together."""
+    """A batch that collects the acks and heartbeats of many connections."""
 
     def add(self, link_id: names.LinkId, data: bytes) -> bool:
-        """Take `data` of that link if it is one ack, or one heartbeat without a freshness object, and nothing else.
+        """Add `data` to the batch if it is exactly one ack, or one heartbeat without a freshness object. Return
+        whether it was added.
 
-        It is shorter than `wire.SMALL_BYTES`.
+        `data` must be shorter than `wire.SMALL_BYTES`.
         """
         ...
 
     def end(self) -> None:
-        """Handle all of them now, because something else comes after them."""
+        """Handle the whole batch now, because another input has to be handled after it."""
 
 
 class Counters:
-    """Frames and bytes."""
+    """The numbers of frames and bytes sent and received."""
 
     __slots__ = ("bytes_in", "bytes_out", "frames_in", "frames_out", "frames_skipped")
 
     def __init__(self) -> None:
         self.frames_skipped = 0
-        """Frames of unknown kinds from newer programs."""
+        """The number of frames skipped because only newer versions know their kind."""
         self.frames_in = self.frames_out = self.bytes_in = self.bytes_out = 0
 
 
@@ -140,7 +144,7 @@ class Link(asyncio.Protocol):
     )  # fmt: skip
 
     peer: Peer
-    """Set when `opened` is called."""
+    """The authenticated peer. It is set before `opened` is called."""
 
     def __init__(self, events: LinkEvents, recognise: Callable[[asyncio.BaseTransport], Peer]) -> None:
         """`recognise` returns the peer's identity, or raises `IdentityError`."""
@@ -148,7 +152,7 @@ class Link(asyncio.Protocol):
         self.local = False
         """Both ends are on this machine; set when `opened` is called."""
         self.counters = Counters()
-        """Without acks that wait in `acks`, and frames of `send_to_all`."""
+        """This connection's traffic, excluding frames that were batched in `acks` or sent by `send_to_all`."""
         self.refused: errors.IdentityError | None = None
         self._events = events
         self._recognise = recognise
@@ -159,39 +163,40 @@ class Link(asyncio.Protocol):
         self._bulk_limit_bytes = SMALL_BULK_BYTES
         self._reason: str | None = None
         self.open = True
-        """True until either side ends the link."""
+        """True until either side closes the connection."""
         self._loop = asyncio.get_running_loop()
         self._known = self._loop.create_future()
         self._lost = self._loop.create_future()
         self._drained = asyncio.Event()
         self._drained.set()
         self.piling = False
-        """More than `WRITE_HIGH_BYTES` are written and not sent; only then the queue is checked."""
+        """Whether the write buffer exceeds `WRITE_HIGH_BYTES`. Its size limit is checked only while this is true."""
         self._abort_timer: asyncio.TimerHandle | None = None
         self._paced = True
         self._resting = False
         self._frames = rate_limit.Bucket(PACE, self._loop.time())
         self._taken, self._free = 0, limits.FRAMES_AT_ONCE - 1
-        """Frames since the pace was looked at last, and how many may come until it is looked at again."""
+        """The frames received since the last rate-limit check, and how many may arrive before the next check."""
         self.acks: Acks | None = None
-        """Where acks wait for those of other links."""
+        """The batch in which this connection's acks are collected, if any."""
         self._transport: asyncio.Transport
         self.write: Callable[[bytes], None]
-        """Of the transport, without any check."""
+        """The transport's own `write` method, which bypasses all checks."""
 
     def __repr__(self) -> str:
         return f"Link({self.id})"
 
     @property
     def unsent_bytes(self) -> int:
-        """Written and not yet taken by the kernel."""
+        """Return the number of bytes that were written but not yet passed to the kernel."""
         return self._transport.get_write_buffer_size() if self.open else 0
 
     def authenticated(self, *, documents: bool = False) -> None:
-        """The peer is authorised: accept large frames from here on, and whole documents with `documents`.
+        """Mark the peer as authorized, which allows large frames. With `documents`, whole documents are allowed
+        too.
 
-        Links with `documents` forward the requests of many people, which are limited by account; every other link is
-        rate-limited.
+        A connection with `documents` forwards the requests of many users, which are rate-limited per account.
+        Every other connection has its own rate limit.
         """
         self._limit_bytes = limits.FRAME_BYTES
         if documents:
@@ -201,7 +206,9 @@ class Link(asyncio.Protocol):
             self._known.set_result(None)
 
     def send(self, frame: messages.AnyFrame) -> None:
-        """Send one frame; no effect on a closed link, whose `closed` is called anyway."""
+        """Send one frame. On a closed connection this does nothing; the owner learns of the close through
+        `closed`.
+        """
         if self.open:
             self.send_encoded(wire.encode(frame), bulk=isinstance(frame, BULK))
 
@@ -228,28 +235,30 @@ class Link(asyncio.Protocol):
             self.drop("slow")
 
     async def drained(self) -> None:
-        """Return once the write buffer has space, or the link has ended."""
+        """Wait until the write buffer has space or the connection has closed."""
         await self._drained.wait()
 
     def close(self, reason: str) -> None:
-        """Close the link once written data is sent, after `CLOSE_S` at the latest; the first reason counts."""
+        """Close the connection after the buffered data has been sent, or after `CLOSE_S`. Only the first reason
+        is kept.
+        """
         if self.open:
             self.open, self._reason = False, reason
             self._transport.close()
             self._abort_timer = self._loop.call_later(CLOSE_S, self._transport.abort)
 
     def drop(self, reason: str) -> None:
-        """Close the link at once and discard unsent data."""
+        """Close the connection immediately and discard unsent data."""
         if self.open:
             self.open, self._reason = False, reason
             self._transport.abort()
 
     async def known(self) -> None:
-        """Return once it is authenticated, or has ended."""
+        """Wait until the peer is authorized or the connection has closed."""
         await asyncio.shield(self._known)
 
     async def lost(self) -> None:
-        """Return once it has ended and `closed` has been called."""
+        """Wait until the connection has closed and `closed` has been called."""
         await asyncio.shield(self._lost)
 
     # Called by asyncio.
@@ -298,8 +307,13 @@ class Link(asyncio.Protocol):
             self._broke(wrong)
 
     def _broke(self, wrong: errors.ProtocolError) -> None:
-        _LOG.warning("link broke the protocol", link=self.id, peer=_shown(self.peer), reason=wrong.message)
-        self.drop(f"broke the protocol: {wrong.message}")
+        _LOG.warning(
+            "closing a connection after a protocol error",
+            link=self.id,
+            peer=_shown(self.peer),
+            reason=wrong.message,
+        )
+        self.drop(f"protocol error: {wrong.message}")
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self.acks is not None:
@@ -357,11 +371,13 @@ class Link(asyncio.Protocol):
     def _skip(self, unknown: wire.UnknownFrameError) -> None:
         self.counters.frames_skipped += 1
         if self.counters.frames_skipped == 1:
-            _LOG.info("frame skipped", link=self.id, peer=_shown(self.peer), reason=unknown.message)
+            _LOG.info(
+                "skipped an unknown frame", link=self.id, peer=_shown(self.peer), reason=unknown.message
+            )
 
     def _pace(self) -> None:
-        """Stop reading from a peer that sends faster than its limit: its own buffers fill, and no other link is
-        affected.
+        """Pause reading from a peer that exceeds its rate limit. Its own buffers fill up, and other connections
+        are unaffected.
         """
         self._frames.spent += self._taken
         self._frames.regain(self._loop.time())
@@ -387,12 +403,12 @@ class Link(asyncio.Protocol):
             return None
         size = int.from_bytes(self._buffer[start : start + wire.HEADER_BYTES], "big")
         if size > self._limit_bytes:
-            raise errors.ProtocolError(f"frame too large (got {size}, have {self._limit_bytes})")
+            raise errors.ProtocolError(f"the frame is too large: {size} bytes (limit {self._limit_bytes})")
         return size if here >= size else None
 
 
 def _is_local(transport: asyncio.BaseTransport) -> bool:
-    """Whether no network lies between the ends: a Unix socket, one address, or two of the loopback network."""
+    """Return whether both ends are on this machine: a Unix socket, the same address, or two loopback addresses."""
     here, there = transport.get_extra_info("sockname"), transport.get_extra_info("peername")
     if not isinstance(here, tuple) or not isinstance(there, tuple):
         return True
@@ -400,8 +416,9 @@ def _is_local(transport: asyncio.BaseTransport) -> bool:
 
 
 def send_to_all(links: Iterable[Link | None], data: bytes) -> int:
-    """Send the result of `wire.encode` over each open one of these links, as `Link.send_encoded`, but uncounted; returns
-    how many there are.
+    """Send an encoded frame on every open connection in `links`, and return how many there were.
+
+    Unlike `Link.send_encoded`, this does not update the connections' counters.
     """
     sent = 0
     for made in links:

@@ -1,7 +1,9 @@
-"""The link of WS and DC to MIC: sends requests and serves none.
+"""The connection from a WS or DC role to the coordinator. It sends requests and serves none.
 
-The state machine is the subscriber of every hop plus requests; it gets no configuration (the server's own view is
-enough) and stores nothing. Law: every `ask` ends, with `unreachable` at once where there is no MIC.
+The state machine is the usual subscriber plus request handling. It receives no configuration, because the role
+uses its server's copy, and it stores nothing.
+
+Invariant: every request completes. Without a connection, the state machine fails it immediately as `unreachable`.
 """
 
 from collections.abc import Callable
@@ -37,7 +39,9 @@ class Asker:
     """A subscriber that sends requests."""
 
     def __init__(self, me: subscriber.Me, content: mirror.Content) -> None:
-        """Of `content`, only trust and the server's own admission are used."""
+        """Create the subscriber. It uses only the trust bundle and the server's own membership record from
+        `content`.
+        """
         own = content.admissions.get(me.server_id)
         seats = {} if own is None else {me.server_id: own}
         taking = intake.Intake(
@@ -53,7 +57,7 @@ class Asker:
         return self.subscriber.deadline if other is None else min(self.subscriber.deadline, other)
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
-        """Handle an input of the link or a tick."""
+        """Handle a tick or an event on the connection."""
         match event:
             case events.Heard(link, messages.Answer() as answer):
                 return self._passed(self.asks.answered(link, answer))
@@ -67,20 +71,20 @@ class Asker:
                 return self._passed(self.subscriber.handle(event, now))
 
     def ask(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
-        """Send a request to MIC; ends in `Answered(number, ...)`."""
+        """Send a request to the coordinator. The result arrives as `Answered(number, ...)`."""
         owner = requests.Owner(None, number)
         return self._passed(self.asks.ask(owner, self.subscriber.link, verb, "", data, now))
 
     def follow(self, parents: tuple[events.Parent, ...], now: float) -> tuple[Output, ...]:
-        """Set the addresses of MIC."""
+        """Set the coordinator's addresses."""
         return self._passed(self.subscriber.follow(parents, now))
 
     def redial(self, now: float) -> tuple[Output, ...]:
-        """As `Subscriber.redial`."""
+        """Reconnect after a certificate renewal; see `Subscriber.redial`."""
         return self._passed(self.subscriber.redial(now))
 
     def learn(self, objects: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
-        """Take newer objects; they are kept in memory, so they take effect at once."""
+        """Accept newer signed objects. They are kept only in memory, so they take effect immediately."""
         subscriber_, taken = (
             self.subscriber,
             self.subscriber.intake.offered(_NO_LINK, messages.Offer(objects, None)),
@@ -92,7 +96,7 @@ class Asker:
         return self._passed(tuple(outputs))
 
     def drained(self, _link: names.LinkId, _now: float) -> tuple[Output, ...]:
-        """Nothing waits for this here."""
+        """Do nothing, because this state machine sends no chunks."""
         return ()
 
     def _passed(self, inner: tuple[subscriber.Output | requests.Output, ...]) -> tuple[Output, ...]:
@@ -108,12 +112,12 @@ class Asker:
 
 
 def _any_body(_body: bytes) -> intake.Refusal | None:
-    """Never called, because no body is offered."""
+    """Accept any body. This is never called, because the coordinator offers no bodies on this connection."""
     return None
 
 
 class Upstream:
-    """The state machine with its driver. Create it inside the running event loop."""
+    """A client connection to the coordinator: an `Asker` and its driver. Create it inside the running event loop."""
 
     def __init__(self, me: subscriber.Me, content: mirror.Content, ground: driver.DriverEnv) -> None:
         self._clock = ground.clock
@@ -123,20 +127,22 @@ class Upstream:
         self._answers: dict[int, Callable[[str, bytes], None]] = {}
         self._up = anyio.Event()
         self.away_since: float | None = self._clock.monotonic()
-        """Monotonic second since which there is no link to MIC; None while there is one."""
+        """The monotonic time since which the coordinator has been disconnected, or None while it is connected."""
 
     def start(self, parents: tuple[events.Parent, ...]) -> None:
         self.follow(parents)
         self.driver.start()
 
     def follow(self, parents: tuple[events.Parent, ...]) -> None:
-        """Set the addresses of MIC; an empty list keeps the former ones."""
+        """Set the coordinator's addresses. An empty list keeps the previous ones."""
         if parents:
             self.driver.act(self._machine.follow(parents, self._clock.monotonic()))
 
     @property
     def may_wait(self) -> int:
-        """How many requests may wait for news at once, so that MIC accepts others beside them."""
+        """Return how many long-polling requests may be pending while the coordinator still accepts other
+        requests.
+        """
         accepted = self._machine.asks.accepted
         return max(accepted // 2, accepted - limits.ASKS_UNDER_WAY)
 
@@ -145,21 +151,23 @@ class Upstream:
         return self.away_since is None
 
     def redial(self) -> None:
-        """Reconnect: the certificate with which the link was opened had expired."""
+        """Reconnect, because the connection was opened with a certificate that had expired."""
         now = self._clock.monotonic()
         self.driver.act(self._machine.redial(now))
 
     def learn(self, objects: tuple[bytes, ...]) -> None:
-        """The present trust and admission of this role's server."""
+        """Accept the current trust bundle and membership record of this role's server."""
         self.driver.act(self._machine.learn(objects, self._clock.monotonic()))
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
-        """(code, data) of MIC's answer; the code is empty on success. Raises `NoCoordinatorError`."""
+        """Send a request to the coordinator and return its (code, data). The code is empty on success. Raises
+        `NoCoordinatorError`.
+        """
         with anyio.move_on_after(LINK_WAIT_S):
             await self._up.wait()
         if not self.linked:
-            hint = "everything runs on as it is; try again shortly"
-            raise errors.NoCoordinatorError("no coordinator (MIC) answers now", hint=hint)
+            hint = "running roles are not affected; try again shortly"
+            raise errors.NoCoordinatorError("no coordinator is responding", hint=hint)
         self._numbers += 1
         number, done = self._numbers, anyio.Event()
         result: list[tuple[str, bytes]] = []
@@ -189,7 +197,7 @@ class Upstream:
                 self.away_since = self._clock.monotonic()
                 self._up = anyio.Event()
             case _:
-                raise AssertionError(f"not an output of this machine: {output}")
+                raise AssertionError(f"unexpected output from the state machine: {output}")
 
     async def close(self) -> None:
         await self.driver.close("stopped")

@@ -1,15 +1,17 @@
-"""Requests that a process sends to MIC over the link of its own state machine: numbers them, and returns each answer
-to its caller.
+"""Lets a process send requests to the coordinator through its state machine's connection, and await each
+response.
 
-Law: every request ends, because the state machine ends every ask (`propagation.parent.requests`); an answer without a
-caller is dropped.
+Invariants: every request completes, because the state machine completes every request (see
+`propagation.parent.requests`). A response whose caller has gone is dropped.
 """
 
 import asyncio
 from collections.abc import Callable
 
 Send = Callable[[int, str, bytes], None]
-"""Makes the state machine send a request: number, verb, data. Its `Answered` of that number goes to `answered`."""
+"""Makes the state machine send the request (number, verb, data). The resulting `Answered` must be passed to
+`Upward.answered`.
+"""
 
 
 class Upward:
@@ -21,7 +23,9 @@ class Upward:
         self._waiting: dict[int, asyncio.Future[tuple[str, bytes]]] = {}
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
-        """(code, data) of the answer, from MIC or from a relay that cannot reach it; the code is empty on success."""
+        """Send a request and return (code, data) from the coordinator, or from a relay that cannot reach it. The
+        code is empty on success.
+        """
         self._numbers += 1
         number = self._numbers
         answer: asyncio.Future[tuple[str, bytes]] = asyncio.get_running_loop().create_future()
@@ -33,7 +37,7 @@ class Upward:
             del self._waiting[number]
 
     def answered(self, number: int, code: str, data: bytes) -> None:
-        """The `Answered` of the state machine."""
+        """Deliver the state machine's `Answered` output to the waiting caller."""
         answer = self._waiting.get(number)
         if answer is not None and not answer.done():
             answer.set_result((code, data))

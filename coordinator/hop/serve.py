@@ -1,11 +1,13 @@
-"""The listener of a hop: a socket and its incoming links.
+"""Listens for children on a TCP or Unix socket, and owns the incoming connections.
 
-It replaces asyncio's server, so that connections in their handshake count too. Laws: at most `LINKS` links at once,
-and at most `UNKNOWN` unauthenticated connections; none of these lasts longer than a handshake and `HELLO_S`, and any
-number of them cannot lock out a source with few connections. No input of a peer ends the listener.
+This replaces asyncio's server, so that connections count against the limits during their handshake too.
 
-While more children connect than the process can serve, it closes the connections that have waited for half of a dial's
-time. Otherwise it would spend all its time on handshakes that the children give up before their end.
+When children connect faster than the process can serve them, it closes the connections that have already waited
+for half the dial timeout. Otherwise it would spend all its time on handshakes that the children abandon.
+
+Invariants: there are at most `limits.LINKS` authenticated connections and `limits.UNKNOWN` unauthenticated ones.
+An unauthenticated connection lasts no longer than a handshake plus `HELLO_S`, and no number of them can lock out
+a source that has few connections. No input from a peer can stop the listener.
 """
 
 import asyncio
@@ -31,14 +33,18 @@ _LOG = logs.Log("hop")
 
 
 class Strangers(Protocol):
-    """Handles machines without an identity; `enrollment.Door` implements it, and is too heavy for every worker node."""
+    """A handler for unauthenticated clients. It is a protocol because `enrollment.Door` is too heavy to import in
+    every worker.
+    """
 
     async def attend(self, connected: socket.socket, until: float) -> None:
-        """Handle a connection whose first byte is not of TLS; its request must arrive by `until` of the loop's clock."""
+        """Handle a connection that does not start with a TLS handshake. Its request must arrive by `until` on the
+        event loop's clock.
+        """
         ...
 
 
-class _Guest:
+class _Incoming:
     """One incoming connection."""
 
     def __init__(self, connected: socket.socket) -> None:
@@ -47,9 +53,9 @@ class _Guest:
         self._connected = connected
 
     def give_way(self) -> None:
-        """Close it in favour of a source with fewer connections."""
+        """Close this connection to make room for a source that has fewer connections."""
         if self.link is not None:
-            self.link.drop("crowded out")
+            self.link.drop("evicted: too many unauthenticated connections")
         else:
             connection_limit.hang_up(self._connected)
 
@@ -65,40 +71,40 @@ class Server:
         links_max: int = limits.LINKS,
         strangers: Strangers | None = None,
     ) -> None:
-        """`own` is None on a Unix socket; `strangers` handles machines without an identity, where they are accepted.
+        """Start accepting on `listener`, which must be non-blocking and is closed together with the server.
 
-        `listener` must not block; it is closed with the server.
+        `own` is None for a Unix socket. `strangers` handles unauthenticated clients; without it, they are denied.
         """
         self.own = own
-        """May be replaced when the identity is renewed; new links get the new one."""
+        """The TLS credentials. If they are replaced after a renewal, new connections use the new ones."""
         self._listener = listener
         self._events = events
         self._strangers = strangers
         self._links_max = links_max
         self._links: set[link.Link] = set()
-        self._attended: set[asyncio.Task[None]] = set()
+        self._handlers: set[asyncio.Task[None]] = set()
         self._unknown = connection_limit.Crowd(min(limits.UNKNOWN, links_max))
         self._full = False
         self._crowded = False
         self._behind = False
-        """The last `_accept` did not get to the end of the waiting connections."""
+        """Whether the last `_accept` call left connections waiting in the backlog."""
         self._closing: str | None = None
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(listener.fileno(), self._accept)
         address = listener.getsockname()
         self._path = address if isinstance(address, str) else ""
         if self._path:
-            self._loop.call_later(unix_socket.LOOK_S, self._look)
+            self._loop.call_later(unix_socket.LOOK_S, self._check_socket_file)
 
     @property
     def port(self) -> int:
-        """Port of a TCP listener; the one chosen by the system where 0 was requested."""
+        """Return the TCP port. If port 0 was requested, this is the port that the kernel chose."""
         return int(self._listener.getsockname()[1])
 
     @property
     def connections(self) -> int:
-        """All connections, those without a finished handshake included."""
-        return len(self._attended)
+        """Return the number of connections, including those that are still in their handshake."""
+        return len(self._handlers)
 
     @property
     def unknown(self) -> int:
@@ -106,15 +112,15 @@ class Server:
         return len(self._unknown)
 
     async def close(self, reason: str) -> None:
-        """Accept no more, end every link, and return when all have ended; a second call has no effect."""
+        """Stop accepting, close every connection, and wait until all are closed. A second call has no effect."""
         if self._closing is None:
             self._closing = reason
             self._stop_listening()
         for item in list(self._links):
             item.close(reason)
-        attended = list(self._attended)
-        if attended:
-            _done, late = await asyncio.wait(attended, timeout=2 * link.CLOSE_S)
+        handlers = list(self._handlers)
+        if handlers:
+            _done, late = await asyncio.wait(handlers, timeout=2 * link.CLOSE_S)
             for task in late:
                 task.cancel()
             await asyncio.gather(*late, return_exceptions=True)
@@ -126,33 +132,35 @@ class Server:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self._path)  # noqa: PTH108 one call beside the socket's own
 
-    def _look(self) -> None:
-        """A cleaner of temporary files may remove a Unix socket: it is made again, and the open links go on."""
+    def _check_socket_file(self) -> None:
+        """Recreate the Unix socket if a temporary-file cleaner has removed it. Open connections are unaffected."""
         if self._closing is not None:
             return
         if not unix_socket.there(self._path):
             try:
                 fresh = _bound(self._path)
-            except OSError as wrong:
-                _LOG.warning("socket not made again", path=self._path, reason=redaction.reason(wrong))
+            except OSError as error:
+                _LOG.warning(
+                    "cannot recreate the socket file", path=self._path, reason=redaction.reason(error)
+                )
             else:
-                _LOG.warning("socket was removed, and made again", path=self._path)
+                _LOG.warning("recreated the socket file after it was removed", path=self._path)
                 self._loop.remove_reader(self._listener.fileno())
                 self._listener.close()
                 self._listener = fresh
                 self._loop.add_reader(fresh.fileno(), self._accept)
-        self._loop.call_later(unix_socket.LOOK_S, self._look)
+        self._loop.call_later(unix_socket.LOOK_S, self._check_socket_file)
 
     def _accept(self) -> None:
-        """Accept a few waiting connections: a flood of them must not delay the open links."""
+        """Accept a limited batch of connections, so that a flood of new ones cannot starve the open ones."""
         self._behind = False
         for _ in range(ACCEPT_BATCH):
             try:
                 connected, address = self._listener.accept()
             except (BlockingIOError, ConnectionAbortedError):
                 return
-            except OSError as wrong:  # out of descriptors or memory, until a connection is closed
-                _LOG.warning("cannot accept", reason=redaction.reason(wrong))
+            except OSError as error:  # out of file descriptors or memory; retry when some may be free
+                _LOG.warning("cannot accept connections", reason=redaction.reason(error))
                 self._loop.remove_reader(self._listener.fileno())
                 self._loop.call_later(ACCEPT_RETRY_S, self._accept_again)
                 return
@@ -164,96 +172,100 @@ class Server:
             self._loop.add_reader(self._listener.fileno(), self._accept)
 
     def _place(self, connected: socket.socket, source: str) -> None:
-        if len(self._attended) - len(self._unknown) >= self._links_max:
+        if len(self._handlers) - len(self._unknown) >= self._links_max:
             connected.close()
-            self._say_full()
+            self._log_full()
             return
         self._full = False
         connected.setblocking(False)
-        guest = _Guest(connected)
+        incoming = _Incoming(connected)
         before = self._unknown.pushed_out
-        guest.ticket = self._unknown.enter(connection_limit.of_one(source), guest.give_way)
-        self._say_crowded(source, crowded=self._unknown.pushed_out > before)
-        task = self._loop.create_task(self._attend(connected, guest))
-        self._attended.add(task)
-        task.add_done_callback(functools.partial(self._left, guest.ticket))
+        incoming.ticket = self._unknown.enter(connection_limit.of_one(source), incoming.give_way)
+        self._log_crowded(source, crowded=self._unknown.pushed_out > before)
+        task = self._loop.create_task(self._attend(connected, incoming))
+        self._handlers.add(task)
+        task.add_done_callback(functools.partial(self._on_done, incoming.ticket))
 
-    def _left(self, ticket: int, task: asyncio.Task[None]) -> None:
+    def _on_done(self, ticket: int, task: asyncio.Task[None]) -> None:
         self._unknown.leave(ticket)
-        self._attended.discard(task)
+        self._handlers.discard(task)
 
-    def _say_full(self) -> None:
+    def _log_full(self) -> None:
         if not self._full:
-            _LOG.warning("listener full", links=len(self._attended))
+            _LOG.warning("reached the connection limit", links=len(self._handlers))
         self._full = True
 
-    def _say_crowded(self, source: str, *, crowded: bool) -> None:
-        """Logged once until half of these connections are gone."""
+    def _log_crowded(self, source: str, *, crowded: bool) -> None:
+        """Log that connections are being evicted. This is not logged again until their number falls below half
+        the limit.
+        """
         if crowded and not self._crowded:
             self._crowded = True
             _LOG.warning("too many unauthenticated connections", source=source, held=len(self._unknown))
         elif self._crowded and len(self._unknown) < limits.UNKNOWN // 2:
             self._crowded = False
 
-    async def _attend(self, connected: socket.socket, guest: _Guest) -> None:
-        """Handle one connection: TLS handshake, hello, end."""
+    async def _attend(self, connected: socket.socket, incoming: _Incoming) -> None:
+        """Handle one connection from its TLS handshake until it closes."""
         with connected:
             until = self._loop.time() + limits.HELLO_S
             try:
-                if self._strangers is not None and await self._is_stranger(connected, until):
+                if self._strangers is not None and await self._is_non_tls(connected, until):
                     await self._strangers.attend(connected, until)
                     return
-                made = guest.link = await self._greet(connected, until)
-            except (OSError, errors.IdentityError) as wrong:  # a handshake that fails or takes too long
-                _LOG.debug("connection refused", reason=redaction.reason(wrong))
+                connection = incoming.link = await self._greet(connected, until)
+            except (OSError, errors.IdentityError) as error:  # the handshake failed or timed out
+                _LOG.debug("handshake failed", reason=redaction.reason(error))
                 return
-            if made.refused is not None:
-                _LOG.warning("peer refused", reason=made.refused.message)
-            self._links.add(made)
+            if connection.refused is not None:
+                _LOG.warning("denied a connection", reason=connection.refused.message)
+            self._links.add(connection)
             try:
-                await self._until_end(made, guest)
+                await self._until_end(connection, incoming)
             finally:
-                self._links.discard(made)
+                self._links.discard(connection)
 
-    async def _until_end(self, made: link.Link, guest: _Guest) -> None:
+    async def _until_end(self, connection: link.Link, incoming: _Incoming) -> None:
         if self._closing is not None:
-            made.close(self._closing)
+            connection.close(self._closing)
         try:
             async with asyncio.timeout(limits.HELLO_S):
-                await made.known()
+                await connection.known()
         except TimeoutError:
-            made.close("no hello")
+            connection.close("no hello")
         else:
-            self._unknown.leave(guest.ticket)
-        await made.lost()
+            self._unknown.leave(incoming.ticket)
+        await connection.lost()
 
-    async def _is_stranger(self, connected: socket.socket, until: float) -> bool:
-        """Peek at the first byte. Raises `OSError` where none arrives."""
-        come = asyncio.Event()
-        self._loop.add_reader(connected.fileno(), come.set)
+    async def _is_non_tls(self, connected: socket.socket, until: float) -> bool:
+        """Return whether the first byte is not that of a TLS handshake. Raises `OSError` if no byte arrives in
+        time.
+        """
+        readable = asyncio.Event()
+        self._loop.add_reader(connected.fileno(), readable.set)
         try:
             async with asyncio.timeout_at(until):
-                await come.wait()
+                await readable.wait()
         finally:
             self._loop.remove_reader(connected.fileno())
         first = connected.recv(1, socket.MSG_PEEK)
         if not first:
-            raise ConnectionAbortedError("closed before its first byte")
+            raise ConnectionAbortedError("the client closed the connection without sending anything")
         return first != TLS_HANDSHAKE
 
     async def _greet(self, connected: socket.socket, until: float) -> link.Link:
-        """A link after its handshake."""
+        """Perform the handshake and return the connection."""
         if self.own is None:
             peer = link.unix_peer(connected)
-            made = link.Link(self._events, lambda _: peer)
-            await self._loop.connect_accepted_socket(lambda: made, connected)
-            return made
+            connection = link.Link(self._events, lambda _: peer)
+            await self._loop.connect_accepted_socket(lambda: connection, connected)
+            return connection
         if self._behind and tcp.waited_s(connected) > limits.DIAL_TIMEOUT_S / 2:
-            raise TimeoutError("too many connect at once")
-        made = link.Link(self._events, self.own.peer)
+            raise TimeoutError("too many clients are connecting at the same time")
+        connection = link.Link(self._events, self.own.peer)
         async with asyncio.timeout_at(until):
-            await tls_transport.start(connected, self.own.server, made, server_side=True)
-        return made
+            await tls_transport.start(connected, self.own.server, connection, server_side=True)
+        return connection
 
 
 async def serve(
@@ -265,8 +277,8 @@ async def serve(
     links_max: int = limits.LINKS,
     strangers: Strangers | None = None,
 ) -> Server:
-    """Listen for children. Raises `InUseError` on a taken port, `UnreachableError` on an address that this machine
-    does not have.
+    """Listen for children over TLS. Raises `InUseError` if the port is in use, or `UnreachableError` if the
+    address is not local.
     """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     listener = socket.socket(family, socket.SOCK_STREAM)
@@ -274,34 +286,32 @@ async def serve(
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind((address, port))
         _listen(listener)
-    except OSError as wrong:
+    except OSError as error:
         listener.close()
-        raise _explained(wrong, f"{address}:{port}") from wrong
+        raise _explained(error, f"{address}:{port}") from error
     return Server(listener, own, events, links_max, strangers)
 
 
 async def serve_unix(path: str, events: link.LinkEvents, *, links_max: int = limits.LINKS) -> Server:
-    """Listen on a socket that only this user can open. Raises `InUseError` where a process answers there,
-    `UsageError`.
+    """Listen on a Unix socket that only this user can open. Raises `InUseError` if another process is listening
+    on it, or `UsageError` if the path is too long.
     """
     size = len(os.fsencode(path))
     if size > limits.UNIX_PATH_BYTES:
-        raise errors.UsageError(
-            f"the path of a socket is too long (got {size}, have {limits.UNIX_PATH_BYTES})"
-        )
+        raise errors.UsageError(f"the socket path is too long: {size} bytes (limit {limits.UNIX_PATH_BYTES})")
     _clear(path)
     try:
         return Server(_bound(path), None, events, links_max)
-    except OSError as wrong:
-        raise _explained(wrong, path) from wrong
+    except OSError as error:
+        raise _explained(error, path) from error
 
 
 def _bound(path: str) -> socket.socket:
-    """Raises `OSError`."""
+    """Create a listening Unix socket at `path`. Raises `OSError`."""
     unix_socket.make_folder(path)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        os.fchmod(listener.fileno(), 0o600)  # before bind, so that the file is never open to others
+        os.fchmod(listener.fileno(), 0o600)  # before bind, so that other users can never open the file
         listener.bind(path)
         _listen(listener)
     except OSError:
@@ -312,11 +322,13 @@ def _bound(path: str) -> socket.socket:
 
 def _listen(listener: socket.socket) -> None:
     listener.setblocking(False)
-    listener.listen(limits.LINKS)  # beyond the backlog, a child waits for seconds that `tcp.waited_s` omits
+    listener.listen(limits.LINKS)  # if the backlog overflowed, `tcp.waited_s` would miss seconds of waiting
 
 
 def _clear(path: str) -> None:
-    """Remove the socket of an ended process. Raises `InUseError` where one still answers."""
+    """Remove the socket file of a process that has exited. Raises `InUseError` if a process is still listening on
+    it.
+    """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.settimeout(limits.DIAL_TIMEOUT_S)
         try:
@@ -325,19 +337,22 @@ def _clear(path: str) -> None:
             os.unlink(path)  # noqa: PTH108 one call beside the socket's own
         except FileNotFoundError:
             return
-        except OSError as wrong:
-            raise _explained(wrong, path) from wrong
+        except OSError as error:
+            raise _explained(error, path) from error
         else:
             raise errors.InUseError(f"{path} is in use by another process")
 
 
-def _explained(wrong: OSError, place: str) -> errors.TiercastError:
-    match wrong.errno:
+def _explained(error: OSError, place: str) -> errors.TiercastError:
+    match error.errno:
         case errno.EADDRINUSE:
-            return errors.InUseError(f"{place} is taken", hint=f"see who holds it with `ss -lptn`: {place}")
+            return errors.InUseError(
+                f"{place} is already in use",
+                hint=f"run `ss -lptn` to see which process is listening on {place}",
+            )
         case errno.EADDRNOTAVAIL:
             return errors.UnreachableError(f"{place} is not an address of this machine")
         case errno.EACCES | errno.EPERM:
-            return errors.NotAllowedError(f"{place} may not be opened by this user")
+            return errors.NotAllowedError(f"this user is not permitted to listen on {place}")
         case _:
-            return errors.UnreachableError(f"{place} cannot be opened: {redaction.reason(wrong)}")
+            return errors.UnreachableError(f"cannot listen on {place}: {redaction.reason(error)}")

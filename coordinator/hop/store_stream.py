@@ -1,8 +1,10 @@
-"""A connection between two servers for the content of MIC's store, on the port of MIC but outside its links.
+"""A connection over which one server copies the coordinator's store to another. It shares the coordinator's port.
 
-It starts with `PREFACE` instead of TLS, so that the port needs no neighbour; then both ends show their certificates.
-Messages go both ways, each with its length before it. Laws: a message is bounded; an end that falls silent for
-`SILENT_S` ends the connection; who the peer is has been verified before the first message.
+The connection starts with `PREFACE` instead of a TLS handshake, so it needs no port of its own. Mutual TLS
+follows, and then length-prefixed messages in both directions.
+
+Invariants: the peer is authenticated before the first message. Messages have a size limit. The connection is
+closed if the peer is silent for `limits.SILENT_S`.
 """
 
 import asyncio
@@ -22,7 +24,7 @@ BUFFER_BYTES: Final = 1024 * 1024
 
 
 class Stream:
-    """One end, after the handshake."""
+    """One end of the connection, after the handshake."""
 
     def __init__(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, peer: peers.PeerIdentity
@@ -32,7 +34,7 @@ class Stream:
         self._writer = writer
 
     async def send(self, data: bytes) -> None:
-        """Return once there is room for more. Raises `UnreachableError`."""
+        """Send a message, and wait until the write buffer has space again. Raises `UnreachableError`."""
         try:
             async with asyncio.timeout(limits.SILENT_S):
                 self._writer.writelines((len(data).to_bytes(HEADER_BYTES, "big"), data))
@@ -46,14 +48,16 @@ class Stream:
             size = int.from_bytes(await self._read(HEADER_BYTES), "big")
             if size > MESSAGE_BYTES:
                 raise errors.ProtocolError(
-                    f"a message of the store is too large (got {size}, have {MESSAGE_BYTES})"
+                    f"a message in the store transfer is too large: {size} bytes (limit {MESSAGE_BYTES})"
                 )
             return await self._read(size)
         except (OSError, TimeoutError, EOFError) as wrong:
             raise _ended(wrong) from wrong
 
     async def _read(self, size: int) -> bytes:
-        """Silence is measured, not duration: a large message may take its time over a slow line."""
+        """Read `size` bytes. The timeout applies to silence, not to the total time, because a slow line may take
+        long.
+        """
         parts = []
         while size:
             async with asyncio.timeout(limits.SILENT_S):
@@ -65,20 +69,22 @@ class Stream:
         return b"".join(parts)
 
     def close(self) -> None:
-        """What was sent is delivered, where the peer still reads."""
+        """Close the connection. Data that was already sent is still delivered if the peer keeps reading."""
         with contextlib.suppress(OSError, RuntimeError):
             self._writer.close()
 
 
 async def accept(connected: socket.socket, until: float, own: link.Own) -> Stream:
-    """The connection whose first byte is that of `PREFACE`. Raises `OSError`, `ProtocolError`, `IdentityError`."""
+    """Accept a connection that starts with `PREFACE`. Raises `OSError`, `ProtocolError` or `IdentityError`."""
     loop, data = asyncio.get_running_loop(), b""
     async with asyncio.timeout_at(until):
         while len(data) < len(PREFACE):
             piece = await loop.sock_recv(connected, len(PREFACE) - len(data))
             data += piece
             if not piece or not PREFACE.startswith(data):
-                raise errors.ProtocolError("neither TLS nor a server that asks for the store")
+                raise errors.ProtocolError(
+                    "the client sent neither a TLS handshake nor a request for a copy of the store"
+                )
         reader = asyncio.StreamReader(limit=BUFFER_BYTES)
         protocol = asyncio.StreamReaderProtocol(reader)
         transport, _ = await loop.connect_accepted_socket(
@@ -88,7 +94,9 @@ async def accept(connected: socket.socket, until: float, own: link.Own) -> Strea
 
 
 async def dial(address: str, port: int, own: link.Own, local_address: str | None = None) -> Stream:
-    """Raises `UnreachableError`, `IdentityError`. `local_address` is as in `dial.dial`."""
+    """Connect to a coordinator, from the source address `local_address` if given. Raises `UnreachableError` or
+    `IdentityError`.
+    """
     connected = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM)
     try:
         connected.setblocking(False)
@@ -130,4 +138,4 @@ def _stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, own: lin
 
 
 def _ended(wrong: BaseException) -> errors.UnreachableError:
-    return errors.UnreachableError(f"the connection has ended: {redaction.reason(wrong)}")
+    return errors.UnreachableError(f"the connection was lost: {redaction.reason(wrong)}")

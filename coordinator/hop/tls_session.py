@@ -1,9 +1,11 @@
-"""One end of a TLS connection without I/O: `ssl.SSLObject` with buffers that all sessions of a thread share.
+"""One end of a TLS connection, without I/O: an `ssl.SSLObject` whose buffers are shared by all sessions in a
+thread.
 
-OpenSSL does all of TLS. Buffers for each connection would be out of the processor's caches whenever a parent comes back
-to one of its many children, and would stay as large as the largest frame. Law: the shared buffers are empty whenever a
-method returns or raises, so no byte passes from one session to another. They only ever hold what is on the wire; the
-beginning of an incomplete record waits inside OpenSSL.
+OpenSSL implements all of TLS. With buffers per connection, a parent that cycles through many children would
+always miss the CPU cache, and each buffer would stay as large as the largest frame.
+
+Invariants: the shared buffers are empty whenever a method returns or raises, so no byte can leak from one session
+to another. They only ever hold wire data, and an incomplete record stays inside OpenSSL.
 """
 
 import contextlib
@@ -22,29 +24,32 @@ _BUFFERS = _Buffers()
 
 
 class Session:
-    """Only for the thread that created it. After an error it must not be used again."""
+    """A TLS session. Only the thread that created it may use it, and it must not be used again after an error."""
 
     __slots__ = ("_incoming", "_outgoing", "_records", "ended", "established", "tls", "unsent")
 
     def __init__(self, context: ssl.SSLContext, *, server_side: bool) -> None:
-        """No host name is checked: a certificate of a hop names a server id."""
+        """Create a session. Host names are not checked, because the certificates identify servers by id."""
         assert not context.check_hostname
         self._incoming, self._outgoing = _BUFFERS.incoming, _BUFFERS.outgoing
         self.tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
-        """For the peer's certificate; others must not read or write with it."""
+        """The TLS object, exposed only to get the peer's certificate. Callers must not read or write through it."""
         self._records: ssl.SSLObject = getattr(self.tls, "_sslobj", self.tls)
-        """The object of C to which `read` and `write` only pass their arguments, where CPython has it."""
+        """CPython's underlying C object if it is available, which saves a wrapper call on every read and write."""
         self.established = False
-        """The handshake is over."""
+        """Whether the handshake is complete."""
         self.ended = False
-        """The peer has said that it sends no more."""
+        """Whether the peer has announced that it will send no more data."""
         self.unsent = b""
-        """What the last `receive` answers, also where it raised: the handshake, or an alert."""
+        """The handshake data or alert that the last `receive` produced for the peer. It is set even if `receive`
+        raised.
+        """
 
     def receive(self, data: bytes) -> bytes:
-        """The plain text that is complete with these bytes of the wire; without any, a client begins its handshake.
+        """Process bytes from the wire and return any complete plaintext. A client passes empty data to start its
+        handshake.
 
-        The caller sends `unsent` next. Raises `ssl.SSLError`.
+        The caller must send `unsent` afterwards. Raises `ssl.SSLError`.
         """
         incoming, records = self._incoming, []
         try:
@@ -69,7 +74,7 @@ class Session:
         return b"".join(records)
 
     def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
-        """The bytes for the wire. Raises `ssl.SSLError`."""
+        """Encrypt `data` and return the bytes to send. Raises `ssl.SSLError`."""
         try:
             taken = self._records.write(data)
             while taken < len(data):
@@ -79,7 +84,7 @@ class Session:
         return encrypted
 
     def end(self) -> bytes:
-        """The bytes for the wire which say that this end sends no more; it may still receive."""
+        """Return the TLS close notification to send. The session can still receive data afterwards."""
         try:
             with contextlib.suppress(ssl.SSLError):  # mostly that the peer has not said the same yet
                 self.tls.unwrap()

@@ -1,7 +1,9 @@
-"""TLS of a link: a `tls_session` between a TCP transport of the event loop and a protocol.
+"""Adds TLS to a connection by placing a `tls_session` between the event loop's TCP transport and a protocol.
 
-Sockets, queues and flow control stay the event loop's. Laws: the protocol hears nothing of a connection whose handshake
-fails; of any other it gets `connection_made`, its data in order, and one `connection_lost`.
+The event loop still handles sockets, queues and flow control.
+
+Invariants: if the handshake fails, the protocol is never called. Otherwise it receives `connection_made`, its
+data in order, and exactly one `connection_lost`.
 """
 
 import asyncio
@@ -37,7 +39,9 @@ async def start(
 
 
 class _Transport(asyncio.Transport, asyncio.Protocol):
-    """The protocol of the TCP transport, and the transport of the protocol above."""
+    """The TLS layer. It acts as a protocol towards the TCP transport, and as a transport towards the protocol
+    above.
+    """
 
     __slots__ = ("_above", "_below", "_closing", "_made", "_problem", "_session", "handshake")
 
@@ -48,7 +52,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         self._made = self._closing = False
         self._problem: Exception | None = None
         self.handshake: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-        """Done after the handshake, or with the reason once the connection has ended without it."""
+        """Resolves to None after the handshake, or to the error if the connection closes before then."""
 
     # Called by the TCP transport.
 
@@ -80,7 +84,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         self.abort()  # as above
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """A second call has no effect."""
+        """Report the closed connection to the protocol above. A second call has no effect."""
         self._closing = True
         problem, self._problem = self._problem or exc, None
         above, self._above = self._above, asyncio.Protocol()  # a cycle would keep the session in memory
@@ -111,9 +115,11 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
                 self._fail(wrong)
 
     def close(self) -> None:
-        """End once the peer has read everything and ends too; the caller limits the time by `abort`.
+        """Close gracefully, once the peer has read everything and closes too. The caller enforces a timeout with
+        `abort`.
 
-        A socket that is closed while data still arrives is reset, and the peer may lose what it has not read.
+        Closing a socket while data is still arriving resets it, and the peer could lose data that it has not read
+        yet.
         """
         if not self._closing:
             self._closing = True

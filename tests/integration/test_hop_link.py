@@ -165,7 +165,7 @@ def test_what_is_no_frame_ends_the_link_and_nothing_else(
             hostile.send_encoded(wire.encode(BEAT) + bad + wire.encode(BEAT))
             await one.until(lambda: one.reasons)
             await parent.until(lambda: parent.reasons)
-            assert "broke the protocol" in parent.reasons[0]
+            assert "protocol error" in parent.reasons[0]
             assert parent.frames == [BEAT]
             stays.send(BEAT)
             await parent.until(lambda: len(parent.frames) == 2)
@@ -327,7 +327,7 @@ def test_strangers_are_refused_at_both_ends(run: Run, ours: authority.Authority)
     async def main() -> None:
         other = authority.create_authority(CLUSTER, WALL)
         async with listening(ours) as (server, parent):
-            with pytest.raises(errors.IdentityError, match="not of this cluster"):
+            with pytest.raises(errors.IdentityError, match="does not belong to this cluster"):
                 await dial.dial(ADDRESS, server.port, of(other, "stranger"), linkends.Recorder())
             foreign = credentials.Credentials(of(other, "s").identity, clock.SystemClock(), [ours.ca_pem])
             events = linkends.Recorder()
@@ -397,7 +397,7 @@ def test_nobody_there_and_nobody_answering_are_unreachable(
 def test_a_taken_port_and_a_foreign_address_are_named(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
         async with listening(ours) as (server, _parent):
-            with pytest.raises(errors.InUseError, match=f"{ADDRESS}:{server.port} is taken"):
+            with pytest.raises(errors.InUseError, match=f"{ADDRESS}:{server.port} is already in use"):
                 await serve.serve(ADDRESS, server.port, of(ours, "p"), linkends.Recorder())
         with pytest.raises(errors.UnreachableError, match="not an address of this machine"):
             await serve.serve("192.0.2.1", 0, of(ours, "p"), linkends.Recorder())

@@ -125,7 +125,7 @@ def test_a_port_of_a_hop_gives_up_an_old_ca_with_all_that_it_has_opened() -> Non
             await until(lambda: server.connections == 2 and not server.unknown)
             own.trust(rotation.roots[1:])
             await until(lambda: ends[0].reasons)
-            assert machine.gone() == ["its certificate is of a retired CA"]
+            assert machine.gone() == ["the peer's certificate was issued by a retired CA"]
             late = Told()
             with contextlib.suppress(errors.TiercastError):  # in TLS 1.3 the child is done first
                 await dial.dial(ADDRESS, server.port, old, late)

@@ -356,7 +356,7 @@ def test_what_was_accepted_never_falls() -> None:
     book = ledger.Ledger(CrashingDisk())
     store(book, 5)
     store(book, 5)
-    with pytest.raises(AssertionError, match="would fall"):
+    with pytest.raises(AssertionError, match="would decrease"):
         store(book, 4)
     assert book.load().accepted == names.Version(1, 5)
 
