@@ -1,7 +1,10 @@
-"""The keys and certificates of the core roles, followed without a restart: certificate, roots, authority.
+"""Keeps the certificate, trusted CAs and authority keys of the core roles up to date without a restart.
 
-The ServerShell, another process, writes identity and ledger; this module polls the files and reads them again after a
-change. Law: a newer authority is durable on this machine before it is used; an older one never replaces it.
+The server agent, which is another process, writes the identity and the local configuration cache. This module
+polls those files and rereads them when they change.
+
+Invariants: newer authority keys are durable on this machine before they are used, and older ones never replace
+them.
 """
 
 import contextlib
@@ -32,26 +35,26 @@ _UNOPENED: set[int] = set()
 
 
 class Papers(msgspec.Struct, frozen=True):
-    """The server's present identity, trust and admission."""
+    """The server's current identity, trust bundle and membership record."""
 
     identity: authority.Identity
     trust: mirror.SignedTrust
     admission: bytes
-    """The server's own signed admission; empty where there is none."""
+    """The server's signed membership record, or empty bytes if it has none."""
     returned: bool = False
-    """The former certificate had expired or was of an older CA: links opened with it have few rights, or are about to
-    lose them.
+    """Whether the previous certificate had expired or came from an older CA. Connections opened with it are
+    restricted, or soon will be, so the role should reconnect.
     """
 
 
 def _nobody(_held: Papers) -> None:
-    """Ignore changes: most roles learn of new trust over their own link."""
+    """Ignore the change. Most roles receive a new trust bundle on their own connection."""
 
 
 async def follow(
     here: server_state.Home, layout: settings.Layout, on_change: Callable[[Papers], None] = _nobody
 ) -> None:
-    """Poll until cancelled; a change applies to the next handshake and is passed to `on_change`."""
+    """Poll the files until cancelled. A change applies to the next handshake and is passed to `on_change`."""
     seen: object = None
     while True:
         marks = await anyio.to_thread.run_sync(_marks, layout)
@@ -84,7 +87,9 @@ def _marks(layout: settings.Layout) -> object:
 
 
 def read(layout: settings.Layout) -> Papers:
-    """Raises `NotFoundError`, `DamagedError`, `SignatureError`, `OSError`."""
+    """Read the server's credentials from disk. Raises `NotFoundError`, `DamagedError`, `SignatureError` or
+    `OSError`.
+    """
     root = disk.DirectoryDisk(layout.root)
     identity = authority.Identity.load(root)
     first = root.read(authority.TRUST_FILE)
@@ -98,7 +103,9 @@ def read(layout: settings.Layout) -> Papers:
 
 
 def pass_on(link: mic_client.Upstream, held: Papers) -> None:
-    """Pass trust to a role whose parent sends none: without it, the role could not verify MIC after a rotation."""
+    """Give the current credentials to a role whose parent does not send them. Without them, the role could not
+    verify the coordinator after a rotation.
+    """
     link.learn(tuple(raw for raw in (held.trust.raw, held.admission) if raw))
     if held.returned:
         link.redial()
@@ -110,10 +117,12 @@ def pass_on(link: mic_client.Upstream, held: Papers) -> None:
 async def newest(
     store: port.Store, root: effects.Disk, identity: authority.Identity, held: authority.Authority
 ) -> authority.Authority:
-    """The authority that the store holds for this server, where it is newer; it is saved here first.
+    """Return the newest authority keys: those in the store if they are newer than `held`, in which case they are
+    first saved locally.
 
-    A copy that is encrypted to a former key of this server (its directory was restored from a copy) is ignored:
-    `leadership` decides whether the local keys are still valid. Raises what the store raises.
+    A copy that is encrypted to a previous key of this server, for example after its directory was restored from a
+    backup, is ignored. `leadership` then decides whether the local keys are still valid. Store errors are
+    propagated.
     """
     item = await store.get(keys.sealed(identity.server_id))
     if item is None:
@@ -124,17 +133,17 @@ async def newest(
     except errors.DamagedError as problem:
         if item.mod_revision not in _UNOPENED:  # a standby MIC polls twice a second
             _UNOPENED.add(item.mod_revision)
-            _LOG.warning("the newest keys cannot be opened here", reason=problem.message)
+            _LOG.warning("cannot decrypt the newest authority keys on this server", reason=problem.message)
         return held
     if result.number <= held.number:
         return held
     await anyio.to_thread.run_sync(result.save, root)
-    _LOG.info("authority taken over", number=result.number)
+    _LOG.info("loaded newer authority keys from the store", number=result.number)
     return result
 
 
 async def pin(here: server_state.Home, store: port.Store) -> None:
-    """Until cancelled, accept from the other members' servers only the keys that their admissions name."""
+    """Keep each store member pinned to the key in its server's membership record, until cancelled."""
     while True:
         with contextlib.suppress(errors.TiercastError):  # no quorum, or no admission yet: tried again
             seats = [membership.seat(member.member) for member in (await store.status()).members]
@@ -152,7 +161,9 @@ async def pin(here: server_state.Home, store: port.Store) -> None:
 async def rotated(
     ctx: context.RequestContext, what: str, store: port.Store, identity: authority.Identity
 ) -> rotate_keys.Progress:
-    """Run `rotate-ca` or `rotate-keys`, or neither, and return the progress. Raises as `rotate_keys` does."""
+    """Start the rotation named by `what` (`rotate-ca` or `rotate-keys`) and return its progress. With `rotation`,
+    only return the progress.
+    """
     caller = context.Caller("root", f"{ctx.deps.server}, local", f"server.{what}", "")
     if what == "rotation":
         return rotate_keys.progress(ctx)

@@ -1,4 +1,4 @@
-"""The former addresses at which a core role answers too."""
+"""Finds the previous addresses on which a core role must keep listening during an address change."""
 
 import msgspec
 
@@ -9,7 +9,9 @@ from coordinator.propagation.transfer import encoding
 
 
 def of(context: role.Context, body: bytes) -> tuple[str, ...]:
-    """Those of the role's interface in this document; none where this program cannot read it."""
+    """Return the previous addresses of the role's interface in this document, or none if the document cannot be
+    read.
+    """
     if not body:
         return ()
     try:

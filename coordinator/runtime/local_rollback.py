@@ -1,7 +1,10 @@
-"""`tiercast server rollback --local` in MIC: a rollback requested on the machine of the active MIC.
+"""The coordinator's side of `tiercast server rollback --local`, a rollback requested on the active coordinator's
+machine.
 
-It is the rollback of the HTTP API with two differences: it needs no token, and D12 (administrators keep access) only
-warns, because this command is an access itself. Law: it is audited as `local root`, also when it is refused.
+It differs from a rollback through the HTTP API in two ways. It needs no token, and rule D12 (administrators keep
+access) only warns, because this command itself provides access.
+
+Invariant: the rollback is audited as `local root`, even if it is rejected.
 """
 
 import msgspec
@@ -23,11 +26,11 @@ class Undone(msgspec.Struct, frozen=True):
 
     applied: base.Applied
     to: int
-    """The revision whose document the new one has."""
+    """The revision whose document is restored."""
 
 
 async def rollback(ctx: context.RequestContext, request: base.Rollback) -> Undone:
-    """Roll back. Raises what `apply.rollback` raises."""
+    """Roll back as `local root`. Raises the same errors as `apply.rollback`."""
     caller = context.Caller(
         NAME, f"{ctx.deps.server}, this machine", VERB, "", entry=document_pair.Entry(local=True)
     )

@@ -1,7 +1,9 @@
-"""Until when a MIC was in office, as far as this machine knows: a new MIC counts from there how long a server is absent.
+"""Records the last time at which this machine knew that the coordinator had a leader.
 
-The active MIC and those that stand by note it; the time of change of an empty file keeps it over a restart.
-Law: the time noted is never later than the last moment at which a MIC held the office.
+A new leader counts from that time how long a server has been offline. Both the active coordinator and the
+standbys record it, as the modification time of an empty file, so that it survives a restart.
+
+Invariant: the recorded time is never later than the last moment at which there was a leader.
 """
 
 import contextlib
@@ -13,11 +15,11 @@ from coordinator import effects, limits
 NAME = "office-seen"
 NOTED_S = 5.0  # how often the file is touched; it is not made durable
 HELD_S = 2 * limits.LEASE_TTL_S
-"""A lease that is seen for so long was renewed meanwhile: one of a MIC that is gone ends before."""
+"""A lease that is observed for this long must have been renewed, because a dead leader's lease expires sooner."""
 
 
 class OfficeSeen:
-    """The file, and what was seen since."""
+    """The last time at which a leader was known to be active, kept in memory and in a file."""
 
     def __init__(self, path: pathlib.Path, clock: effects.Clock) -> None:
         self._path = path
@@ -25,17 +27,17 @@ class OfficeSeen:
         self._held: float | None = None
         self._noted = -NOTED_S
         self.until = 0.0
-        """Wall second; 0 where nothing is known."""
+        """The recorded wall-clock time, or 0 if none is known."""
         with contextlib.suppress(OSError):
             self.until = path.stat().st_mtime
 
     def serving(self) -> None:
-        """The MIC of this machine is in office."""
+        """Record that the coordinator on this machine is the leader now."""
         self._held = None
         self._note(self._clock.wall())
 
     def held(self) -> None:
-        """Another MIC's lease is in the store now."""
+        """Record that another coordinator currently holds the leader lease."""
         now = self._clock.monotonic()
         if self._held is None:
             self._held = now
@@ -43,7 +45,7 @@ class OfficeSeen:
             self._note(self._clock.wall() - limits.LEASE_TTL_S)
 
     def free(self) -> None:
-        """The office is vacant."""
+        """Record that there is no leader now."""
         self._held = None
 
     def _note(self, wall: float) -> None:

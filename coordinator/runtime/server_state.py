@@ -1,7 +1,7 @@
-"""What a core role reads of its server: identity, trust, and the accepted configuration. Read-only.
+"""Gives a core role read-only access to its server's identity, trust bundle and accepted configuration.
 
-The ServerShell writes the ledger meanwhile; it replaces the head atomically and keeps the body, so a reader sees one
-state or the next.
+The server agent writes the local configuration cache concurrently. It replaces the head atomically and keeps the
+previous body, so a reader sees either the old state or the new one.
 """
 
 import errno
@@ -51,9 +51,9 @@ class Home(msgspec.Struct, frozen=True):
     root: disk.DirectoryDisk
     identity: authority.Identity
     first_trust: bytes
-    """The `trust` object of the identity; newer ones are verified from it."""
+    """The `trust` object that came with the identity, from which newer ones are verified."""
     content: mirror.Content
-    """The verified configuration; without target where the server has accepted none that this program can read."""
+    """The verified configuration. It has no target if the server has not accepted one that this version can read."""
     body: bytes | None
     """The target's body."""
     own: credentials.Credentials
@@ -62,19 +62,21 @@ class Home(msgspec.Struct, frozen=True):
         return subscriber.Me(self.identity.cluster, kind, context.role, self.identity.server_id)
 
     def ground(self, context: role.Context) -> driver.DriverEnv:
-        """Network settings of a link; servers that share one machine dial from their own loopback address."""
+        """Return the driver's environment. Servers that share one machine each dial from their own loopback
+        address.
+        """
         address = context.address
         shared = bool(address) and ipaddress.ip_address(address).is_loopback
         return driver.DriverEnv(context.clock, context.random, self.own, address if shared else None)
 
 
 def find(context: role.Context) -> Home:
-    """Raises `NotFoundError`, `DamagedError`, `SignatureError`."""
+    """Load the state of the role's server. Raises `NotFoundError`, `DamagedError` or `SignatureError`."""
     return load(settings.Layout(context.server_directory), context.clock)
 
 
 def load(layout: settings.Layout, clock: effects.Clock) -> Home:
-    """As `find`, for any server's directory."""
+    """Like `find`, for the server in any directory."""
     root = disk.DirectoryDisk(layout.root)
     identity = authority.Identity.load(root)
     trust = root.read(authority.TRUST_FILE)
@@ -98,7 +100,7 @@ def _accepted(
     try:
         content = mirror.from_ledger({**stored, **book.load().objects}, keyring)
     except errors.SignatureError as problem:
-        _LOG.warning("the server's ledger does not verify", reason=problem.message)
+        _LOG.warning("the server's configuration cache failed verification", reason=problem.message)
         content = mirror.from_ledger(stored, keyring)
     body = None if content.target is None else book.body(content.digest)
     if body is None or content.record is None:
@@ -107,7 +109,9 @@ def _accepted(
 
 
 def coordinators(home: Home, body: bytes) -> tuple[events.Parent, ...]:
-    """The addresses of MIC in this document; those of the server's own admission where it names none."""
+    """Return the coordinator addresses in this document or, if it has none, those in the server's membership
+    record.
+    """
     if body:
         expanded = authorization.Reader().read(encoding.digest_of(body), body)
         assert expanded is not None
@@ -123,12 +127,12 @@ def coordinators(home: Home, body: bytes) -> tuple[events.Parent, ...]:
 
 
 def check(body: bytes) -> intake.Refusal | None:
-    """Check that this program can read a document, before a relay accepts it."""
+    """Return why this version cannot read the document, or None if it can."""
     return authorization.unreadable(body)
 
 
 def shelf_of(digest: names.Digest, body: bytes | None) -> encoding.BodyCache:
-    """A shelf with one body, or an empty one."""
+    """Return a body cache that contains `body`, or an empty cache if `body` is None."""
     shelf = encoding.BodyCache()
     if body is not None:
         shelf.add(digest, body)
@@ -136,7 +140,7 @@ def shelf_of(digest: names.Digest, body: bytes | None) -> encoding.BodyCache:
 
 
 def farewell(below: publisher.Publisher, reason: str) -> tuple[publisher.Output, ...]:
-    """The messages that close the links of all children; the outputs about acks are dropped."""
+    """Return the outputs that disconnect all children with a `Bye`. Outputs about acks are dropped."""
     return tuple(
         close
         for close in below.say_bye(reason, RETRY_AFTER_S)
@@ -145,13 +149,13 @@ def farewell(below: publisher.Publisher, reason: str) -> tuple[publisher.Output,
 
 
 def refused(problem: errors.TiercastError | OSError, place: str) -> role.RoleRefusedError:
-    """The error for a role that cannot listen, with a constant code."""
+    """Convert an error during a role's start-up into a `RoleRefusedError` with a stable code."""
     match problem:
         case errors.InUseError() | OSError(errno=errno.EADDRINUSE):
-            return role.RoleRefusedError("port_taken", f"{place} is taken by another program")
+            return role.RoleRefusedError("port_taken", f"{place} is already in use by another program")
         case errors.UnreachableError() | OSError(errno=errno.EADDRNOTAVAIL):
             return role.RoleRefusedError("no_address", f"{place} is not an address of this machine")
         case errors.TiercastError():
             return role.RoleRefusedError(problem.code, problem.message)
         case _:
-            return role.RoleRefusedError("cannot_listen", f"{place} cannot be opened: {problem.strerror}")
+            return role.RoleRefusedError("cannot_listen", f"cannot listen on {place}: {problem.strerror}")

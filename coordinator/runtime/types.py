@@ -1,6 +1,7 @@
-"""The role types of the four core roles; light to import.
+"""Declares the types of the four core roles. The module is cheap to import.
 
-`load` imports the implementation, in the node that runs the role.
+Each type's `load` function imports the implementation, so only the worker process that runs a role loads its
+code.
 """
 
 import functools

@@ -188,7 +188,7 @@ def test_a_first_server_is_made_only_where_its_store_can_be(system: System) -> N
     assert system.run("kv", "get", "app/leader").out.strip() == "n1"
     shown = system.run("store", "status", "--dir", system.dir("c1")).out
     assert f"etcd      {address}  (TLS)" in shown
-    assert "asked     the running MIC (active)" in shown
+    assert "source    the running coordinator (active)" in shown
     processes = [one.pid for one in cleanup.belonging(system.world.root)]
     told = [files_in_use.of_process(pid, word) for pid in processes for word in ("cmdline", "environ")]
     logs = [data for path, data in files_in_use.contents(system.world.root) if path.suffix == ".log"]
@@ -224,7 +224,7 @@ def test_mic_goes_on_by_itself_while_etcd_is_upgraded(system: System) -> None:
     system.settle("upgraded")
     assert observe.holder((PLACES["c1"].address, limits.PORT_MIC)).pid == mic
     shown = system.run("store", "status", "--dir", system.dir("c1")).out
-    assert "asked     the running MIC (active)" in shown
+    assert "source    the running coordinator (active)" in shown
     assert "none: there is no quorum" not in shown
 
 
@@ -234,8 +234,8 @@ def test_the_engine_is_changed_by_a_recovery_there_and_back(system: System) -> N
     system.run("store", "snapshot", "-o", str(saved), "--dir", system.dir("c1"))
     assert saved.stat().st_mode & 0o777 == 0o600
     system.down()
-    assert "etcd itself" in system.run("store", "status", "--dir", system.dir("c1")).out
-    assert "every large value is whole" in system.run("store", "check", "--dir", system.dir("c1")).out
+    assert "source    etcd" in system.run("store", "status", "--dir", system.dir("c1")).out
+    assert "all large values are complete" in system.run("store", "check", "--dir", system.dir("c1")).out
     there = ("store", "restore", str(saved), "--dir", system.dir("c1"))
     taken = system.world.run(*there)
     assert taken.code == 10, taken
@@ -247,7 +247,7 @@ def test_the_engine_is_changed_by_a_recovery_there_and_back(system: System) -> N
     words = ("--into", system.address, *system.engine, "--yes", "--dir", system.dir("c1"))
     back = system.run("store", "recover", *words).out
     assert f"engine    {system.address}" in back
-    assert "the old keys are in /mine/system/" in back
+    assert "the old keys are under /mine/system/" in back
     assert ", as g3.r" in back
     assert "lost      history" not in back
     system.up()

@@ -199,7 +199,8 @@ def test_who_was_away_for_400_days_and_three_rotations_comes_back_by_itself(fiel
         lambda: field.state() == "converged", lambda: f"their acks come through their IC: {field.state()}"
     )
     towns.until(
-        lambda: "nothing is under way" in field.rotation(), lambda: f"old keys are gone: {field.rotation()}"
+        lambda: "no rotation is in progress" in field.rotation(),
+        lambda: f"old keys are gone: {field.rotation()}",
     )
     field.apply("afterwards")
     assert field.pids()["c1"] == pids

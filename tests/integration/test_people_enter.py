@@ -57,7 +57,7 @@ def with_mic_away(house: House) -> None:
     house.world.shells.pop("c1").wait(60)
     words = ("server", "reset-admin", "--password-stdin", "--dir", str(house.directory))
     refused = house.typed(*words, stdin=f"{OTHER}\n")
-    assert (refused.returncode, "no MIC runs on this machine" in refused.stderr) == (8, True)
+    assert (refused.returncode, "no coordinator is running on this machine" in refused.stderr) == (8, True)
     local = house.world.run("domains", "list", "--local", "--dir", str(house.directory))
     assert (local.code, "acme (master)" in local.out) == (0, True), local
     assert "as of" in local.talk

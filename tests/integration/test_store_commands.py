@@ -69,7 +69,7 @@ def test_a_store_is_looked_at_saved_and_put_back(house: House) -> None:
     house.up()
     shown = house.store("status")
     assert shown.code == 0, shown
-    assert "the running MIC (active)" in shown.out
+    assert "the running coordinator (active)" in shown.out
     assert "(this, leader)" in shown.out
     refused = house.store("check")
     assert refused.code == 10, refused
@@ -78,17 +78,17 @@ def test_a_store_is_looked_at_saved_and_put_back(house: House) -> None:
     saved = house.world.root / "copies" / "saved"  # a folder that is not there yet
     shown = house.store("snapshot", "-o", str(saved))
     assert shown.code == 0, shown
-    assert "written by the running MIC" in shown.out
+    assert "written by the running coordinator" in shown.out
     assert saved.stat().st_mode & 0o777 == 0o600
     assert house.store("snapshot", "-o", str(saved)).code == 10  # never overwritten
 
     house.down()
     shown = house.store("status")
     assert shown.code == 0, shown
-    assert "from the files" in shown.out
+    assert "source    the files" in shown.out
     shown = house.store("check")
     assert shown.code == 0, shown
-    assert "every checksum is right" in shown.out
+    assert "all checksums are valid" in shown.out
     assert "active    r1" in shown.out
     again = house.world.root / "again"
     assert "read from the files" in house.store("snapshot", "-o", str(again)).out
@@ -121,7 +121,7 @@ def test_a_snapshot_older_than_what_was_issued_is_served_read_only(house: House)
     shutil.rmtree(house.directory / "store")
     restored = house.store("restore", str(old))
     assert restored.code == 0, restored
-    assert "MIC will say `needs recovery`" in restored.out
+    assert "the coordinator will report `needs recovery`" in restored.out
     house.up()
     assert "needs recovery" in house.coordinator()
 

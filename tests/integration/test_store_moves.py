@@ -170,10 +170,11 @@ def test_a_server_that_was_enrolled_before_the_move_finds_mic(moving: Moving) ->
 def test_one_becomes_three_though_a_new_member_dies_meanwhile_and_loses_its_copy(moving: Moving) -> None:
     dies, active = "c3", moving.the_active()
     log = next(moving.world.directory(active).glob("logs/mic*.log"))
-    before = log.read_text().count("group ended")
+    before = log.read_text().count("sealed the store for a move")
     assert moving.apply("late", *PLACES).code == 0
     towns.until(
-        lambda: log.read_text().count("group ended") > before, lambda: f"{moving.world.run('migration')}"
+        lambda: log.read_text().count("sealed the store for a move") > before,
+        lambda: f"{moving.world.run('migration')}",
     )
     moving.world.cut_power([dies])
     for left in moving.left(dies):

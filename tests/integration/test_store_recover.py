@@ -110,7 +110,7 @@ def test_an_old_store_is_brought_up_to_what_the_field_runs_and_nothing_restarts(
     refused = pair.world.run("store", "recover", "--dir", pair.dir("c1"))
     assert refused.code == 64, refused
     assert "confirm with --yes" in refused.talk
-    assert "asking n1, for at most 15.0 s" in refused.talk
+    assert "querying n1; this takes at most 15.0 s" in refused.talk
     root = pair.world.directory("c1")
     for lost in ("store", "ledger", "state"):
         shutil.rmtree(root / lost)

@@ -73,7 +73,7 @@ def test_whoever_has_taken_the_last_way_in_comes_back_on_the_machine_of_mic(runn
     assert done.code == 0, done
     assert done.last == "converged: revision 3 (ready 1 of reachable 1 of asked 1)"
     assert "converged" not in done.talk, "the closing line comes once"
-    assert "revision 3 is active, equal to 1" in done.talk
+    assert "revision 3 is active and restores revision 1" in done.talk
 
     towns.until(lambda: running.run("status").code == 0, "the API answers again")
     history = json.loads(running.run("history", "-o", "json").out)["revisions"]

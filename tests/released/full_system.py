@@ -152,7 +152,7 @@ def rotate(made: maker.Maker) -> None:
     for command in ("rotate-ca", "rotate-keys"):
         made.do("server", command, *at)
         system.until(
-            lambda: "nothing is under way" in made.do("server", "rotation", *at).out, f"the end of {command}"
+            lambda: made.do("server", "rotation", *at).out.count(" 1 trusted") == 2, f"the end of {command}"
         )
 
 

@@ -65,7 +65,7 @@ class Operator:
         for one in self._joining:
             ran = self.world.ended(one, ("store", "join"), time.monotonic())
             assert ran.code == 0, ran
-            assert "the store is its own" in ran.out
+            assert "takes over the store" in ran.out
         self._joining.clear()
 
     def _there(self, server: str, words: tuple[str, ...]) -> None:

@@ -1,1 +1,1 @@
-"""The core roles mic, ic, dc and ws, as a worker node runs them."""
+"""The implementations of the core roles `mic`, `ic`, `dc` and `ws`, which run in worker processes."""

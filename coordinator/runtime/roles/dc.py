@@ -1,9 +1,11 @@
-"""The role `dc`, a domain centre: keeps a copy of the domains and their accounts on its own disk.
+"""The `dc` role (domain centre), which keeps a copy of the domains and their accounts on its own disk.
 
-Only MIC's store holds accounts and tokens, and MIC checks every token itself; a domain centre decides nothing. It
-requests the roster from MIC over its link (names, roles, attached entities; no password, no token) and saves the last
-one, so that `tiercast domains list --local` answers on its machine while no MIC does. Law: its copy grants no access;
-when a request fails, the last roster stays, with its age.
+A domain centre makes no decisions: only the coordinator's store holds accounts and tokens, and the coordinator
+checks every token itself. The role periodically fetches the roster (names, roles and attached entities, but no
+passwords or tokens) and saves it. `tiercast domains list --local` then works on this machine while the
+coordinator is down.
+
+Invariants: the copy grants no access. If a request fails, the last roster is kept, together with its age.
 """
 
 import functools
@@ -31,7 +33,7 @@ _LOG = logs.Log("dc")
 
 
 class DcRole:
-    """One instance."""
+    """One instance of the `dc` role."""
 
     def __init__(self) -> None:
         self._context: role.Context
@@ -58,7 +60,7 @@ class DcRole:
         raise await self._link.driver.failed
 
     async def _copy(self) -> None:
-        """Save the roster; after any error it is requested again."""
+        """Keep fetching and saving the roster, and retry after any error."""
         assert self._link is not None
         kept, held = disk.DirectoryDisk(self._context.state_directory), b""
         while True:
@@ -66,7 +68,7 @@ class DcRole:
             try:
                 code, data = await self._link.ask(people.ROSTER, b"")
                 if code:
-                    _LOG.info("no roster", code=code)
+                    _LOG.info("cannot fetch the domain roster", code=code)
                 elif _same(data, held):
                     asked_again_s = COPY_S
                 else:
@@ -75,7 +77,7 @@ class DcRole:
             except errors.NoCoordinatorError:
                 pass
             except (OSError, msgspec.MsgspecError) as problem:
-                _LOG.warning("roster not kept", reason=redaction.reason(problem))
+                _LOG.warning("cannot save the domain roster", reason=redaction.reason(problem))
             await anyio.sleep(asked_again_s)
 
     async def apply(self, _old: core_params.DcParams, _new: core_params.DcParams) -> role.Applied:
@@ -90,7 +92,9 @@ class DcRole:
             await self._link.close()
 
     def report(self) -> role.Report:
-        """Degraded only when MIC stays away for longer than a restart takes."""
+        """Report the role's health. It is degraded only if the coordinator has been unreachable for longer than a
+        restart takes.
+        """
         if self._link is None:
             return role.Report(role.Health.PROGRESSING, "starting")
         since = self._link.away_since
@@ -98,12 +102,12 @@ class DcRole:
             return role.Report(role.Health.HEALTHY)
         away = self._context.clock.monotonic() - since
         health = role.Health.HEALTHY if away <= limits.STALE_S else role.Health.DEGRADED
-        return role.Report(health, "no_coordinator", "no MIC answers")
+        return role.Report(health, "no_coordinator", "no coordinator is responding")
 
 
 def _same(data: bytes, held: bytes) -> bool:
-    """Whether the roster is unchanged apart from its time, which is saved at most once in `AGED_S`. Raises
-    `msgspec.MsgspecError`.
+    """Return whether the roster need not be saved: only its timestamp has changed, and by less than `AGED_S`.
+    Raises `msgspec.MsgspecError`.
     """
     new = msgspec.json.decode(data, type=people.Roster)
     if not held:

@@ -1,6 +1,6 @@
-"""The etcd API of an active MIC, where its role names a port for it.
+"""Serves the etcd API on the active coordinator if its role sets `etcd_port`.
 
-An error (the extra is not installed, the port is taken) appears in the log and in `report`, and never prevents MIC
+An error, such as a missing package extra or a port that is in use, is logged and never prevents the coordinator
 from becoming active.
 """
 
@@ -25,8 +25,9 @@ class Closing(Protocol):
 
 
 async def listen(served: service.Mic, context: role.Context, params: core_params.MicParams) -> Closing | None:
-    """Start listening; None where the role names no port, or after an error. Follows rotated roots and keys without a
-    restart.
+    """Start the etcd API listener. Return None if it is not configured or cannot be started.
+
+    The listener picks up rotated CAs and keys without a restart.
     """
     if params.etcd_port is None or served.recovery:
         return None
@@ -34,13 +35,17 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
         from coordinator.api.etcd import listener  # noqa: PLC0415 gRPC is an extra, and 11 MiB
     except ImportError as missing:
         _LOG.error(
-            "etcd's API is not installed", reason=redaction.reason(missing), hint="install tiercast[etcd-api]"
+            "cannot serve the etcd API because its dependencies are not installed",
+            reason=redaction.reason(missing),
+            hint="install tiercast[etcd-api]",
         )
         return None
     issued: list[tuple[object, float, bytes, bytes]] = []
 
     def shown() -> listener.Tls:
-        """The TLS settings: the present roots, and a certificate of the newest one for the addresses of all MICs."""
+        """Return the TLS settings: the trusted CAs, and a certificate from the newest CA that covers every
+        coordinator's address.
+        """
         held, wall = served.ctx.deps.authority, context.clock.wall()
         members = etcd_relay.served(served.ctx.state.expanded)
         addresses = sorted({context.address, *(one.host for one in members.values())})
@@ -56,8 +61,8 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
     try:
         await made.listen(context.address, params.etcd_port, shown)
     except errors.InUseError as problem:
-        _LOG.error("etcd's API is not served", reason=problem.message)
+        _LOG.error("cannot serve the etcd API", reason=problem.message)
         await made.close()
         return None
-    _LOG.info("etcd's API is served", address=context.address, port=params.etcd_port)
+    _LOG.info("serving the etcd API", address=context.address, port=params.etcd_port)
     return made

@@ -1,8 +1,10 @@
-"""The `etcd_port` of a MIC that stands by: each connection goes on, byte by byte, to the active one.
+"""Forwards TCP connections from a standby coordinator's `etcd_port` to the active coordinator.
 
-Clients of etcd spread their requests over all members, and take a member that does not answer for a broken one. TLS and
-tokens are between the client and the active MIC; nothing is decrypted or decided here.
-Law: where no active MIC is known, or it cannot be reached, the connection is closed, never kept waiting.
+etcd clients spread their requests over all members and treat one that does not respond as broken. TLS and
+authentication are between the client and the active coordinator, so nothing is decrypted or decided here.
+
+Invariant: if the active coordinator is unknown or unreachable, the connection is closed instead of being left
+waiting.
 """
 
 import contextlib
@@ -27,14 +29,14 @@ Find = Callable[[], Awaitable[endpoints.Endpoint | None]]
 
 
 class Active:
-    """Where the active MIC answers etcd's clients, by the store."""
+    """Looks up the active coordinator's etcd endpoint in the store."""
 
     def __init__(self, store: port.Store, cluster: names.ClusterId, own: names.ServerId) -> None:
         self._store, self._cluster, self._own = store, cluster, own
         self._known: tuple[names.ServerId, int, endpoints.Endpoint | None] | None = None
 
     async def find(self) -> endpoints.Endpoint | None:
-        """Raises `TiercastError`."""
+        """Return the active coordinator's etcd endpoint, or None if there is none. Raises `TiercastError`."""
         holder = await leadership.holder(self._store, self._own)
         target = await self._store.get(keys.TARGET)
         if holder is None or target is None:
@@ -50,7 +52,7 @@ class Active:
 
 
 def served(expanded: expansion.Expanded) -> dict[names.ServerName, endpoints.Endpoint]:
-    """Where the MICs of a document answer etcd's clients, by server."""
+    """Return the etcd endpoint of each coordinator in the document, by server."""
     return {
         one.server: endpoints.Endpoint(one.address, one.params["etcd_port"])
         for one in expanded.by_type.get(core_params.MIC, ())
@@ -59,10 +61,12 @@ def served(expanded: expansion.Expanded) -> dict[names.ServerName, endpoints.End
 
 
 class Relay:
-    """Runs until it is closed."""
+    """A TCP proxy to the active coordinator that runs until it is closed."""
 
     def __init__(self, find: Find, local_host: str | None) -> None:
-        """`local_host`: where the connections to the active MIC begin, if that matters."""
+        """Create the proxy. `local_host` is the source address for connections to the active coordinator, or None
+        for any.
+        """
         self._find = find
         self._local_host = local_host
         self._scope = anyio.CancelScope()
@@ -70,18 +74,24 @@ class Relay:
         self._room = anyio.CapacityLimiter(limits.KV_ETCD_CONNECTIONS)
 
     async def run(self, address: str, number: int) -> None:
-        """Never raises: without it this MIC still stands by."""
+        """Listen until closed. An error is only logged, because the coordinator can be a standby without this
+        proxy.
+        """
         try:
             with self._scope:
                 async with await anyio.create_tcp_listener(local_host=address, local_port=number) as listener:
                     await listener.serve(self._taken)
         except OSError as problem:
-            _LOG.error("etcd's API is not passed on", port=number, reason=redaction.reason(problem))
+            _LOG.error(
+                "cannot forward the etcd API to the active coordinator",
+                port=number,
+                reason=redaction.reason(problem),
+            )
         finally:
             self._over.set()
 
     async def close(self) -> None:
-        """Returns once the port is free."""
+        """Stop the proxy and wait until its port is free."""
         self._scope.cancel()
         with anyio.move_on_after(CLOSED_S):  # it may never have begun
             await self._over.wait()
@@ -95,7 +105,10 @@ class Relay:
             try:
                 await self._passed_on(client)
             except (OSError, TimeoutError, errors.TiercastError) as problem:
-                _LOG.info("connection not passed on", reason=redaction.reason(problem))
+                _LOG.info(
+                    "cannot forward an etcd connection to the active coordinator",
+                    reason=redaction.reason(problem),
+                )
             finally:
                 self._room.release_on_behalf_of(client)
 
@@ -113,7 +126,7 @@ class Relay:
 async def _copied(
     source: anyio.abc.SocketStream, target: anyio.abc.SocketStream, both: anyio.CancelScope
 ) -> None:
-    """Until one side ends; TLS has said all it has to say by then."""
+    """Copy bytes until one side closes, and then stop both directions. TLS needs no half-closed connection."""
     with contextlib.suppress(anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError):
         while True:
             await target.send(await source.receive())

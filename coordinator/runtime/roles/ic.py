@@ -1,9 +1,9 @@
-"""The role `ic`: a site's relay. Mirrors MIC on its own disk, serves the servers of its site, and combines their
-acks.
+"""The `ic` role (site relay), which mirrors the coordinator on its own disk, serves the servers of its site, and
+rolls up their acks.
 
-It listens once it has a configuration to serve, which may be the one that its own server has accepted: a site can
-start without MIC. Where its disk is full, it lets its servers go to the next IC or to MIC, and serves them again once
-there is room.
+The relay listens as soon as it has a configuration to serve. That may be the one that its own server has
+accepted, so a site can start without the coordinator. If the relay's disk is full, it disconnects its servers,
+which fail over to another relay or to the coordinator. It resumes when space is free.
 """
 
 import functools
@@ -35,7 +35,7 @@ _LOG = logs.Log("ic")
 
 
 class IcRole:
-    """One instance."""
+    """One instance of the `ic` role."""
 
     def __init__(self) -> None:
         self._context: role.Context
@@ -49,14 +49,16 @@ class IcRole:
         self._drained = anyio.Event()
         self._listening = False
         self._without: role.Report | None = None
-        """What it lacks to serve."""
+        """The report that explains which resource has run out, while the relay cannot serve."""
         self._former = former_addresses.FormerAddresses(self._listen_at)
         self._trouble = role.Report(
-            role.Health.PROGRESSING, "no_configuration", "waits for a first configuration"
+            role.Health.PROGRESSING, "no_configuration", "waiting for the first configuration"
         )
 
     async def start(self, params: core_params.IcParams, context: role.Context) -> None:
-        """Load the mirror, follow MIC, and listen at once where there is a configuration to serve."""
+        """Load the mirror, connect to the coordinator, and listen immediately if there is a configuration to
+        serve.
+        """
         self._context, self._params = context, params
         try:
             self._home = server_state.find(context)
@@ -68,7 +70,7 @@ class IcRole:
         context.background(functools.partial(credentials.follow, self._home, layout, self._learned))
 
     async def _begin(self) -> None:
-        """Raises `RoleRefusedError`."""
+        """Raises `RoleRefusedError` if the relay cannot start serving."""
         context = self._context
         try:
             book = ledger.Ledger(disk.DirectoryDisk(context.state_directory, ledger.OFTEN))
@@ -92,18 +94,23 @@ class IcRole:
             self._driver.act(self._relay.redial(self._context.clock.monotonic()))
 
     async def _watch(self) -> None:
-        """A full disk, or the like, ends the service of this IC until there is room. Raises any other error."""
+        """Suspend the relay while disk space or another resource is exhausted, and then resume it. Any other
+        failure is raised.
+        """
         while True:
             assert self._driver is not None
             problem = await self._driver.failed
             code = errors.lacking(problem)
             if not code:
                 raise problem
-            why = f"its servers turn to another parent: {redaction.reason(problem)}"
+            why = (
+                "the relay cannot store revisions, so its servers are using another parent: "
+                f"{redaction.reason(problem)}"
+            )
             self._without, self._listening = role.Report(role.Health.DEGRADED, code, why), False
-            _LOG.warning("serves nothing", code=code, reason=redaction.reason(problem))
+            _LOG.warning("stopped serving", code=code, reason=redaction.reason(problem))
             self._context.changed()
-            await self._driver.close(f"this IC stores nothing: {redaction.reason(problem)}")
+            await self._driver.close(f"this site relay cannot store revisions: {redaction.reason(problem)}")
             while not await anyio.to_thread.run_sync(_has_room, self._context.state_directory):  # noqa: ASYNC110 nothing tells when there is
                 await anyio.sleep(ROOM_S)
             self._former = former_addresses.FormerAddresses(self._listen_at)
@@ -114,7 +121,7 @@ class IcRole:
     # --- listening ------------------------------------------------------------------------------------------------
 
     async def _listen(self) -> None:
-        """Raises `RoleRefusedError`."""
+        """Raises `RoleRefusedError` if the relay cannot start serving."""
         assert self._driver is not None
         place = f"{self._context.address}:{self._params.port}"
         try:
@@ -130,7 +137,7 @@ class IcRole:
         return await self._driver.listen(address, self._params.port, self._door())
 
     def _door(self) -> enrollment.Door:
-        """The enrolment listener for machines without an identity; MIC answers their requests."""
+        """Return the join endpoint, which forwards requests from new machines to the coordinator."""
 
         def shown() -> enrollment.Shown:
             assert self._relay is not None
@@ -146,7 +153,7 @@ class IcRole:
         self._driver.act(self._relay.ask(number, verb, data, self._context.clock.monotonic()))
 
     async def _listen_later(self) -> None:
-        """Listen once there is a configuration; retry while the port is taken."""
+        """Listen once there is a configuration, and keep retrying while the port is in use."""
         await self._ready.wait()
         while not self._listening:
             try:
@@ -176,18 +183,23 @@ class IcRole:
             case relay.Drained():
                 self._drained.set()
             case _:
-                raise AssertionError(f"not an output of an IC: {output}")
+                raise AssertionError(f"unexpected output from the site relay: {output}")
 
     def _body(self) -> bytes | None:
         assert self._relay is not None
         return self._relay.intake.shelf.get(self._relay.content.digest)
 
     def _follow(self, body: bytes) -> None:
-        """The addresses of MIC in this document; a document that only newer programs can read changes nothing."""
+        """Use the coordinator addresses in this document. A document that only newer versions can read is
+        ignored.
+        """
         assert self._relay is not None
         assert self._driver is not None
         if body and (problem := server_state.check(body)) is not None:
-            _LOG.warning("the document names no MIC that this program can read", reason=problem.detail)
+            _LOG.warning(
+                "cannot read the coordinator addresses from the document; keeping the previous ones",
+                reason=problem.detail,
+            )
             return
         parents = server_state.coordinators(self._home, body)
         if parents:
@@ -196,17 +208,21 @@ class IcRole:
     # --- the host -------------------------------------------------------------------------------------------------
 
     async def apply(self, old: core_params.IcParams, new: core_params.IcParams) -> role.Applied:
-        return role.AppliedHot() if old == new else role.RestartNeeded("the port is bound at the start")
+        return role.AppliedHot() if old == new else role.RestartNeeded("changing the port requires a restart")
 
     async def configured(self, view: role.View) -> None:
-        """The server may know an address of MIC that this mirror does not have yet, or may have gone back to another."""
+        """Follow the server's document, which may have a newer coordinator address than the mirror, or may have
+        been reverted.
+        """
         if self._relay is not None and self._heeds(view):
             self._follow(view.body)
         if self._listening:
             await self._former.follow(runtime_former.of(self._context, view.body))
 
     def _heeds(self, view: role.View) -> bool:
-        """Whether the document that the server runs tells where MIC is, rather than the newest one of this mirror."""
+        """Return whether to take the coordinator's address from the server's document instead of from the
+        mirror's.
+        """
         assert self._relay is not None
         content = self._relay.content
         unconfirmed = None if content.target is None else content.target.content.unconfirmed
@@ -214,16 +230,16 @@ class IcRole:
         return bool(view.body) and (reverted or view.version >= content.version)
 
     async def stop(self) -> None:
-        """Serve until every linked server has accepted the newest configuration, then end."""
+        """Keep serving until every connected server has accepted the newest configuration, and then stop."""
         if self._driver is None or self._relay is None:
             return
         if self._listening and not self._driver.failed.done():
             self._driver.act(self._relay.drain(self._context.clock.monotonic()))
             with anyio.move_on_after(limits.DRAIN_S):
                 await self._drained.wait()
-            self._driver.act(server_state.farewell(self._relay.publisher, "IC stops"))
+            self._driver.act(server_state.farewell(self._relay.publisher, "the site relay is stopping"))
         with anyio.CancelScope(shield=True):
-            await self._driver.close("IC stops")
+            await self._driver.close("the site relay is stopping")
 
     def report(self) -> role.Report:
         if self._without is not None:
@@ -244,12 +260,16 @@ def _has_room(directory: str) -> bool:
 
 
 def _any_document(_body: bytes) -> intake.Refusal | None:
-    """A relay accepts every signed document with the right digest: its servers may run a newer program than its own."""
+    """Accept any signed document with the right digest, because the relay's servers may run a newer version than
+    it does.
+    """
     return None
 
 
 def _mirror(here: server_state.Home, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache]:
-    """The verified mirror; what the server has accepted and the mirror lacks is added durably. Raises `DamagedError`."""
+    """Load the verified mirror, and durably add any newer objects that the local server has accepted. Raises
+    `DamagedError`.
+    """
     content, body = _own(here, book)
     added = _newer(here, content, book.load())
     moved = any(isinstance(admission, mirror.SignedTarget) for admission in added)
@@ -269,10 +289,11 @@ def _mirror(here: server_state.Home, book: ledger.Ledger) -> tuple[mirror.Conten
 def _newer(
     here: server_state.Home, content: mirror.Content, stored: ledger.Contents
 ) -> tuple[mirror.AnySigned, ...]:
-    """The newer objects that the server holds: trust, its own admission, and the configuration.
+    """Return the objects that are newer on the local server than in the mirror: trust bundle, own membership
+    record and configuration.
 
-    `stored.accepted` is the version that this mirror once accepted, whose body may be lost since: nothing older is taken.
-    An unconfirmed revision is taken only where the previous one is here, because servers may ask for it.
+    A configuration older than `stored.accepted` is never used, even if that version's body has been lost. An
+    unconfirmed revision is used only if the mirror has the previous body, because servers may request it.
     """
     server, me = here.content, here.identity.server_id
     added: list[mirror.AnySigned] = []
@@ -289,12 +310,14 @@ def _newer(
 
 
 def _own(here: server_state.Home, book: ledger.Ledger) -> tuple[mirror.Content, bytes | None]:
-    """The content of the mirror's own ledger; what cannot be verified or read counts as missing and is fetched again."""
+    """Load the relay's own cache. Anything that cannot be read or verified counts as missing and is fetched
+    again.
+    """
     keyring = signing.Keyring.trusting(here.first_trust, here.identity.cluster)
     try:
         content = mirror.from_ledger({mirror.TRUST_KEY: here.first_trust, **book.load().objects}, keyring)
     except errors.SignatureError as problem:
-        _LOG.error("ledger does not verify", reason=problem.message)
+        _LOG.error("the relay's configuration cache failed verification", reason=problem.message)
         return mirror.Content(here.content.trust), None
     body = None if content.target is None else book.body(names.Digest(content.digest))
     if body is None or content.record is None:

@@ -1,8 +1,9 @@
-"""The role `mic`: one MIC instance, with the store's member in its server's directory.
+"""The `mic` role: one coordinator instance, together with the store member in its server's directory.
 
-It is a standby until leadership is free, then acquires it, serves, and becomes a standby again when its copy of the
-store may be stale; each time it starts to serve, it reads the store anew. With one member no other process can open
-the store, and it acquires leadership at the start. A standby MIC is healthy (docs/design.md).
+An instance is a standby until leadership is free. It then becomes the leader and serves, and it steps down when
+its copy of the store may be stale. It rereads the store every time it becomes the leader. With a single store
+member, no other process can open the store, so the instance becomes the leader at start-up. A standby counts as
+healthy.
 """
 
 import errno
@@ -44,27 +45,29 @@ _ELSEWHERE = (
     errors.UnknownOutcomeError,
     errors.NoSpaceError,
 )
-"""Temporary errors: another MIC is active, or no quorum; tried again after a while."""
+"""Temporary errors, such as another leader or a lost quorum, after which the instance stays a standby and
+retries.
+"""
 
 _LOG = logs.Log("mic")
 _Driver = driver.Driver  # from Python 3.14 on, a field hides the module of its name
 
 
 class _Running(msgspec.Struct, frozen=True):
-    """The parts of an active MIC."""
+    """The service and the driver of an active coordinator."""
 
     mic: service.Mic
     driver: _Driver
 
 
 class MicRole:
-    """One instance."""
+    """One instance of the `mic` role."""
 
     def __init__(self) -> None:
         self._context: role.Context
         self._params: core_params.MicParams
         self._home: server_state.Home
-        """As of the start; the server's identity does not change."""
+        """The server's state at start-up. The server's id does not change afterwards."""
         self._authority: authority.Authority
         self._running: _Running | None = None
         self._office: office_seen.OfficeSeen
@@ -74,15 +77,15 @@ class MicRole:
         self._etcd: etcd_listener.Closing | None = None
         self._waits = role.Report(role.Health.PROGRESSING, "starting", "not active yet")
         self._other = names.ServerId(""), ""
-        """Id and name of the server that was active at the last look."""
+        """The id and name of the server that was the leader at the last check."""
         self._met = False
-        """Whether there was a quorum since the start."""
+        """Whether the store has had a quorum since it was opened."""
         self._move: store_move.StoreMove
         self._mics = mic_addresses.MicAddresses()
         self._passing: passing_on.PassingOn | None = None
-        """Serves the last document of a group that has ended, in place of a standby."""
+        """During a store move, serves the old Raft group's last document in place of the standby listener."""
         self._relays: frozenset[names.ServerId] = frozenset()
-        """Servers of the ICs that were linked to the last active MIC here."""
+        """The servers whose site relays were connected when this instance was last the leader."""
         self._reopened = anyio.Event()
         self._standing = anyio.Lock()
         self._over = False
@@ -114,14 +117,16 @@ class MicRole:
         context.background(self._tend)
 
     async def _open(self) -> None:
-        """Open the store that is here. Raises as `engine.open_store`."""
+        """Open the local store. Raises the same errors as `engine.open_store`."""
         context = self._context
         layout = settings.Layout(context.server_directory)
         self._store = await engine.open_store(layout, self._home, context.clock, context.random)
         await anyio.to_thread.run_sync(self._move.opened, self._store)
 
     async def _tend(self) -> None:
-        """What goes on beside the store that is open, whichever MIC is active."""
+        """Run the open store's background tasks, on leader and standby alike. They restart when the store is
+        reopened.
+        """
         while True:
             assert self._store is not None
             store, root = self._store, settings.Layout(self._context.server_directory).root
@@ -137,17 +142,23 @@ class MicRole:
                 tasks.cancel_scope.cancel()
 
     async def apply(self, old: core_params.MicParams, new: core_params.MicParams) -> role.Applied:
-        return role.AppliedHot() if old == new else role.RestartNeeded("the port is bound at the start")
+        return (
+            role.AppliedHot()
+            if old == new
+            else role.RestartNeeded("changing the coordinator's parameters requires a restart")
+        )
 
     async def configured(self, view: role.View) -> None:
-        """MIC knows the configuration before its server does; only addresses follow its server."""
+        """Update the addresses from the server's document. The coordinator already has the rest of the
+        configuration.
+        """
         self._mics.configured(view.digest, view.body)
         if self._former is not None:
             await self._former.follow(runtime_former.of(self._context, view.body))
 
     async def stop(self) -> None:
-        """Serve until every linked server has accepted the newest configuration, then release leadership to the next
-        MIC.
+        """Keep serving until every connected server has accepted the newest configuration, and then release
+        leadership.
         """
         self._over = True
         async with (
@@ -156,11 +167,13 @@ class MicRole:
             running, self._running = self._running, None
         if running is not None and running.mic.fallen is None and not running.driver.failed.done():
             await running.mic.drain()
-            running.driver.act(server_state.farewell(running.mic.ctx.master.publisher, "MIC stops"))
+            running.driver.act(
+                server_state.farewell(running.mic.ctx.master.publisher, "the coordinator is stopping")
+            )
         if self._passing is not None:
             await self._passing.drain()
         with anyio.CancelScope(shield=True):
-            await self._silence("MIC stops")
+            await self._silence("the coordinator is stopping")
             if running is not None and running.mic.ctx.office is not None:
                 await _released(running.mic.ctx.office)
             if self._store is not None:
@@ -179,7 +192,9 @@ class MicRole:
     # --- standing by and serving ------------------------------------------------------------------------------------
 
     async def _stand(self) -> None:
-        """Serve if leadership is free; else tell children that another MIC is active. Raises `TiercastError`."""
+        """Become the leader if leadership is free. Otherwise stand by and refer children to the leader. Raises
+        `TiercastError`.
+        """
         assert self._store is not None
         try:
             if self._move.is_late:
@@ -198,7 +213,7 @@ class MicRole:
             why = self._without(problem)
         if why != self._waits:
             self._waits = why
-            _LOG.info("stands by", code=why.code, reason=why.detail)
+            _LOG.info("standing by", code=why.code, reason=why.detail)
             self._context.changed()
         if why.code == "standby":
             self._move.over()
@@ -212,18 +227,21 @@ class MicRole:
             self._etcd = self._relayed(store)
 
     async def _looked(self, store: engine.MicStore) -> role.Report | None:
-        """As `_occupied`; while the store moves it takes a moment only, and the new members can fetch it meanwhile."""
+        """Like `_occupied`, but with a short timeout during a store move, while the standby listener lets the new
+        members copy the store.
+        """
         if not self._move.waits and self._passing is None:
             return await self._occupied(store)
         await self._stand_by(store)
         with anyio.move_on_after(MOVES_LOOK_S):
             return await self._occupied(store)
-        return self._without(errors.NoQuorumError("the next members of the store have not begun yet"))
+        return self._without(errors.NoQuorumError("the store's new members have not started yet"))
 
     async def _begin_next(self, *, late: bool = False) -> None:
-        """Replace the store by this server's member of the next group, which goes on already where this one is late.
+        """Replace the store with this server's member of the new Raft group. `late` means that the group is
+        already running.
 
-        Raises as `engine.open_store`, `OSError`.
+        Raises `OSError` or the errors of `engine.open_store`.
         """
         assert self._store is not None
         if not late:
@@ -238,7 +256,7 @@ class MicRole:
         self._reopened = anyio.Event()
 
     async def _open_beside_a_copy(self) -> None:
-        """As `_open`, once the process that copied the store to this server has left the directory and port of the member."""
+        """Open the store, retrying until the process that copied it here has released its directory and port."""
         until = self._context.clock.monotonic() + COPY_ENDS_S
         while True:
             try:
@@ -250,7 +268,7 @@ class MicRole:
             await anyio.sleep(MOVES_S)
 
     async def _pass_on(self) -> None:
-        """Serve the last document of an ended group while no MIC of the next one is in office."""
+        """Serve the old Raft group's last document until the new group has a leader."""
         wanted = await self._move.last_document(self._passing)
         if wanted is self._passing:
             return
@@ -264,7 +282,7 @@ class MicRole:
             self._passing = wanted
 
     def _relayed(self, store: engine.MicStore) -> etcd_listener.Closing | None:
-        """What answers etcd's clients while another MIC is active."""
+        """Start the proxy that forwards etcd clients to the leader, if the role has an `etcd_port`."""
         if self._params.etcd_port is None:
             return None
         own = self._home.identity
@@ -275,7 +293,7 @@ class MicRole:
         return made
 
     async def _occupied(self, store: engine.MicStore) -> role.Report | None:
-        """The reason not to acquire leadership at present; None where there is none. Raises `NoQuorumError`."""
+        """Return why this instance cannot become the leader now, or None if it can. Raises `NoQuorumError`."""
         try:
             other = await leadership.holder(store, self._home.identity.server_id)
             (self._office.free if other is None else self._office.held)()
@@ -297,8 +315,8 @@ class MicRole:
         )
 
     def _without(self, problem: errors.TiercastError) -> role.Report:
-        """The report after leadership could not be acquired; without a quorum it is a fault only if there was one
-        before.
+        """Return the report after a failed attempt to become the leader. A missing quorum is a fault only if
+        there was one before.
         """
         if isinstance(problem, leadership.HeldError):
             return role.Report(role.Health.HEALTHY, "standby", problem.message)
@@ -325,7 +343,7 @@ class MicRole:
         served.ctx.before = self._office.until
         served.ctx.lineage = store if isinstance(store, port.Lineage) else None
         served.ctx.keep = functools.partial(authority.Authority.save, disk=here.root)
-        await self._silence("this MIC becomes active")
+        await self._silence("this coordinator is becoming the leader")
         served.ctx.copies = self._move.copies
         self._move.copies.active = True
         made = driver.Driver(served.machine, here.ground(context), served.perform)
@@ -347,36 +365,38 @@ class MicRole:
         await self._former.follow(runtime_former.of(self._context, self._context.view().body))
 
     def _shown(self) -> enrollment.Shown:
-        """The certificate and roots shown to machines without an identity."""
+        """Return the certificate and CAs to present to joining machines."""
         content = self._home.content if self._running is None else self._running.mic.ctx.state.content
         return enrollment.Shown(self._home.own.identity, content.trust.content.roots)
 
     async def _rotated(self, what: str) -> rotate_keys.Progress:
-        """Raises `NoCoordinatorError` where another MIC is active."""
+        """Run a control-socket request on the leader. Raises `NoCoordinatorError` if this instance is a standby."""
         ctx = self._active()
         assert self._store is not None
         return await credentials.rotated(ctx, what, self._store, self._home.own.identity)
 
     async def _reset(self, name: str, password: str) -> str:
-        """Raises `NoCoordinatorError` where another MIC is active."""
+        """Run a control-socket request on the leader. Raises `NoCoordinatorError` if this instance is a standby."""
         return (await login.reset_administrator(self._active(), name, password)).detail
 
     async def _rollback(self, request: base.Rollback) -> local_rollback.Undone:
-        """Raises `NoCoordinatorError` where another MIC is active."""
+        """Run a control-socket request on the leader. Raises `NoCoordinatorError` if this instance is a standby."""
         return await local_rollback.rollback(self._active(), request)
 
     async def _rollout(self, request: base.WaitRollout) -> base.RolloutView:
-        """Raises `NoCoordinatorError` where another MIC is active."""
+        """Run a control-socket request on the leader. Raises `NoCoordinatorError` if this instance is a standby."""
         return await local_rollback.rollout(self._active(), request)
 
     async def _raise_level(self, store: engine.MicStore) -> int:
-        """On etcd, raises `NoCoordinatorError` where another MIC is active: only that one knows the programs of the others."""
+        """Raise the store's feature level. With etcd only the leader can, because only it knows the other
+        coordinators' versions; a standby raises `NoCoordinatorError`.
+        """
         if not (await store.status()).shared:
             return await store.raise_level()
         return await shared_level.raise_now(self._active(), store.raise_level)
 
     async def _prepare(self, wanted: dict[names.ServerName, str]) -> tuple[str, ...]:
-        """Raises `NoCoordinatorError` where another MIC is active."""
+        """Run a control-socket request on the leader. Raises `NoCoordinatorError` if this instance is a standby."""
         return await prepare.prepare(self._active(), wanted)
 
     def _request_context(self) -> request_context.RequestContext | None:
@@ -385,8 +405,9 @@ class MicRole:
     def _active(self) -> request_context.RequestContext:
         if self._running is None:
             raise errors.NoCoordinatorError(
-                f"this MIC is not the active one: {self._waits.detail}",
-                hint="run it on the machine of the active MIC: `tiercast store status` shows its address as leader",
+                f"the coordinator on this machine is not the active one: {self._waits.detail}",
+                hint="run the command on the active coordinator's machine, which `tiercast store status` "
+                "shows as the leader",
             )
         return self._running.mic.ctx
 
@@ -402,7 +423,9 @@ class MicRole:
             self._driver, self._former = None, None
 
     async def _go_on(self) -> None:
-        """Run until cancelled. Raises where the driver failed: a defect or a disk error."""
+        """Alternate between standby and leader until cancelled. A driver failure, which means a bug or a disk
+        error, is raised.
+        """
         ended: errors.TiercastError | None = None
         while True:
             if self._running is None:
@@ -419,7 +442,7 @@ class MicRole:
                 await _either(running)
             except errors.TiercastError as problem:
                 ended = problem
-                _LOG.warning("not active any more", code=problem.code, reason=problem.message)
+                _LOG.warning("no longer the leader", code=problem.code, reason=problem.message)
                 self._running, self._relays = None, running.mic.relays
                 self._waits = role.Report(role.Health.PROGRESSING, problem.code, problem.message)
                 self._context.changed()
@@ -432,7 +455,7 @@ class MicRole:
             await anyio.sleep(office_seen.NOTED_S)
 
     async def _answer_here(self, store: engine.MicStore) -> None:
-        """Serve the control socket of this machine; an error there does not stop MIC."""
+        """Serve the local control socket. An error there is logged and does not stop the coordinator."""
         served = control_socket.Served(
             store.member, lambda: self.report().code or "active", store.status, store.snapshot, self._rotated,
             self._reset, self._rollback, self._rollout, functools.partial(self._raise_level, store), self._prepare,
@@ -441,11 +464,13 @@ class MicRole:
         try:
             await control_socket.serve(path, served)
         except OSError as problem:
-            _LOG.warning("no socket for store commands", reason=redaction.reason(problem))
+            _LOG.warning(
+                "cannot open the control socket for store commands", reason=redaction.reason(problem)
+            )
 
 
 async def _either(running: _Running) -> None:
-    """Serve until MIC must end, or its driver fails. Raises the reason."""
+    """Serve until the coordinator has to step down or its driver fails, and raise the cause."""
     failed, over = running.driver.failed, anyio.Event()
     failed.add_done_callback(lambda _: over.set())
 
@@ -462,25 +487,25 @@ async def _either(running: _Running) -> None:
 
 
 async def _released(held: leadership.Office) -> None:
-    """Release leadership, for at most a second; a lease that is not released expires by itself."""
+    """Try for up to one second to release leadership. A lease that is not released expires automatically."""
     with anyio.move_on_after(1.0):
         try:
             await held.release()
         except errors.TiercastError as problem:
-            _LOG.info("lease not given up", reason=problem.message)
+            _LOG.info("cannot release the leader lease", reason=problem.message)
 
 
 async def _elsewhere(_carried: bytes) -> tuple[str, bytes]:
-    """The answer of a standby MIC to a join request: it issues nothing."""
+    """Reject a join request on a standby, which cannot issue identities."""
     return errors.NoCoordinatorError.code, b""
 
 
 def _none(output: object) -> None:
-    raise AssertionError(f"not an output of a standby: {output}")
+    raise AssertionError(f"unexpected output from a standby coordinator: {output}")
 
 
 def _memory(here: server_state.Home, context: role.Context) -> startup.Memory:
-    """The state kept outside the store. Raises `DamagedError`."""
+    """Load the coordinator's state that is kept outside the store. Raises `DamagedError`."""
     data = here.root.read(bootstrap.FILE)
     mark = high_water_mark.HighWater(disk.DirectoryDisk(context.state_directory))
     first = None if data is None else bootstrap.decode(data)

@@ -1,7 +1,8 @@
-"""The addresses that a standby MIC names to the servers that dial it.
+"""Tracks the coordinator addresses to which a standby refers the servers that dial it.
 
-They are those of its server's document. That server may itself have missed the revision that placed the active MIC, and
-know no parent but this standby: then they are read from the store.
+The addresses normally come from the local server's document. That server may have missed the revision that added
+the active coordinator, and may know no parent except this standby. In that case the addresses are read from the
+store.
 """
 
 import msgspec
@@ -15,18 +16,18 @@ from coordinator.trust import signing
 
 
 class MicAddresses:
-    """The addresses of all MICs, as far as they are known here."""
+    """The addresses of all coordinators that this instance knows."""
 
     def __init__(self) -> None:
         self._known: tuple[objects.ParentAddress, ...] = ()
         self._read: int | None = None
-        """The store's revision of the target that was read last."""
+        """The store revision of the target that was last read."""
 
     def known(self) -> tuple[objects.ParentAddress, ...]:
         return self._known
 
     def configured(self, digest: names.Digest, body: bytes) -> None:
-        """Take them from a document; one that this program cannot read changes nothing."""
+        """Take the addresses from a document. A document that this version cannot read is ignored."""
         try:
             expanded = authorization.Reader().read(digest, body or None)
         except (msgspec.MsgspecError, ValueError):
@@ -35,7 +36,7 @@ class MicAddresses:
             self._known, self._read = bootstrap.coordinator_addresses(expanded), None
 
     async def include(self, active: str, store: port.Store) -> None:
-        """Read them from the store where the server `active` is not among them. Raises `NoQuorumError`."""
+        """Read the addresses from the store if the server `active` is not among them. Raises `NoQuorumError`."""
         if any(one.server == active for one in self._known):
             return
         item = await store.get(keys.TARGET)

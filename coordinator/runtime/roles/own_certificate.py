@@ -1,7 +1,8 @@
-"""A certificate of one's own for browsers: files on the server of a `ws` role, beside the cluster's certificate.
+"""Lets a `ws` role serve an operator-supplied certificate to browsers, in addition to the cluster's certificate.
 
-Laws: a client that asks by a name of that certificate is shown it, every other client the cluster's, which contexts pin;
-files that were renewed are taken without a restart; files that cannot be used leave what was read before, and say why.
+Invariants: a client that requests one of that certificate's host names (SNI) receives it. Every other client
+receives the cluster's certificate, which CLI contexts pin. Renewed files are loaded without a restart. If the
+files are unusable, the previous certificate stays in use and the reason is reported.
 """
 
 import pathlib
@@ -24,14 +25,14 @@ class _Read(msgspec.Struct, frozen=True):
 
 
 class OwnCertificate:
-    """See the module."""
+    """The operator-supplied certificate that was last loaded successfully."""
 
     def __init__(self) -> None:
         self._seen: tuple[bytes, bytes] = b"", b""
         self._read: _Read | None = None
 
     def look(self, params: core_params.WsParams) -> str:
-        """Read the files that `params` names, if there are any; why they cannot be used, or nothing."""
+        """Reload the certificate files named in `params`. Return why they are unusable, or an empty string."""
         if not params.certificate:
             self._seen, self._read = (b"", b""), None
             return ""
@@ -51,11 +52,13 @@ class OwnCertificate:
 
     @property
     def until(self) -> float | None:
-        """When what was read last expires, in seconds since 1970."""
+        """Return the Unix time at which the loaded certificate expires, or None if none is loaded."""
         return None if self._read is None else self._read.until
 
     def choose(self, connection: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> None:
-        """What `SSLContext.sni_callback` calls with the name that a client asks by; addresses are never told."""
+        """Select the certificate for the requested host name, as `SSLContext.sni_callback`. Clients never send IP
+        addresses here.
+        """
         held = self._read
         if held is None or name is None:
             return

@@ -1,8 +1,11 @@
-"""What one MIC does while the store moves to other members: it ends the old group, gives copies of it, begins the next one.
+"""One coordinator's part in moving the store to other members: it seals the old Raft group, serves copies of it,
+and starts the new group.
 
-`coordinator.mic.members` prepares a move and decides it with a revision. From then on every MIC of the old group comes here, the one
-that was active and those that stood by, after a crash as well. Laws: the group is ended before anything else happens; a member of
-the next group begins with nothing but the ended state; the last document is passed on only once the next group can begin.
+`coordinator.mic.members` prepares a move and commits to it with a revision. From then on every coordinator of the
+old group, leader or standby, runs this code, including after a crash.
+
+Invariants: the old group is sealed before anything else happens. A member of the new group starts from exactly
+the sealed state. The last document is distributed only once the new group can start.
 """
 
 import contextlib
@@ -31,7 +34,7 @@ _LOG = logs.Log("store")
 
 
 class StoreMove:
-    """See the module; one for the life of the role."""
+    """The state of a store move on this server. One instance exists for the lifetime of the role."""
 
     def __init__(self, home: server_state.Home, layout: settings.Layout, clock: effects.Clock) -> None:
         self.copies = copies.Copies(home.identity.cluster, home.own, clock, self._gives)
@@ -41,22 +44,26 @@ class StoreMove:
         self._clock = clock
         self._store: raft.RaftStore | None = None
         self._ended: next_group.Ended | None = None
-        """The group before the present one, or the present one once it has ended."""
+        """The final state of the previous group, or of the current group once it is sealed."""
         self._since = 0.0
-        """When a majority of the new members had everything."""
+        """When a majority of the new members first had a complete copy."""
         self.waits = False
-        """Whether the next group waits for its members."""
+        """Whether the new group is still waiting for its members."""
         self._over = False
 
     def _gives(self) -> copies.Gives | None:
-        """Late members of this group begin as the others did, with the end of the group before it."""
+        """Return the source for copies. During a move it is the old group's final state, so that all new members
+        start alike.
+        """
         ended, store = self._ended, self._store
         if ended is None or store is None or store.sealed:
             return ended or store
         return ended if self._began_by_a_move(store) else store
 
     def _late(self, server: names.ServerId) -> copies.Late | None:
-        """For a member of the present group that has missed its beginning."""
+        """Return the start-up data for a member that missed the start of the current group, or None if no move is
+        in progress.
+        """
         store = self._store
         if store is None or not self._began_by_a_move(store):
             return None
@@ -64,24 +71,28 @@ class StoreMove:
         return copies.Late(store.group, b"" if box is None else box.value)
 
     async def _external(self, store: engine.MicStore, server: names.ServerId) -> copies.External:
-        """Raises `NotFoundError`, and what the store raises."""
+        """Return the etcd settings and the encrypted authority keys for a server. Raises `NotFoundError` or a
+        store error.
+        """
         used, box = engine.load(self._home.root), await store.get(keys.sealed(server))
         if used is None or box is None:
-            raise errors.NotFoundError("the store holds no keys for that server")
+            raise errors.NotFoundError("the store has no authority keys for that server")
         return copies.External(used, box.value)
 
     @property
     def is_late(self) -> bool:
-        """Whether the member here belongs to a group that has ended without it, and the next one's is made beside it."""
+        """Return whether the open member belongs to a group that was sealed without it, and its replacement is
+        ready on disk.
+        """
         return self._store is not None and next_group.is_late(self._layout, self._store.member)
 
     def follow(self) -> None:
-        """Put that in place of the old one, which has been closed. Blocking. Raises `OSError`."""
+        """Replace the closed old member with the one that joins the new group late. Blocking. Raises `OSError`."""
         next_group.place_late(self._layout)
 
     @staticmethod
     def _began_by_a_move(store: raft.RaftStore) -> bool:
-        """Whether the group of this store follows another one, and the move to it is not over."""
+        """Return whether this store's group was created by a move that is still in progress."""
         item = store.local(keys.MOVE)
         return item is not None and moves.MOVE.decode(item.value).begun(store.group)
 
@@ -90,7 +101,7 @@ class StoreMove:
         return self._home.identity.server_id
 
     def opened(self, store: engine.MicStore) -> None:
-        """Another store is open. Blocking."""
+        """Record the store that was just opened. Blocking."""
         self._store = store if isinstance(store, raft.RaftStore) else None
         if self._store is None:
             self.copies.reads, self.copies.external = store.get, functools.partial(self._external, store)
@@ -98,7 +109,7 @@ class StoreMove:
             self._ended = next_group.before(self._layout, self._home.identity.cluster, store.member)
 
     async def tidy(self) -> None:
-        """Remove what is kept of the group before this one, once the move is over."""
+        """Wait until the move is complete, and then remove the previous group's files."""
         store = self._store
         while store is not None and self._store is store and self._ended is not None:
             await anyio.sleep(TIDY_S)
@@ -107,7 +118,9 @@ class StoreMove:
                 self._ended = None
 
     async def end_group(self) -> bool:
-        """End the group where its move is decided; returns whether that has happened. Raises what the store raises."""
+        """Seal the group if its move has been decided, and return whether it is sealed for a move. Store errors
+        are propagated.
+        """
         store = self._store
         if store is None:
             return False
@@ -124,7 +137,7 @@ class StoreMove:
                 await store.get(keys.MOVE)  # what another member has ended is known here after that
                 if not store.sealed:
                     raise
-            _LOG.info("group ended", following=len(move.members))
+            _LOG.info("sealed the store for a move", following=len(move.members))
         source = store.source()
         item = source.state.keys.get(keys.MOVE)
         if item is None or not moves.MOVE.decode(item.value).begun(store.sealed):
@@ -134,11 +147,11 @@ class StoreMove:
         return True
 
     def stays(self) -> bool:
-        """Whether the next group has a member here."""
+        """Return whether the new group has a member on this server."""
         return self._ended is not None and next_group.seat_of(self._ended.members, self._me) is not None
 
     def make(self, random: effects.Random) -> None:
-        """Make that member beside the old one. Blocking. Raises `OSError`."""
+        """Create this server's member of the new group next to the old one. Blocking. Raises `OSError`."""
         assert self._ended is not None
         cluster, ended = self._home.identity.cluster, self._ended.source().state
         next_group.make(self._layout, cluster, self._me, ended, random)
@@ -151,12 +164,12 @@ class StoreMove:
             yield
 
     def place(self) -> None:
-        """Put it in place of the old one, which has been closed. Blocking. Raises `OSError`."""
+        """Replace the closed old member with the new one. Blocking. Raises `OSError`."""
         assert self._ended is not None
         next_group.place(self._layout, self._me, self._ended.source().state)
 
     def waits_for(self) -> tuple[names.ServerId, ...]:
-        """The new members that have not said that they have everything; empty once the next group can begin."""
+        """Return the new members that have not reported a complete copy, or nothing once the new group can start."""
         servers = [seat.server for seat in self._seats()]
         missing = tuple(server for server in servers if server != self._me and not self._is_whole(server))
         if 2 * (len(servers) - len(missing)) <= len(servers):
@@ -173,13 +186,14 @@ class StoreMove:
         return said is not None and said.whole
 
     def over(self) -> None:
-        """A MIC of the next group is in office, and passes on what there is."""
+        """Record that the new group has a leader, which distributes the configuration from now on."""
         self._over, self.waits = True, False
 
     async def last_document(self, now: passing_on.PassingOn | None) -> passing_on.PassingOn | None:
-        """What is passed on, once the next group can begin; `now` where that goes on.
+        """Return the service that distributes the old group's last document, or None if none should run.
 
-        Raises `DamagedError`, `SignatureError`.
+        It starts once the new group can start. `now` is the running service, if any. Raises `DamagedError` or
+        `SignatureError`.
         """
         if now is not None and not self._over:
             return now
@@ -189,16 +203,16 @@ class StoreMove:
             return None
         reads = typing.cast("port.Store", self._ended)  # `load` only reads
         past = await state.load(reads, self._home.identity.cluster)
-        assert past is not None, "a store without a document moves nowhere"
+        assert past is not None, "a store cannot be moved before it has a document"
         return passing_on.PassingOn(self._home.identity.cluster, self._me, past, self._clock)
 
     def report(self) -> role.Report:
-        """Of a MIC whose group has ended, and that has no member in the next one."""
-        detail = "the store was handed over; this member belongs to a group that has ended"
+        """Return the report of a coordinator whose group is sealed and that has no member in the new group."""
+        detail = "the store was handed over to other members, and this member's group has been shut down"
         missing = self.waits_for()
         if missing:
             found = ", ".join(self._name(server) for server in missing)
-            detail = f"the store moves to {found}, which has not taken everything yet"
+            detail = f"the store is moving; the copy is not complete yet on {found}"
         return role.Report(role.Health.DEGRADED, "handed_over", detail)
 
     def _name(self, server: names.ServerId) -> str:

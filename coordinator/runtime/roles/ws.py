@@ -1,8 +1,11 @@
-"""The role `ws`: HTTPS for people and programs; forwards every request to MIC with the caller's own token.
+"""The `ws` role, which serves the HTTPS API and forwards every request to the coordinator with the caller's own
+token.
 
-It runs on any server; it serves the administration API on the master site, and elsewhere where the role has `admin:
-true`. The cluster's authority issues its certificate, through MIC where this server does not hold the authority. Law:
-MIC checks every token itself and trusts no ws.
+It can run on any server. It serves the administration API on the master site, and on other sites only with
+`admin: true`. The cluster's CA issues its certificate, through the coordinator unless this server has the
+authority keys.
+
+Invariant: the coordinator checks every token itself and never trusts a `ws` role.
 """
 
 import functools
@@ -30,7 +33,7 @@ _LOG = logs.Log("ws")
 
 
 class WsRole:
-    """One instance."""
+    """One instance of the `ws` role."""
 
     def __init__(self) -> None:
         self._context: role.Context
@@ -45,17 +48,17 @@ class WsRole:
         self._meters = metrics.Metrics()
         self._ends = self._meters.gauge(
             "https_certificate_end_timestamp_seconds",
-            "When the certificate that the cluster issued ends, and one's own",
+            "Expiry time of the cluster-issued and the operator-supplied HTTPS certificate",
             ("certificate",),
         )
         self._unusable = ""
-        """Why the certificate of one's own cannot be shown."""
+        """Why the operator-supplied certificate cannot be used, or an empty string."""
         self._look = anyio.Event()
         """Set when something changes that a certificate depends on."""
         self._waits = role.Report(role.Health.PROGRESSING, "starting")
 
     async def start(self, params: core_params.WsParams, context: role.Context) -> None:
-        """Raises `RoleRefusedError`."""
+        """Raises `RoleRefusedError` if the role cannot start serving."""
         self._context, self._params = context, params
         try:
             self._home = server_state.find(context)
@@ -79,7 +82,7 @@ class WsRole:
         self._look.set()
 
     async def _listen(self, pair: ws_certificate.Pair) -> None:
-        """Raises `RoleRefusedError`."""
+        """Raises `RoleRefusedError` if the role cannot start serving."""
         context, link = self._context, self._link
         assert link is not None
         app = server.application(
@@ -113,14 +116,16 @@ class WsRole:
             response.headers[compatibility.HEADER] = compatibility.MODE
 
     async def _tell_present_address(self, request: web.Request, response: web.StreamResponse) -> None:
-        """Name the present address in answers at a former one."""
+        """Add the current address as a header to responses that are served on a previous address."""
         place = None if request.transport is None else request.transport.get_extra_info("sockname")
         if self._former is not None and place and place[0] in self._former.addresses:
             present = endpoints.Endpoint(self._context.address, self._params.port)
             response.headers[server.MOVED] = f"https://{present}"
 
     def _own(self) -> answer_cache.Own | None:
-        """The configuration that this server has accepted; its age is the time since the link to MIC ended."""
+        """Return the configuration that this server has accepted. Its age is the time since the coordinator
+        disconnected.
+        """
         view, since = self._context.view(), None if self._link is None else self._link.away_since
         age_s = 0.0 if since is None else self._context.clock.monotonic() - since
         return answer_cache.Own(view.version, view.digest, view.body, age_s) if view.body else None
@@ -130,7 +135,7 @@ class WsRole:
         raise await self._link.driver.failed
 
     async def _certified(self) -> None:
-        """Until cancelled: obtain the first certificate, and renew it in time."""
+        """Obtain the first certificate and keep renewing it, until cancelled."""
         pair = self._certificate.kept()
         while True:
             self._look = anyio.Event()
@@ -154,14 +159,14 @@ class WsRole:
         if wrong != self._unusable:
             self._unusable = wrong
             if wrong:
-                _LOG.warning("own certificate cannot be used", reason=wrong)
+                _LOG.warning("cannot use the operator-supplied HTTPS certificate", reason=wrong)
             self._context.changed()
 
     def _without(self, problem: errors.TiercastError) -> None:
         waits = role.Report(role.Health.PROGRESSING, "no_certificate", problem.message)
         if waits != self._waits:
             self._waits = waits
-            _LOG.warning("no certificate yet", code=problem.code, reason=problem.message)
+            _LOG.warning("cannot obtain an HTTPS certificate yet", code=problem.code, reason=problem.message)
             self._context.changed()
 
     async def _shown(self, pair: ws_certificate.Pair) -> None:
@@ -174,9 +179,9 @@ class WsRole:
 
     async def apply(self, old: core_params.WsParams, new: core_params.WsParams) -> role.Applied:
         if old.port != new.port:
-            return role.RestartNeeded("the port is bound at the start")
+            return role.RestartNeeded("changing the port requires a restart")
         if old.admin != new.admin:
-            return role.RestartNeeded("what is served is chosen at the start")
+            return role.RestartNeeded("changing `admin` requires a restart")
         self._params = new
         self._look_at_own()
         return role.AppliedHot()
@@ -188,25 +193,29 @@ class WsRole:
             await self._former.follow(runtime_former.of(self._context, view.body))
 
     async def stop(self) -> None:
-        """Answers pending requests first, within the server's own limit."""
+        """Finish the pending requests, within the HTTP server's shutdown timeout, and then stop."""
         if self._runner is not None:
             await self._runner.cleanup()
         if self._link is not None:
             await self._link.close()
 
     def report(self) -> role.Report:
-        """Healthy while it serves; whether a MIC answers appears in each response."""
+        """Report the role's health. It stays healthy without a coordinator, because each response reports that
+        outage.
+        """
         if self._runner is None:
             return self._waits
         if self._unusable:
             return role.Report(role.Health.DEGRADED, "certificate", self._unusable)
         if self._link is not None and not self._link.linked:
-            return role.Report(role.Health.HEALTHY, "no_coordinator", "no MIC answers")
+            return role.Report(role.Health.HEALTHY, "no_coordinator", "no coordinator is responding")
         return role.Report(role.Health.HEALTHY)
 
 
 def _on_master_site(context: role.Context) -> bool:
-    """Whether this server is on the master site. An empty view is that of the server on which `init` ran, which is."""
+    """Return whether this server is on the master site. A server without a document is the one on which `init`
+    ran, so it is.
+    """
     document = ws_certificate.accepted(context)
     if document is None:
         return True

@@ -1,9 +1,11 @@
-"""The HTTPS certificate of one ws role: issued locally where the authority is, else by MIC over the link; saved and
-renewed.
+"""Obtains, saves and renews the HTTPS certificate of a `ws` role.
 
-Laws: the key is generated here and never leaves this server; a valid certificate is used again after a restart, so
-that WS answers without MIC; it is renewed at half of its lifetime, when the server's address changes, and when the
-server's own certificate is of another CA. Its signature tells which CA issued it: all CAs of a cluster have one name.
+The certificate is issued locally if this server has the authority keys, and otherwise by the coordinator. All CAs
+of a cluster have the same name, so the issuer is identified by the signature.
+
+Invariants: the private key is generated here and never leaves this server. A valid certificate is reused after a
+restart, so the role can serve without the coordinator. It is renewed halfway through its lifetime, when the
+server's address changes, and when the server's own certificate comes from a different CA.
 """
 
 import ipaddress
@@ -40,12 +42,12 @@ class Pair(msgspec.Struct, frozen=True):
 
     @property
     def span(self) -> tuple[float, float]:
-        """Wall-clock seconds of its start and end."""
+        """Return the start and end of the certificate's validity as Unix times."""
         read = x509.load_pem_x509_certificate(self.certificate)
         return read.not_valid_before_utc.timestamp(), read.not_valid_after_utc.timestamp()
 
     def covers(self, addresses: Sequence[str]) -> bool:
-        """Whether it contains every one of these addresses."""
+        """Return whether the certificate is valid for all these addresses."""
         read = x509.load_pem_x509_certificate(self.certificate)
         named = read.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         return {ipaddress.ip_address(item) for item in addresses} <= set(
@@ -80,7 +82,7 @@ class Certificate:
         return [item for item in result if _is_address(item)]
 
     def kept(self) -> Pair | None:
-        """The certificate saved by an earlier start, where it is still valid."""
+        """Return the certificate that an earlier run saved, if it is still valid."""
         key, certificate = self._disk.read(KEY_FILE), self._disk.read(CERTIFICATE_FILE)
         if key is None or certificate is None:
             return None
@@ -90,19 +92,17 @@ class Certificate:
             good = mine and self._of_a_trusted_ca(certificate) and pair.holds(self._context.clock.wall())
             return pair if good and pair.covers(self.addresses) else None
         except (ValueError, x509.ExtensionNotFound, errors.TiercastError) as wrong:
-            _LOG.warning("kept certificate cannot be used", reason=redaction.reason(wrong))
+            _LOG.warning("cannot use the saved HTTPS certificate", reason=redaction.reason(wrong))
             return None
 
     def _of_a_trusted_ca(self, certificate: bytes) -> bool:
-        """Whether the CA that contexts pin has issued it, also after this directory was copied. Raises the exceptions
-        of the library.
+        """Return whether a currently trusted CA issued the certificate, which may have been copied from another
+        system. Parsing errors are propagated.
         """
         return any(certificates.is_of(certificate, root) for root in self._home.own.roots)
 
     def here(self) -> Pair | None:
-        """Issue a certificate locally; None where this server does not hold the current authority (MIC may have run
-        here earlier).
-        """
+        """Issue a certificate locally, or return None if this server's authority keys are missing or out of date."""
         try:
             held = authority.Authority.load(self._home.root)
         except errors.NotFoundError:
@@ -115,19 +115,19 @@ class Certificate:
         return self._keep(Pair(made, key))
 
     async def request(self) -> Pair:
-        """Request a certificate from MIC. Raises `TiercastError`."""
+        """Request a certificate from the coordinator. Raises `TiercastError`."""
         key = certificates.new_key()
         request = certificates.signing_request(key, self._context.server).decode()
         code, data = await self._link.ask(
             ws_certificate.CERTIFICATE, msgspec.json.encode(ws_certificate.Wanted(request))
         )
         if code:
-            raise errors.NoCoordinatorError(f"MIC issued no certificate: {code}")
+            raise errors.NoCoordinatorError(f"the coordinator did not issue an HTTPS certificate: {code}")
         try:
             issued = msgspec.json.decode(data, type=ws_certificate.Issued)
             made = issued.certificate_pem.encode()
             if _public(made) != certificates.public_pem(key):
-                raise errors.ProtocolError("the certificate is of another key")
+                raise errors.ProtocolError("the issued certificate does not match the requested key")
         except (msgspec.DecodeError, ValueError) as wrong:
             raise errors.ProtocolError(
                 f"the certificate cannot be read: {redaction.reason(wrong)}"
@@ -135,13 +135,13 @@ class Certificate:
         return self._keep(Pair(made, key))
 
     def _keep(self, pair: Pair) -> Pair:
-        """Save the certificate last: after a crash in between, key and certificate do not match and are not used."""
+        """Save the key and then the certificate. After a crash in between, the two do not match and are ignored."""
         try:
             self._disk.write(KEY_FILE, pair.key)
             self._disk.write(CERTIFICATE_FILE, pair.certificate)
         except OSError as wrong:
             _LOG.warning(
-                "certificate not kept", reason=redaction.reason(wrong)
+                "cannot save the HTTPS certificate", reason=redaction.reason(wrong)
             )  # after an error it is only lost at the next start
         return pair
 
@@ -152,7 +152,7 @@ class Certificate:
 
 
 def accepted(context: role.Context) -> model.Document | None:
-    """The document that this server has accepted; read once per revision and node."""
+    """Return the document that this server has accepted. It is parsed once per revision in each worker process."""
     view = context.view()
     read = (
         authorization.Reader().read(view.digest or encoding.digest_of(view.body), view.body)

@@ -1,1 +1,3 @@
-"""Commands of `tiercast server` and `tiercast store` that act on this machine's files or its running MIC."""
+"""The `tiercast server` and `tiercast store` commands that act on this machine's files or on its running
+coordinator.
+"""

@@ -1,6 +1,6 @@
-"""`server init`: creates the first server of a new system, completely or not at all.
+"""Implements `tiercast server init`, which creates the first server of a new cluster atomically.
 
-After a crash there is no directory that could be taken for a server: `host.staging`.
+`host.staging` ensures that a crash leaves no directory that could be mistaken for a server.
 """
 
 import errno
@@ -35,7 +35,7 @@ class First(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Made(msgspec.Struct, frozen=True):
-    """The result; the token is written to the context file and shown nowhere."""
+    """The result of `initialise`. The token is written to the context file and is never displayed."""
 
     cluster: names.ClusterId
     server_id: names.ServerId
@@ -51,8 +51,8 @@ def initialise(
     random: effects.Random,
     etcd: access.Access | None = None,
 ) -> Made:
-    """Create the server's directory. Raises `InUseError`, `UsageError` (the address), `OSError`, and what `etcd`
-    refuses.
+    """Create the server's directory. Raises `InUseError`, `OSError`, `UsageError` for an unusable address, or an
+    error from etcd.
     """
     layout.check()
     staging.check_unused(layout.root)
@@ -85,7 +85,7 @@ def _first_ledger(root: disk.DirectoryDisk, made: bootstrap.Seed, cluster: names
 
 
 def basic_document(wanted: First) -> model.Document:
-    """The document of the first server, with MIC, DC and WS."""
+    """Return the initial document, with the `mic`, `dc` and `ws` roles on the first server."""
     return initial_document.basic_document(
         server=names.ServerName(wanted.name),
         address=wanted.address,
@@ -96,7 +96,7 @@ def basic_document(wanted: First) -> model.Document:
 
 
 def check_address(address: str) -> None:
-    """Raises `UsageError` where this machine does not have the address, `InUseError` where a port is taken."""
+    """Raise `UsageError` if the address is not local, or `InUseError` if one of the required ports is in use."""
     for port in (limits.PORT_SHELL, limits.PORT_MIC, limits.PORT_WS):
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         with socket.socket(family, socket.SOCK_STREAM) as probe:
@@ -109,14 +109,14 @@ def check_address(address: str) -> None:
 
 def _explained(problem: OSError, address: str, port: int) -> errors.TiercastError:
     if problem.errno == errno.EADDRINUSE:
-        hint = f"see who holds it with `ss -lptn 'sport = :{port}'`"
-        return errors.InUseError(f"port {port} of {address} is taken", hint=hint)
-    hint = "see the addresses of this machine with `ip address`"
+        hint = f"run `ss -lptn 'sport = :{port}'` to see which process is using it"
+        return errors.InUseError(f"port {port} is already in use on {address}", hint=hint)
+    hint = "run `ip address` to list this machine's addresses"
     return errors.UsageError(f"{address} is not an address of this machine", hint=hint)
 
 
 def checked(document: model.Document) -> model.Document:
-    """Raises `UsageError` with the first finding where names or addresses violate a rule."""
+    """Validate the document and return it. Raises `UsageError` with the first validation error."""
     wrong = [f for f in validation.validate(document, role_types.load()) if f.severity == "error"]
     if wrong:
         raise errors.UsageError(f"{wrong[0].rule}: {wrong[0].message}", hint=wrong[0].hint)

@@ -1,4 +1,4 @@
-"""`tiercast server init`, found by entry point (`tiercast.server`)."""
+"""The `tiercast server init` command, registered in the entry-point group `tiercast.server`."""
 
 import os
 import pathlib
@@ -11,13 +11,13 @@ from coordinator.support import redaction
 
 
 def _check_writable(path: pathlib.Path) -> None:
-    """Raises `UsageError` where the contexts cannot be read or replaced."""
+    """Raise `UsageError` if the context file cannot be read or replaced."""
     from coordinator.host import contexts  # noqa: PLC0415 as below
 
     try:
         contexts.change(path, lambda known: known)
     except OSError as problem:
-        hint = f"name another file by {contexts.VARIABLE}"
+        hint = f"set {contexts.VARIABLE} to use a different file"
         raise errors.UsageError(
             f"{path} cannot be written: {redaction.reason(problem)}", hint=hint
         ) from problem
@@ -28,39 +28,44 @@ def _check_writable(path: pathlib.Path) -> None:
     "--dir", "directory", default=None, help="Directory of the new server (default /var/lib/tiercast)."
 )
 @click.option("--name", required=True, help="Name of this server.")
-@click.option("--address", required=True, help="Address of this machine where other servers reach it.")
+@click.option("--address", required=True, help="Address at which other servers reach this machine.")
 @click.option("--site", default="central", show_default=True, help="Name of the master site.")
 @click.option(
-    "--master-domain", default="main", show_default=True, help="Name of the master domain; never changes."
+    "--master-domain",
+    default="main",
+    show_default=True,
+    help="Name of the master domain. It cannot be changed later.",
 )
-@click.option("--fqdn", default=None, help="Its fully qualified name [default: DOMAIN.example].")
+@click.option(
+    "--fqdn", default=None, help="Fully qualified name of the master domain [default: DOMAIN.example]."
+)
 @click.option("--context", default=None, help="Name of the new context [default: the server's name].")
 @click.option(
     "--store",
     default="raft",
     show_default=True,
     metavar="ENGINE",
-    help="Engine of MIC's store: `raft` (built in), or etcd://host:port[,host:port]/prefix.",
+    help="Backend of the coordinator's store: `raft` (built in) or etcd://host:port[,host:port]/prefix.",
 )
 @click.option(
     "--store-ca",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="CA of etcd's certificates, in PEM; with it every connection uses TLS.",
+    help="PEM file with the CA of etcd's certificates. Enables TLS for all etcd connections.",
 )
 @click.option(
     "--store-user-file",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="A file with `user:password` of etcd in its first line.",
+    help="File whose first line is `user:password` for etcd.",
 )
 @click.option(
     "--store-cert",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="The certificate to show to an etcd that asks for one, in PEM.",
+    help="PEM file with the client certificate for etcd, if etcd requires one.",
 )
 @click.option(
     "--store-key",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="Its private key, where that is in a file of its own.",
+    help="Private key for --store-cert, if the key is in a separate file.",
 )
 def init(  # noqa: PLR0913 one parameter per option
     *,
@@ -77,8 +82,10 @@ def init(  # noqa: PLR0913 one parameter per option
     store_cert: pathlib.Path | None,
     store_key: pathlib.Path | None,
 ) -> None:
-    """Create the first server of a new system: authority, identity, basic document, and a one-time secret for the
-    first login.
+    """Create the first server of a new cluster.
+
+    This creates the certificate authority, the server's identity, an initial configuration, and a one-time secret
+    for the first login.
     """
     from coordinator import limits  # noqa: PLC0415 heavy from here on, and only this command needs it
     from coordinator.host import clock, contexts, staging  # noqa: PLC0415
@@ -100,16 +107,16 @@ def init(  # noqa: PLR0913 one parameter per option
     except BaseException:
         staging.emptied(layout.root, existed=existed)
         raise
-    click.echo(f"cluster {made.cluster} made in {layout.root}", err=True)
+    click.echo(f"created cluster {made.cluster} in {layout.root}", err=True)
     if used is not None:
-        click.echo(f"MIC's store will be in {used.address}", err=True)
-    click.echo(f"the one-time secret and the CA are in {path} (context {context or name})", err=True)
+        click.echo(f"the coordinator will keep its store in {used.address}", err=True)
+    click.echo(f"saved the one-time secret and the CA in {path} (context {context or name})", err=True)
     for line in (
         "next:",
         f"  tiercast server run --dir {layout.word}",
-        "  tiercast login                        creates your account with the secret",
-        "  tiercast token create --server NAME   prints one command for the machine NAME",
+        "  tiercast login                        create your account with the secret",
+        "  tiercast token create --server NAME   print the join command for server NAME",
         f"  tiercast server export-keys --dir {layout.word} -o FILE",
-        "                                        a copy of the keys, to be kept elsewhere",
+        "                                        back up the keys; store FILE elsewhere",
     ):
         click.echo(line, err=True)

@@ -1,9 +1,8 @@
-"""The keys of a system as one encrypted file: exported on the server that holds the authority, imported on its
-replacement.
+"""Exports a cluster's keys to one encrypted file, and imports them on a replacement server.
 
-It contains all of `identity/`: the authority (CA and signing keys) and the server's own identity. It does not contain
-the store: history, accounts and tokens are in snapshots, and `store recover` gets the configuration from the running
-servers.
+The file contains all of `identity/`: the authority (the CA and signing keys) and the server's own identity. It
+does not contain the store. History, accounts and tokens are in snapshots, and `store recover` fetches the
+configuration from the running servers.
 """
 
 import pathlib
@@ -26,31 +25,35 @@ class Backup(msgspec.Struct, frozen=True):
     cluster: names.ClusterId
     server_id: names.ServerId
     made: float
-    """Wall-clock seconds."""
+    """When the backup was made, as a Unix time."""
     files: dict[str, bytes]
-    """By path below the server's directory."""
+    """The content of each file, by its path relative to the server's directory."""
 
     def __repr__(self) -> str:
         return f"Backup(cluster={self.cluster!r}, server_id={self.server_id!r})"
 
 
 def export(layout: settings.Layout, output: pathlib.Path, passphrase: str, clock: effects.Clock) -> Backup:
-    """Write the encrypted file. Raises `NotFoundError` where this server does not hold the authority, `InUseError` on
-    an existing file, `OSError`.
+    """Write the encrypted backup. Raises `NotFoundError` if this server has no authority keys, `InUseError` if
+    the file exists, or `OSError`.
     """
     passphrases.check(passphrase)
     if output.exists():
-        raise errors.InUseError(f"{output} exists already", hint="a backup is never overwritten")
+        raise errors.InUseError(
+            f"{output} already exists", hint="choose a different file name; a backup is never overwritten"
+        )
     if not layout.identity.is_dir():
         raise errors.NotFoundError(
-            f"no server lives in {layout.root}", hint="name the server's directory with --dir"
+            f"{layout.root} is not a server directory", hint="specify the server's directory with --dir"
         )
     root = disk.DirectoryDisk(layout.root)
     try:
         authority.Authority.load(root)
     except errors.NotFoundError as problem:
-        hint = "the authority is on the servers of MIC; run it there"
-        raise errors.NotFoundError(f"{layout.root} holds no authority", hint=hint) from problem
+        hint = "run the command on a server that hosts the coordinator"
+        raise errors.NotFoundError(
+            f"the server in {layout.root} does not have the cluster's authority keys", hint=hint
+        ) from problem
     identity = authority.Identity.load(root)
     files = {name: root.read(name) or b"" for name in root.names(authority.DIRECTORY)}
     backup = Backup(FORMAT, identity.cluster, identity.server_id, clock.wall(), files)
@@ -60,9 +63,10 @@ def export(layout: settings.Layout, output: pathlib.Path, passphrase: str, clock
 
 
 def restore(layout: settings.Layout, file: bytes, passphrase: str) -> Backup:
-    """Create the server's directory, completely or not at all.
+    """Create the server's directory from a backup, atomically.
 
-    Raises `InUseError` where it is not empty, `NotAllowedError` on a wrong passphrase, `DamagedError`, `OSError`.
+    Raises `InUseError` if the directory is not empty, `NotAllowedError` if the passphrase is wrong,
+    `DamagedError` or `OSError`.
     """
     layout.check()
     staging.check_unused(layout.root)
@@ -72,12 +76,12 @@ def restore(layout: settings.Layout, file: bytes, passphrase: str) -> Backup:
             root.write(name, data)
         held, identity = authority.Authority.load(root), authority.Identity.load(root)
         if held.cluster != identity.cluster:
-            raise errors.DamagedError("the backup holds the keys of two systems")
+            raise errors.DamagedError("the backup contains keys from two different clusters")
     return backup
 
 
 def restore_by(layout: settings.Layout, file: bytes, readings: Sequence[str]) -> Backup:
-    """As `restore`, with the first of these passphrases that decrypts the file."""
+    """Like `restore`, but try each of these passphrases in turn."""
     *others, last = readings
     for passphrase in others:
         try:
@@ -94,7 +98,9 @@ def _opened(data: bytes) -> Backup:
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
         raise errors.DamagedError(f"the backup cannot be read: {redaction.reason(wrong)}") from wrong
     if backup.format != FORMAT:
-        raise errors.DamagedError(f"the backup is of another kind (got {backup.format}, have {FORMAT})")
+        raise errors.DamagedError(
+            f"the backup has an unsupported format: {backup.format} (expected {FORMAT})"
+        )
     if not all(name.startswith(authority.DIRECTORY) for name in backup.files):
-        raise errors.DamagedError("the backup holds files that are no keys")
+        raise errors.DamagedError("the backup contains files outside the identity directory")
     return backup

@@ -1,4 +1,4 @@
-"""`tiercast server export-keys` and `import-keys`, found by entry point.
+"""The `tiercast server export-keys` and `import-keys` commands, registered as entry points.
 
 The passphrase comes from a prompt, a file or standard input, never from the command line.
 """
@@ -33,13 +33,15 @@ def _layout(directory: str | None) -> settings.Layout:
 
 
 def _passphrases(file: str | None, *, new: bool) -> tuple[str, ...]:
-    """The passphrase of a new file, or those that may decrypt an existing one, in order. Raises `UsageError` without
-    a terminal or a file.
+    """Read the passphrase. For an existing file, return every variant that may decrypt it, in the order to try.
+
+    Raises `UsageError` if there is neither a terminal nor a passphrase file.
     """
     if file is None:
         if not sys.stdin.isatty():
             raise errors.UsageError(
-                "there is no terminal to ask for the passphrase on", hint="name a file with --passphrase-file"
+                "cannot prompt for the passphrase without a terminal",
+                hint="pass it in a file with --passphrase-file",
             )
         request: str = click.prompt("passphrase", hide_input=True, confirmation_prompt=new, err=True)
         given: tuple[str, ...] = (decoding.composed(request), request)
@@ -60,24 +62,27 @@ def _passphrases(file: str | None, *, new: bool) -> tuple[str, ...]:
     "--output",
     required=True,
     type=click.Path(path_type=pathlib.Path, dir_okay=False),
-    help="File to write, encrypted; an existing file is never overwritten.",
+    help="Write the encrypted backup to this file, which must not exist yet.",
 )
 @_PASSPHRASE
 @_DIR
 def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: str | None) -> None:
-    """Write the authority's keys and this server's identity to one file, encrypted with a passphrase; MIC may run
-    meanwhile.
+    """Back up the cluster's keys and this server's identity to an encrypted file.
+
+    The file is encrypted with a passphrase. The coordinator can keep running during the export.
     """
     from coordinator.host import clock  # noqa: PLC0415 heavy, and only these commands need it
     from coordinator.runtime.server_commands import key_backup  # noqa: PLC0415
 
     (passphrase,) = _passphrases(passphrase_file, new=True)
     if odd := secret_input.oddity(passphrase):
-        click.echo(f"the passphrase: {odd}", err=True)
+        click.echo(f"warning: the passphrase {odd}", err=True)
     made = key_backup.export(_layout(directory), output, passphrase, clock.SystemClock())
-    click.echo(f"sealed  {output}  cluster {made.cluster}  server {made.server_id}  {len(made.files)} files")
-    click.echo("keep file and passphrase in two places, neither of them this machine", err=True)
-    click.echo("what it is good for: tiercast server import-keys --help", err=True)
+    click.echo(
+        f"exported  {output}  cluster {made.cluster}  server {made.server_id}  {len(made.files)} files"
+    )
+    click.echo("store the file and the passphrase separately, and not on this machine", err=True)
+    click.echo("to learn how to restore it, run: tiercast server import-keys --help", err=True)
 
 
 @click.command(name="import-keys")
@@ -85,11 +90,13 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
 @_PASSPHRASE
 @_DIR
 def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str | None) -> None:
-    """Restore the keys of `export-keys` into an empty directory, on a machine with the address of the lost one.
+    """Restore a backup made by `export-keys` into an empty directory.
 
-    Then get the configuration from the running servers (`tiercast store recover --ask ADDRESS`), and history and
-    tokens from a snapshot where there is one. The old machine must not run any more: two servers would have one
-    identity.
+    Run this on a machine that has the address of the lost server. Then fetch the configuration from the running
+    servers with `tiercast store recover --ask ADDRESS`. If you have a snapshot, add --snapshot to restore the
+    history and tokens too.
+
+    The old machine must stay off, or two servers would share one identity.
     """
     from coordinator.runtime.server_commands import key_backup  # noqa: PLC0415 as above
 
@@ -97,7 +104,5 @@ def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str 
     made = key_backup.restore_by(layout, file.read_bytes(), _passphrases(passphrase_file, new=False))
     click.echo(f"restored  {layout.root}  cluster {made.cluster}  server {made.server_id}")
     click.echo("next:", err=True)
-    click.echo(
-        f"  tiercast store recover --dir {layout.word} --ask ADDRESS   (any server that is up)", err=True
-    )
+    click.echo(f"  tiercast store recover --dir {layout.word} --ask ADDRESS   (any running server)", err=True)
     click.echo(f"  tiercast server run --dir {layout.word}", err=True)

@@ -1,7 +1,8 @@
-"""`tiercast server rollback --local`, found by entry point: undoes a change after which no administrator can connect.
+"""The `tiercast server rollback --local` command, which undoes a change that has locked out all administrators.
 
-It uses the control socket of the active MIC on this machine, which only the server's user and root can open; no ws,
-no token, no network. Exit codes are those of `tiercast rollback`. Law: when waiting stops, the rollout goes on.
+It uses the control socket of the active coordinator on this machine, which only the server's user and root can
+open. It therefore needs no `ws` role, token or network. Its exit codes are those of `tiercast rollback`. The
+rollout continues if the command stops waiting.
 """
 
 import enum
@@ -16,16 +17,16 @@ from coordinator.apitypes import base as apitypes_base
 from coordinator.host import clock, durations, revision_number, settings
 from coordinator.runtime import local_rollback
 from coordinator.runtime.store import control_socket
+from coordinator.support import wording
 
 LOOK_S = 2.0
 PAUSE_S = 0.5  # interval of retries while MIC restarts
 _INTERRUPTED = 130
 _ENDED = {"converged": 0, "failed": 5, "aborted": 5, "superseded": 4}
-_NAMED = 5
 
 
 class Level(enum.StrEnum):
-    """The state at which waiting ends."""
+    """Which servers must be ready before the command stops waiting."""
 
     NONE = "none"
     REACHABLE = "reachable"
@@ -36,13 +37,13 @@ class Level(enum.StrEnum):
 @click.option(
     "--local",
     is_flag=True,
-    help="Use the active MIC of this machine; without this option, use `tiercast rollback`.",
+    help="Use the active coordinator on this machine (required; otherwise use `tiercast rollback`).",
 )
 @click.option(
     "--to",
     type=revision_number.Revision(),
     default=None,
-    help="Revision number [default: the last that is known to run].",
+    help="Revision to restore [default: the last one that is known to have run].",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")
@@ -52,7 +53,7 @@ class Level(enum.StrEnum):
     type=click.Choice([level.value for level in Level]),
     default="reachable",
     show_default=True,
-    help="State to wait for.",
+    help="Choose which servers to wait for.",
 )
 @click.option(
     "--timeout",
@@ -60,7 +61,7 @@ class Level(enum.StrEnum):
     show_default=True,
     help="Stop waiting after this time (90s, 5m); the rollout continues.",
 )
-@click.option("-m", "message", default="", help="Reason, kept with the revision.")
+@click.option("-m", "message", default="", help="Record this reason with the revision.")
 @click.option(
     "--dir",
     "directory",
@@ -70,14 +71,18 @@ class Level(enum.StrEnum):
 def rollback(  # noqa: PLR0913 one parameter per option
     *, local: bool, to: int | None, yes: bool, dry_run: bool, level: str, timeout: str, message: str, directory: str | None
 ) -> int:  # fmt: skip
-    """Undo the last change when no administrator can connect: a new revision equal to an old one, through the MIC of this machine."""
+    """Undo the last change when no administrator can connect.
+
+    The coordinator on this machine creates a new revision with the content of an earlier one.
+    """
     if not local:
         raise errors.UsageError(
-            "say --local, which asks the MIC of this machine", hint="by HTTP: tiercast rollback"
+            "this command requires --local, which uses the coordinator on this machine",
+            hint="to roll back through the HTTP API, run `tiercast rollback`",
         )
     if not (yes or dry_run or sys.stdin.isatty()):
         raise errors.UsageError(
-            "this changes the system, and there is no terminal for a confirmation", hint="confirm with --yes"
+            "the rollback needs confirmation, but there is no terminal", hint="confirm with --yes"
         )
     timeout_s = durations.seconds(timeout)
     layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
@@ -86,14 +91,14 @@ def rollback(  # noqa: PLR0913 one parameter per option
     planned = _planned(way, request)
     base = planned.applied.version
     if planned.applied.unchanged:
-        click.echo(f"unchanged: revision {base.revision} is this document already")
+        click.echo(f"unchanged: revision {base.revision} already has this configuration")
         if dry_run or level == Level.NONE or not planned.applied.rollout:
             return 0
         return _Waiter(way, planned.applied.rollout, clock.SystemClock()).wait(Level(level), timeout_s)
     if dry_run:
         click.echo("dry run: nothing was changed")
         return 0
-    if not yes and not click.confirm(f"roll back on top of revision {base.revision}?", err=True):
+    if not yes and not click.confirm(f"roll back from revision {base.revision}?", err=True):
         _message("nothing was changed")
         return 0
     request = apitypes_base.Rollback(
@@ -102,7 +107,8 @@ def rollback(  # noqa: PLR0913 one parameter per option
     applied = way.rollback(request).applied
     new = applied.version.revision
     _message(
-        f"revision {new} is active, equal to {planned.to}; rollout {applied.rollout}; audited as {local_rollback.NAME}"
+        f"revision {new} is active and restores revision {planned.to}; rollout "
+        f"{applied.rollout}; audited as {local_rollback.NAME}"
     )
     if level == Level.NONE:
         click.echo(f"started: rollout {applied.rollout}")
@@ -113,7 +119,7 @@ def rollback(  # noqa: PLR0913 one parameter per option
 def _planned(way: "_Way", request: apitypes_base.Rollback) -> local_rollback.Undone:
     """Run the dry run and print its result. Raises `TiercastError`."""
     planned = way.rollback(request)
-    _message(f"back to revision {planned.to}")
+    _message(f"rollback to revision {planned.to}")
     _message(planned.applied.plan_text.rstrip())
     for warning in planned.applied.warnings:
         _message(f"warning: {warning}")
@@ -121,35 +127,36 @@ def _planned(way: "_Way", request: apitypes_base.Rollback) -> local_rollback.Und
 
 
 class _Way:
-    """Client of the control socket of the MIC on this machine."""
+    """A client for the control socket of the coordinator on this machine."""
 
     def __init__(self, path: str) -> None:
         self._path = path
 
     def rollback(self, request: apitypes_base.Rollback) -> local_rollback.Undone:
-        """Raises `TiercastError`."""
+        """Send the request and return its result. Raises `TiercastError`."""
         answer = self._request(control_socket.Ask("rollback", back=request))
-        assert answer.undone is not None, "that is its answer"
+        assert answer.undone is not None, "a successful response contains the result"
         return answer.undone
 
     def rollout(self, request: apitypes_base.WaitRollout) -> apitypes_base.RolloutView:
-        """Raises `TiercastError`."""
+        """Send the request and return its result. Raises `TiercastError`."""
         answer = self._request(control_socket.Ask("rollout", awaited=request))
-        assert answer.rollout is not None, "that is its answer"
+        assert answer.rollout is not None, "a successful response contains the result"
         return answer.rollout
 
     def _request(self, ask: control_socket.Ask) -> control_socket.Answer:
         answer = control_socket.ask(self._path, ask)
         if answer is None:
             raise errors.NoCoordinatorError(
-                f"no MIC runs on this machine (nothing listens on {self._path})",
-                hint="tiercast server run, on the machine of the active MIC: `tiercast store status` names it",
+                f"no coordinator is running on this machine (nothing is listening on {self._path})",
+                hint="run this command on the active coordinator's machine (see `tiercast store status`), "
+                "or start this server with `tiercast server run`",
             )
         return answer
 
 
 class _Waiter:
-    """Waits for one rollout; MIC may restart meanwhile."""
+    """Waits for one rollout, and tolerates a restart of the coordinator while it waits."""
 
     def __init__(self, way: _Way, rollout: str, measured: effects.Clock) -> None:
         self._way = way
@@ -163,15 +170,20 @@ class _Waiter:
         try:
             settled = self._until(level, self._clock.monotonic() + timeout_s)
         except KeyboardInterrupt:
-            _message(f"detached; the rollout goes on: tiercast status {self._rollout} -w")
+            _message(
+                f"stopped waiting; the rollout continues. Follow it with: tiercast status {self._rollout} -w"
+            )
             return _INTERRUPTED
         view = self._view
         if view is None:
-            click.echo(f"no answer about rollout {self._rollout} in time")
+            click.echo(f"timed out waiting for the status of rollout {self._rollout}")
             return 6
         click.echo(_line(view))
         if not settled:
-            _message("the rollout goes on: `tiercast status`, or here `tiercast server status`")
+            _message(
+                "the rollout continues; check it with `tiercast status`, or with `tiercast server "
+                "status` on this machine"
+            )
         if view.state == "reached":
             return 7 if level is Level.ALL else 0
         return _ENDED.get(view.state, 6)
@@ -185,7 +197,7 @@ class _Waiter:
                 )
                 self._view = self._way.rollout(request)
             except (errors.NoCoordinatorError, errors.UnreachableError, errors.ProtocolError) as passing:
-                self._say(f"MIC does not answer yet: {passing.message}")
+                self._say(f"waiting for the coordinator to respond: {passing.message}")
                 threading.Event().wait(min(PAUSE_S, left_s))
                 continue
             state = self._view.state
@@ -205,14 +217,13 @@ def _message(line: str) -> None:
 
 
 def _line(view: apitypes_base.RolloutView) -> str:
-    """The closing line: `reached: revision N (ready R of reachable L of asked A)`, and the absent servers."""
+    """Return the status line: the rollout's state, its server counts, and the servers that are not ready."""
     line = f"{view.state}: revision {view.version.revision} (ready {view.ready} of reachable {view.reachable} of asked {view.asked})"
     for word, some in (("waiting for", view.blocking), ("absent", view.absent)):
         if some and view.state != "converged":
             lines = [
                 f"{blocking.server} ({blocking.site}): {blocking.sync}{blocking.reason and ', ' + blocking.reason}"
-                for blocking in some[:_NAMED]
+                for blocking in some
             ]
-            more = f" and {len(some) - _NAMED} more" if len(some) > _NAMED else ""
-            line += f"; {word} {', '.join(lines)}{more}"
+            line += f"; {word} {wording.listing(lines)}"
     return line

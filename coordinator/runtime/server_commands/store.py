@@ -1,7 +1,8 @@
-"""`tiercast store ...`: MIC's store, on the machine of one of its members.
+"""The `tiercast store` commands, which manage the coordinator's store on the machine of one of its members.
 
-`status` and `snapshot` ask the running MIC, and read the files where none runs; the other commands need MIC stopped.
-Errors are raised as `TiercastError`; the command line turns them into messages and exit codes.
+`status` and `snapshot` query the running coordinator, or read the files if it is stopped. Each of the other
+commands states whether the coordinator must be stopped. Errors are raised as `TiercastError`, which the CLI turns
+into a message and an exit code.
 """
 
 import os
@@ -27,7 +28,7 @@ _OUTPUT = click.option(
     "--output",
     required=True,
     type=click.Path(path_type=pathlib.Path, dir_okay=False),
-    help="File to write; an existing file is never overwritten.",
+    help="Write to this file, which must not exist yet.",
 )
 
 
@@ -35,31 +36,31 @@ _CA = click.option(
     "--store-ca",
     "ca_file",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="CA of etcd's certificates, in PEM; with it every connection uses TLS.",
+    help="PEM file with the CA of etcd's certificates. Enables TLS for all etcd connections.",
 )
 _USER = click.option(
     "--store-user-file",
     "user_file",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="A file with `user:password` of etcd in its first line.",
+    help="File whose first line is `user:password` for etcd.",
 )
 _CERT = click.option(
     "--store-cert",
     "cert_file",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="The certificate to show to an etcd that asks for one, in PEM.",
+    help="PEM file with the client certificate for etcd, if etcd requires one.",
 )
 _KEY = click.option(
     "--store-key",
     "key_file",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="Its private key, where that is in a file of its own.",
+    help="Private key for --store-cert, if the key is in a separate file.",
 )
 
 
 @click.group(cls=command_group.Group)
 def store() -> None:
-    """MIC's store on this machine: status, check, snapshot, restore and recovery."""
+    """Inspect, back up and recover the coordinator's store on this machine."""
 
 
 def _store(directory: str | None) -> "inspect.StoreAt":
@@ -71,7 +72,10 @@ def _store(directory: str | None) -> "inspect.StoreAt":
 @store.command()
 @_DIR
 def status(directory: str | None) -> None:
-    """Show members, leader, revision, size and lag; from the running MIC, or from the files where none runs."""
+    """Show the store's members, leader, revision, size and replication lag.
+
+    The command queries the running coordinator, or reads the files if the coordinator is stopped.
+    """
     for line in _store(directory).status():
         click.echo(line)
 
@@ -79,7 +83,10 @@ def status(directory: str | None) -> None:
 @store.command()
 @_DIR
 def check(directory: str | None) -> None:
-    """Read every record and verify every checksum, digest and signature; MIC must be stopped."""
+    """Verify every checksum, digest and signature in the store.
+
+    The coordinator on this machine must be stopped.
+    """
     for line in _store(directory).check():
         click.echo(line)
 
@@ -88,18 +95,22 @@ def check(directory: str | None) -> None:
 @_OUTPUT
 @_DIR
 def snapshot(output: pathlib.Path, directory: str | None) -> None:
-    """Write the whole store to one file, as of one moment; MIC may run meanwhile."""
+    """Write a consistent snapshot of the store to a file.
+
+    The coordinator can keep running.
+    """
     click.echo(_store(directory).snapshot(output.absolute()))
 
 
 @store.command()
 @_DIR
 def upgrade(directory: str | None) -> None:
-    """Raise the store to the newest level, once all MICs run a program that supports it; older programs cannot open
-    it afterwards.
+    """Raise the store to the newest feature level.
 
-    This happens automatically a day after the last MIC was upgraded. A copy that older programs can read is kept
-    beside the store.
+    All coordinators must already run a version that supports that level. Older versions cannot open the store
+    afterwards, so a copy that they can read is kept next to it.
+
+    The level is also raised automatically one day after the last coordinator was upgraded.
     """
     for line in _store(directory).upgrade():
         click.echo(line)
@@ -109,7 +120,10 @@ def upgrade(directory: str | None) -> None:
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
 @_DIR
 def restore(file: pathlib.Path, directory: str | None) -> None:
-    """Create a store with one member from a snapshot, where there is none; MIC must be stopped."""
+    """Create a single-member store from a snapshot.
+
+    The coordinator must be stopped, and this server must not have a store yet.
+    """
     for line in _store(directory).restore(file):
         click.echo(line)
 
@@ -120,20 +134,23 @@ def restore(file: pathlib.Path, directory: str | None) -> None:
     "wanted",
     required=True,
     metavar="LIST",
-    help="One, three or five: c1=10.1.0.11,c2=10.1.0.12,c3=10.1.0.13.",
+    help="List the new members (one, three or five), for example c1=10.1.0.11,c2=10.1.0.12,c3=10.1.0.13.",
 )
 @click.option(
     "-o",
     "--output",
     type=click.Path(path_type=pathlib.Path, dir_okay=False),
-    help="File to write for the other members; it contains private keys.",
+    help="Write the file that the other members need. It contains private keys.",
 )
 @_DIR
 def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> None:
-    """Hand the store over to other members; this server's MIC must be stopped, and a majority of several must run.
+    """Hand the store over to a new set of members.
 
-    With the store in etcd, nothing is handed over: these servers may run MIC afterwards, and this one may run
-    meanwhile.
+    The coordinator on this server must be stopped. If the store has several members, enough of the others must be
+    running to form a majority with this one.
+
+    If the store is in etcd, no data is moved. The listed servers are only allowed to run the coordinator, and
+    this server's coordinator can keep running.
     """
     from coordinator.runtime.store import etcd, handover  # noqa: PLC0415 as above
     from coordinator.store import membership  # noqa: PLC0415
@@ -142,17 +159,21 @@ def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> 
     if isinstance(ground, etcd.EtcdAt):
         for line in etcd.share(_ground(directory), ground.used, membership.wanted(wanted), output):
             click.echo(line)
-        click.echo("next: on each other server `tiercast store join FILE`, then apply a document", err=True)
+        click.echo(
+            "next: run `tiercast store join FILE` on each of the other servers, then apply a configuration",
+            err=True,
+        )
         return
     for line in handover.hand_over(_ground(directory), membership.wanted(wanted), output):
         click.echo(line)
     click.echo("next:", err=True)
     click.echo(
-        "  on each other member: tiercast store join FILE   (goes on until a revision puts mic there)",
+        "  on each other member: tiercast store join FILE   (runs until a revision assigns it the mic role)",
         err=True,
     )
     click.echo(
-        f"  here: tiercast server run{settings.given(directory)}; then apply a document whose mic roles are on exactly these servers",
+        f"  on this server: tiercast server run{settings.given(directory)}; then apply a "
+        "configuration that has mic roles on exactly these servers",
         err=True,
     )
 
@@ -161,7 +182,11 @@ def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> 
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
 @_DIR
 def join(file: pathlib.Path, directory: str | None) -> None:
-    """Make this server the member that FILE names, and run it until a revision places mic here."""
+    """Make this server a member of the store.
+
+    FILE is the file that `tiercast store members -o` wrote. The command runs the member until a revision assigns
+    the mic role to this server.
+    """
     import anyio  # noqa: PLC0415 as above
 
     from coordinator.runtime.store import handover  # noqa: PLC0415
@@ -172,9 +197,13 @@ def join(file: pathlib.Path, directory: str | None) -> None:
         click.echo(line)
     if content.etcd is not None:
         return
-    click.echo("serves    until a revision puts mic on this server (Ctrl-C ends it; it may be begun again)")
+    click.echo(
+        "serving   until a revision assigns the mic role to this server (safe to interrupt and run again)"
+    )
     version = anyio.run(handover.serve, ground)
-    click.echo(f"placed    {version} puts mic here: the store is its own from now on")
+    click.echo(
+        f"assigned  {version} assigns the mic role to this server; the coordinator now takes over the store"
+    )
 
 
 @store.command()
@@ -183,20 +212,22 @@ def join(file: pathlib.Path, directory: str | None) -> None:
 )
 @_DIR
 def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
-    """Let the other members give this one everything again, after its disk was damaged, lost or put back from a copy.
+    """Rebuild this store member from the other members.
 
-    The server must be stopped. FILE, as `store members -o` wrote it, is needed where nothing is left of the store here.
+    Use this after the member's disk was damaged, lost or restored from a backup. The server must be stopped. If
+    nothing is left of the store on this server, pass the FILE that `tiercast store members -o` wrote.
     """
     from coordinator.runtime.store import etcd, rejoin  # noqa: PLC0415 as above
 
     if isinstance(_store(directory), etcd.EtcdAt):
         raise errors.UsageError(
-            "the store is in etcd", hint="replace a member of etcd by etcd's own commands"
+            "cannot rejoin a store that is in etcd", hint="use etcd's own commands to replace an etcd member"
         )
     for line in rejoin.rejoin(_ground(directory), file):
         click.echo(line)
     click.echo(
-        f"next: tiercast server run{settings.given(directory)}; `tiercast store status` says how far it is",
+        f"next: tiercast server run{settings.given(directory)}; follow the progress with "
+        "`tiercast store status`",
         err=True,
     )
 
@@ -220,18 +251,19 @@ def _ground(directory: str | None) -> "handover.StoreEnv":
     "addresses",
     multiple=True,
     metavar="ADDRESS",
-    help="Address of a further server to ask, besides those of the documents found; may be repeated.",
+    help="Also query the server at this address, in addition to those in the configuration. Can be repeated.",
 )
 @click.option(
     "--into",
     metavar="ENGINE",
-    help="New engine: `raft`, or etcd://host:port[,host:port]/prefix [default: unchanged].",
+    help="Recover into this backend: `raft` or etcd://host:port[,host:port]/prefix [default: "
+    "the current one].",
 )
 @_CA
 @_USER
 @_CERT
 @_KEY
-@click.option("--yes", is_flag=True, help="Adopt the found configuration without confirmation.")
+@click.option("--yes", is_flag=True, help="Adopt the newest configuration without asking for confirmation.")
 @_DIR
 def recover(  # noqa: PLR0913 one parameter per option
     *,
@@ -245,9 +277,10 @@ def recover(  # noqa: PLR0913 one parameter per option
     directory: str | None,
     yes: bool,
 ) -> None:
-    """Get the newest configuration from the running servers and store it; MIC must be stopped.
+    """Rebuild the store from the newest configuration on the running servers.
 
-    With --into it is stored in another engine, together with the history, as a new generation.
+    The coordinator must be stopped. With --into, the configuration and the history are written to a different
+    backend, as a new generation.
     """
     import sys  # noqa: PLC0415 as above
 
@@ -257,8 +290,8 @@ def recover(  # noqa: PLR0913 one parameter per option
 
     for address in addresses:
         if not endpoints.is_address(address) and not endpoints.is_host(address):
-            hint = "name the server's address alone, without a port"
-            raise errors.UsageError(f"--ask: not an address (got {address[:80]!r})", hint=hint)
+            hint = "give only the server's address, without a port"
+            raise errors.UsageError(f"--ask: {address[:80]!r} is not an IP address or host name", hint=hint)
 
     position = _store(directory)
     used = position.used if isinstance(position, etcd.EtcdAt) else None
@@ -277,13 +310,15 @@ def recover(  # noqa: PLR0913 one parameter per option
     if not yes:
         if not sys.stdin.isatty():
             raise errors.UsageError(
-                "nothing was changed: there is no terminal for a confirmation", hint="confirm with --yes"
+                "the recovery needs confirmation, but there is no terminal; nothing was changed",
+                hint="confirm with --yes",
             )
-        click.confirm("adopt it?", abort=True, err=True)
+        click.confirm("adopt this configuration?", abort=True, err=True)
     report = recovery.adopt(ground, result, used)
     click.echo(f"adopted   {result.version}" + (f"; {report}" if report else ""))
     click.echo(f"engine    {used.address if used is not None else 'raft'}")
     click.echo(
-        f"next: tiercast server run{settings.given(directory)}; nothing restarts, for the digest is the same",
+        f"next: tiercast server run{settings.given(directory)}; nothing restarts, because the "
+        "configuration is unchanged",
         err=True,
     )

@@ -1,7 +1,7 @@
-"""`tiercast server rotate-ca`, `rotate-keys` and `rotation`: sent to the active MIC on its own machine. Found by
-entry point.
+"""The `tiercast server rotate-ca`, `rotate-keys` and `rotation` commands, which run on the active coordinator's
+machine.
 
-No token is needed: a user who can open MIC's socket can read the keys anyway.
+They need no token, because a user who can open the coordinator's control socket can read the keys anyway.
 """
 
 import os
@@ -11,6 +11,7 @@ import click
 
 from coordinator import errors
 from coordinator.host import settings
+from coordinator.support import wording
 
 if TYPE_CHECKING:
     from coordinator.mic.servers import rotate_keys as servers_rotate_keys
@@ -26,8 +27,9 @@ _DIR = click.option(
 @click.command(name="rotate-ca")
 @_DIR
 def rotate_ca(directory: str | None) -> None:
-    """Start to replace the CA: every server gets a certificate of the new one; the old CA is removed once all have
-    one.
+    """Start a rotation of the certificate authority.
+
+    Every server receives a certificate from the new CA. The old CA is removed once all servers have one.
     """
     _show(_ask(directory, "rotate-ca"))
 
@@ -35,8 +37,9 @@ def rotate_ca(directory: str | None) -> None:
 @click.command(name="rotate-keys")
 @_DIR
 def rotate_keys(directory: str | None) -> None:
-    """Start to replace the signing key: all objects are signed anew; the old key is removed once all servers hold
-    them.
+    """Start a rotation of the signing key.
+
+    All objects are signed again with the new key. The old key is removed once all servers have received them.
     """
     _show(_ask(directory, "rotate-keys"))
 
@@ -51,7 +54,7 @@ def rotate_keys(directory: str | None) -> None:
 )
 @_DIR
 def rotation(directory: str | None, file: IO[str] | None) -> None:
-    """Show the progress of rotations: the servers that still need an old CA or signing key."""
+    """Show which servers still depend on an old CA or signing key."""
     result = _ask(directory, "rotation")
     if file is None:
         _show(result)
@@ -67,8 +70,8 @@ def _ask(directory: str | None, verb: str) -> "servers_rotate_keys.Progress":
     answer = control_socket.ask(layout.socket(control_socket.NAME), request)
     if answer is None or answer.rotation is None:
         raise errors.NoCoordinatorError(
-            f"no MIC runs on the server of {layout.root}",
-            hint="run this on the machine of the active MIC; `tiercast store status` says which that is",
+            f"no coordinator is running on the server in {layout.root}",
+            hint="run this command on the active coordinator's machine, which `tiercast store status` shows",
         )
     return answer.rotation
 
@@ -77,30 +80,33 @@ def _show(progress: "servers_rotate_keys.Progress") -> None:
     click.echo(f"CAs           {progress.roots} trusted")
     click.echo(f"signing keys  {progress.keys} trusted")
     if progress.roots == 1 and progress.keys == 1:
-        click.echo("nothing is under way")
+        click.echo("no rotation is in progress")
         return
     if not progress.waiting:
-        click.echo("every server has taken the newest; the old ones go within seconds")
+        click.echo("every server is up to date; the old CA or key will be removed within seconds")
         return
-    named = ", ".join(item.name for item in progress.waits_for)
-    more = (
-        f" and {progress.waiting - len(progress.waits_for)} more"
-        if progress.waiting > len(progress.waits_for)
-        else ""
+    named = wording.listing(
+        (item.name for item in progress.waits_for), len(progress.waits_for), total=progress.waiting
     )
-    click.echo(f"waits for     {named}{more}")
+    click.echo(f"waiting for   {named}")
     for waited in progress.waits_for:
         click.echo(f"  {waited.name}: {_why(waited)}")
-    click.echo("the old ones stay trusted until then, and every server works on", err=True)
+    click.echo("the old CA or key stays trusted until then, and all servers keep working", err=True)
 
 
 def _why(waited: "servers_rotate_keys.Waited") -> str:
-    """The state of a server, and what to do about it."""
+    """Return why the rotation is waiting for a server, and what the operator can do."""
     if waited.link:
-        return f"{'parked, ' if waited.parked else ''}{waited.link}; it has been told, and takes the new ones by itself"
+        return (
+            f"{'unassigned, ' if waited.parked else ''}{waited.link}; it has been notified and will "
+            "update automatically"
+        )
     if waited.parked:
         return (
-            f"parked, no link; start it, or take it out: `tiercast server leave` on it, or `tiercast server expel "
-            f"{waited.server_id}`"
+            "unassigned and offline; start it, or remove it by running `tiercast server leave` on "
+            f"it or `tiercast server expel {waited.server_id}`"
         )
-    return f"no link; it takes the new ones when it is back; if it never will be: `tiercast server expel {waited.name}`"
+    return (
+        "offline; it will update when it reconnects. If it is gone permanently, run `tiercast "
+        f"server expel {waited.name}`"
+    )

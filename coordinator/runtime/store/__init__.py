@@ -1,1 +1,1 @@
-"""MIC's store on this machine: the choice of the engine, its files, members, snapshots and recovery."""
+"""Manages the coordinator's store on this machine: its backend, files, members, snapshots and recovery."""

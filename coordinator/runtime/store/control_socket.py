@@ -1,8 +1,9 @@
-"""The control socket of a running MIC for commands on the same machine: a Unix socket of the server's user.
+"""The Unix socket through which commands on the same machine control a running coordinator.
 
-One line of JSON each way, then the connection ends. Laws: requests are bounded; only this user and root are answered,
-who can read the server's keys anyway; changes are audited as local (rotations, the reset of an administrator, a
-rollback).
+Each connection carries one line of JSON in each direction.
+
+Invariants: requests have a size limit. Only the server's user and root are served, and both can read the server's
+keys anyway. Rotations, administrator resets and rollbacks are audited as local changes.
 """
 
 import contextlib
@@ -56,7 +57,7 @@ class Ask(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     back: base.Rollback | None = None
     awaited: base.WaitRollout | None = None
     members: dict[names.ServerName, str] = {}
-    """The address of each future member of the store by its server."""
+    """The address of each future store member, by server name."""
 
     def __repr__(self) -> str:
         return f"Ask({self.verb!r})"
@@ -70,18 +71,18 @@ class Answer(msgspec.Struct, frozen=True):
     hint: str = ""
     member: str = ""
     mic: str = ""
-    """The state of this MIC in a few words."""
+    """A short description of this coordinator's state."""
     status: port.StoreStatus | None = None
     revision: int = 0
     rotation: rotate_keys.Progress | None = None
     told: str = ""
-    """The completed action as a sentence."""
+    """A sentence that describes the result."""
     undone: local_rollback.Undone | None = None
     rollout: base.RolloutView | None = None
 
 
 class Served(msgspec.Struct, frozen=True):
-    """The functions that answer the requests."""
+    """The handlers for the requests."""
 
     member: str
     mic: Callable[[], str]
@@ -90,17 +91,17 @@ class Served(msgspec.Struct, frozen=True):
     rotated: Callable[[str], Awaitable[rotate_keys.Progress]]
     """Starts a rotation, or only returns the progress."""
     reset: Callable[[str, str], Awaitable[str]]
-    """Sets name and password of an administrator of the master domain."""
+    """Sets the password of an administrator of the master domain, given the name and the password."""
     rollback: Callable[[base.Rollback], Awaitable[local_rollback.Undone]]
     rollout: Callable[[base.WaitRollout], Awaitable[base.RolloutView]]
     raised: Callable[[], Awaitable[int]]
-    """Raises the store's level and returns it."""
+    """Raises the store's feature level and returns it."""
     moves: Callable[[dict[names.ServerName, str]], Awaitable[tuple[str, ...]]]
-    """Prepares a move of the store, and returns what it waits for."""
+    """Prepares a move of the store, and returns what the move is still waiting for."""
 
 
 async def serve(path: str, served: Served) -> None:
-    """Answer until cancelled. Raises `OSError`. A socket file left by a former holder of the store is replaced."""
+    """Serve requests until cancelled, replacing any stale socket file. Raises `OSError`."""
     await unix_socket.serve(path, functools.partial(_attend, served))
 
 
@@ -109,7 +110,7 @@ async def _attend(served: Served, stream: anyio.abc.SocketStream) -> None:
         try:
             link.unix_peer(stream.extra(anyio.abc.SocketAttribute.raw_socket))  # noqa: S610 anyio's, no query
         except errors.TiercastError as problem:
-            _LOG.warning("another user asked", reason=problem.message)
+            _LOG.warning("denied a control-socket request from another user", reason=problem.message)
             return
         with contextlib.suppress(anyio.BrokenResourceError, anyio.EndOfStream, anyio.IncompleteRead):
             with anyio.move_on_after(ANSWER_S):
@@ -124,13 +125,19 @@ async def _answer(served: Served, line: bytes) -> Answer:
         return Answer(problem.code, problem.message, problem.hint)
     except OSError as problem:
         place = f"{problem.filename}: " if problem.filename else ""
-        hint = "make room there, or write to another disk" if errors.lacking(problem) == "disk_full" else ""
+        hint = (
+            "free some space on that disk, or write to another disk"
+            if errors.lacking(problem) == "disk_full"
+            else ""
+        )
         return Answer("internal", place + redaction.reason(problem), hint)
     except msgspec.MsgspecError as problem:
         return Answer("internal", redaction.reason(problem))
     except Exception:  # noqa: BLE001 a question must not end MIC
-        _LOG.crashed("question of a command failed")
-        return Answer("internal", "MIC failed at this question; see its log")
+        _LOG.crashed("a control-socket request failed")
+        return Answer(
+            "internal", "the coordinator hit an internal error while handling this command; see its log"
+        )
 
 
 async def _done(served: Served, ask: Ask) -> Answer:
@@ -154,11 +161,13 @@ async def _done(served: Served, ask: Ask) -> Answer:
         case "rotation" | "rotate-ca" | "rotate-keys":
             return Answer(member=member, rotation=await served.rotated(ask.verb))
         case _:
-            raise errors.UsageError(f"{ask.verb} of what is not said")
+            raise errors.UsageError(f"the {ask.verb} request is missing its arguments")
 
 
 def ask(path: str, request: Ask, timeout_s: float = ANSWER_S) -> Answer | None:
-    """Send a request to the MIC of this machine; None where none listens. Blocking. Raises `TiercastError`."""
+    """Send a request to the coordinator on this machine, or return None if none is listening. Blocking. Raises
+    `TiercastError`.
+    """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as link:
         link.settimeout(timeout_s)
         try:
@@ -169,19 +178,21 @@ def ask(path: str, request: Ask, timeout_s: float = ANSWER_S) -> Answer | None:
             return None
         except OSError as wrong:
             raise errors.UnreachableError(
-                f"MIC does not answer on {path}: {redaction.reason(wrong)}"
+                f"the coordinator does not respond on {path}: {redaction.reason(wrong)}"
             ) from wrong
     try:
         answer = msgspec.json.decode(line, type=Answer)
     except msgspec.DecodeError as wrong:
-        raise errors.ProtocolError("MIC ended before it had answered", hint="ask again") from wrong
+        raise errors.ProtocolError(
+            "the coordinator closed the connection before it responded", hint="try again"
+        ) from wrong
     if answer.code:
         raise _error(answer)
     return answer
 
 
 def _error(answer: Answer) -> errors.TiercastError:
-    """The error that MIC reported."""
+    """Rebuild the error that the coordinator reported."""
     shared = [kind for kind in vars(errors).values() if isinstance(kind, type)]
     kinds = {kind.code: kind for kind in shared if issubclass(kind, errors.TiercastError)}
     return kinds.get(answer.code, errors.TiercastError)(answer.detail, hint=answer.hint)

@@ -1,8 +1,11 @@
-"""Gives the store to the servers to which it moves: MIC's side of `hop.store_stream`.
+"""Serves copies of the store to the servers to which it is moving. This is the coordinator's side of
+`hop.store_stream`.
 
-Each gets a copy that follows the log, and says how far it is. Laws: the record of the move names who may have a copy, and
-the admission of that server its key; a MIC that stands by gives nothing until its group has ended, so that the active one
-knows how far every copy is.
+Each server receives a copy that follows the log, and reports its progress.
+
+Invariants: only a server listed in the move record may have a copy, and only with the key in its membership
+record. A standby serves no copies until its Raft group is sealed, so that the leader knows the progress of every
+copy.
 """
 
 import socket
@@ -29,41 +32,45 @@ HEARD_S: Final = 5.0  # ten words of a copy; an older one does not count
 _LOG = logs.Log("store")
 
 
-_PASSIVE: Final = "this MIC is not the active one"
+_PASSIVE: Final = "this coordinator is not the active one"
 
 Reads = Callable[[bytes], Awaitable[port.KeyValue | None]]
 
 
 class Said(msgspec.Struct, frozen=True, array_like=True):
-    """What a copying server says, first of all and then at least each second."""
+    """The progress report that a copying server sends on connecting and then at least once per second."""
 
     have: copying.Have = copying.Have()
     behind: int = -1
-    """Entries that it lacks; -1 before it has the whole state."""
+    """The number of log entries that the copy lacks, or -1 until it has the whole state."""
     whole: bool = False
-    """Everything is on its disk, and the next group may begin there."""
+    """Whether the copy is complete on the server's disk, so that the new group can start there."""
     trouble: str = ""
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Nothing is given here, or not yet."""
+    """Tells the server that this coordinator will not serve it a copy now."""
 
     reason: str
 
 
 class External(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """The store is in etcd: how to reach it, and the authority sealed to this server. Secret."""
+    """Tells the server that the store is in etcd. It is secret: it has the etcd credentials and the authority
+    keys, encrypted to that server.
+    """
 
     etcd: access.Access
     authority: bytes
 
 
 class Late(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """The next group goes on already: this server's member begins with nothing, and gets everything from the others."""
+    """Tells the server that the new group is already running. Its member starts empty and catches up from the
+    others.
+    """
 
     members: tuple[str, ...]
     authority: bytes
-    """Sealed to this server; empty where it has one."""
+    """The authority keys, encrypted to the server. The field is empty if the store has none for that server."""
 
 
 Frame = copying.Begin | copying.Part | copying.Entries | Refused | External | Late
@@ -72,14 +79,14 @@ _SAID = msgspec.msgpack.Decoder(Said)
 
 
 class Taking(msgspec.Struct, frozen=True):
-    """How far one copy is."""
+    """The latest progress report of one copy, and when it arrived."""
 
     said: Said
     heard: float
 
 
 class Gives(Protocol):
-    """What copies are made of."""
+    """A source from which copies are made."""
 
     def source(self) -> copying.Source: ...
 
@@ -87,7 +94,7 @@ class Gives(Protocol):
 
 
 class Copies:
-    """Those of one MIC; `attend` is called for every connection to its port that does not start with TLS."""
+    """The copies that one coordinator serves. Use `beside` to share its port with the join endpoint."""
 
     def __init__(
         self,
@@ -96,7 +103,9 @@ class Copies:
         clock: effects.Clock,
         gives: Callable[[], Gives | None],
     ) -> None:
-        """`gives` is the store, or the one with which the old group has ended."""
+        """Create the service. `gives` returns the source for copies: the open store, or the old group's final
+        state.
+        """
         self._gives = gives
         self._knocked: knock.Listener | None = None
         self._open: set[anyio.CancelScope] = set()
@@ -111,28 +120,32 @@ class Copies:
         self._taking: dict[names.ServerId, Taking] = {}
 
     def taking(self, server: names.ServerId) -> Said | None:
-        """What that server said last; None where it is silent."""
+        """Return the server's latest progress report, or None if it has not reported recently."""
         known = self._taking.get(server)
         return None if known is None or known.heard + HEARD_S < self._clock.monotonic() else known.said
 
     async def answer_knocks(self, address: str) -> None:
-        """Let future members try whether they reach this one, where no other member does. Raises `UnreachableError`."""
+        """Listen for connectivity checks on the Raft port, which a single-member store does not use. Raises
+        `UnreachableError`.
+        """
         gives = self._gives()
         if self._knocked is None and gives is not None and len(gives.source().members) == 1:
             self._knocked = await knock.listen(address, limits.PORT_RAFT, self._own)
 
     def deaf(self) -> None:
-        """The place is needed by the member itself."""
+        """Stop listening for connectivity checks, because the store member needs the port."""
         if self._knocked is not None:
             self._knocked.close()
             self._knocked = None
 
     def beside(self, door: serve.Strangers) -> serve.Strangers:
-        """Handles connections of both kinds."""
+        """Return a handler that sends copy requests to this object and all other connections to the join endpoint
+        `door`.
+        """
         return _Both(self, door)
 
     async def attend(self, connected: socket.socket, until: float) -> None:
-        """Give to one server until its connection ends. Raises nothing but cancellation."""
+        """Serve a copy to one server until it disconnects. Errors are logged, not raised."""
         with anyio.CancelScope() as scope:
             self._open.add(scope)
             try:
@@ -141,7 +154,7 @@ class Copies:
                 self._open.discard(scope)
 
     def cut(self) -> None:
-        """End all connections; the servers come again."""
+        """Close all copy connections. The servers will reconnect."""
         for scope in tuple(self._open):
             scope.cancel()
 
@@ -155,7 +168,7 @@ class Copies:
             finally:
                 stream.close()
         except (OSError, errors.TiercastError, msgspec.MsgspecError) as problem:
-            _LOG.info("copy of the store ended", server=server, reason=redaction.reason(problem))
+            _LOG.info("stopped sending a copy of the store", server=server, reason=redaction.reason(problem))
 
     async def _give(self, stream: store_stream.Stream) -> None:
         said = _SAID.decode(await stream.receive())
@@ -196,12 +209,12 @@ class Copies:
                 await stream.send(_encoded(copying.Entries((), source.applied)))
 
     async def _refusal(self, peer: peers.PeerIdentity) -> str:
-        """Why this server gets nothing; empty where it does."""
+        """Return why this server may not have a copy, or an empty string if it may."""
         if self.external is not None:
             return await refusal(self.reads, self._cluster, peer) if self.active else _PASSIVE
         gives = self._gives()
         if gives is None:
-            return "there is no store to be given here"
+            return "this server has no store to copy"
         state = gives.source().state
         if not self.active and not state.sealed:
             return _PASSIVE
@@ -213,15 +226,15 @@ class Copies:
 
 
 async def _nothing(_key: bytes) -> None:
-    """No store is open."""
+    """Return None. This is the reader while no store is open."""
 
 
 def _in_time(_server: names.ServerId) -> None:
-    """No group has followed another one."""
+    """Return None. This is the default while no move has created a new group."""
 
 
 class _Both:
-    """See `Copies.beside`."""
+    """Routes each connection by its first byte to the copy service or to the join endpoint."""
 
     def __init__(self, copies: Copies, door: serve.Strangers) -> None:
         self._copies = copies
@@ -234,18 +247,18 @@ class _Both:
 
 
 async def refusal(reads: Reads, cluster: names.ClusterId, peer: peers.PeerIdentity) -> str:
-    """Why the server with this certificate gets no copy of the store that is read so."""
+    """Return why `peer` may not have a copy of the store that `reads` accesses, or an empty string if it may."""
     item, trust = await reads(keys.MOVE), await reads(keys.TRUST)
     admitted = await reads(keys.admission(peer.server_id))
     if item is None or trust is None or admitted is None:
-        return "the store does not move"
+        return "no move of the store is in progress"
     seats = moves.MOVE.decode(item.value).seats
     if peer.server_id not in {seat.server for seat in seats}:
-        return "the store does not move to this server"
+        return "the store is not moving to this server"
     ring = signing.Keyring.trusting(trust.value, cluster)
     signed = mirror.verify(admitted.value, ring)
     if not isinstance(signed, mirror.SignedAdmission) or not signed.content.names_key(peer.key):
-        return "this server shows another key than its admission names"
+        return "this server's key does not match its membership record"
     return "this server is revoked" if peer.server_id in ring.revoked else ""
 
 

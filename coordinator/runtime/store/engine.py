@@ -1,7 +1,8 @@
-"""The engine of the store of this server's MIC: the built-in raft, or an etcd cluster that its settings name.
+"""Selects and opens the backend of the coordinator's store: the built-in Raft, or an external etcd cluster.
 
-The settings are one file of the server's directory, 0600, because they contain the password of etcd. Law: with either
-engine, one process of this server has the store open at a time.
+The etcd settings are one file in the server's directory. Its mode is 0600, because it contains the etcd password.
+
+Invariant: with either backend, only one process on this server has the store open at a time.
 """
 
 import pathlib
@@ -27,7 +28,7 @@ REFUSALS: Final = (
     errors.UnauthenticatedError, errors.NotAllowedError, errors.IdentityError, errors.RefusedError,
     errors.NeedsRecoveryError, errors.InUseError, errors.NotFoundError,
 )  # fmt: skip
-"""Errors that an external engine may return at any time, and that end once its operator has corrected the cause."""
+"""Errors that an external backend may return at any time, and that persist until its operator fixes the cause."""
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -42,7 +43,7 @@ class MicStore(port.Store, Protocol):
 
     @property
     def member(self) -> str:
-        """The member's own id, or the address of the external engine."""
+        """Return this member's id, or the address of the external backend."""
         ...
 
     async def snapshot(self, target: pathlib.Path) -> int: ...
@@ -52,7 +53,7 @@ class MicStore(port.Store, Protocol):
 
 
 def load(root: effects.Disk) -> access.Access | None:
-    """The settings; None for the built-in raft. Raises `DamagedError`, `NewerError`."""
+    """Return the etcd settings, or None for the built-in Raft. Raises `DamagedError` or `NewerError`."""
     data = root.read(FILE)
     if data is None:
         return None
@@ -61,7 +62,7 @@ def load(root: effects.Disk) -> access.Access | None:
         result = msgspec.json.decode(data, type=Settings)
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
         raise errors.DamagedError(
-            f"{FILE} cannot be read", hint="write it anew: `tiercast store recover --into`"
+            f"{FILE} cannot be read", hint="recreate the file with `tiercast store recover --into`"
         ) from wrong
     return result.etcd
 
@@ -81,12 +82,12 @@ def wanted(
     cert_file: pathlib.Path | None = None,
     key_file: pathlib.Path | None = None,
 ) -> access.Access | None:
-    """The settings from the options; None for the built-in engine, `raft`. Raises `UsageError`."""
+    """Build the etcd settings from command-line options, or return None for `raft`. Raises `UsageError`."""
     if address == "raft":
         if any((ca_file, user_file, cert_file, key_file)):
             raise errors.UsageError(
-                "a CA, a user and a certificate are for etcd",
-                hint="leave --store-ca, --store-user-file, --store-cert and --store-key away",
+                "the CA, user and certificate options apply only to a store in etcd",
+                hint="omit --store-ca, --store-user-file, --store-cert and --store-key",
             )
         return None
     parsed = access.parse_address(address)
@@ -99,16 +100,21 @@ def wanted(
 
 
 def _client_certificate(cert_file: pathlib.Path | None, key_file: pathlib.Path | None) -> tuple[str, str]:
-    """PEM of both; empty where none is named. A file may hold both. Raises `UsageError`."""
+    """Return the client certificate and its key in PEM, or empty strings if none is given. One file may contain
+    both. Raises `UsageError`.
+    """
     if cert_file is None:
         if key_file is not None:
-            raise errors.UsageError("a private key needs its certificate", hint="name it with --store-cert")
+            raise errors.UsageError(
+                "--store-key was given without a certificate",
+                hint="specify the certificate with --store-cert",
+            )
         return "", ""
     cert_pem, key_pem = _read(cert_file, pem.certificates), _read(key_file or cert_file, private_key.read)
     if not private_key.is_of(key_pem, cert_pem):
         raise errors.UsageError(
-            f"the private key is not that of the certificate in {cert_file}",
-            hint="name the key with --store-key",
+            f"the private key does not match the certificate in {cert_file}",
+            hint="specify the matching key with --store-key",
         )
     return cert_pem, key_pem
 
@@ -129,8 +135,8 @@ def _read(file: pathlib.Path, content: Callable[[bytes], str]) -> str:
 async def open_store(
     layout: settings.Layout, here: server_state.Home, clock: effects.Clock, random: effects.Random
 ) -> MicStore:
-    """Open the store for MIC. Raises as `member_setup.open_store`; errors of etcd appear at the first use and at each
-    later one.
+    """Open the coordinator's store. Raises the same errors as `member_setup.open_store`. Errors from etcd are
+    raised only when the store is used.
     """
     used = load(here.root)
     if used is None:
@@ -150,7 +156,7 @@ async def open_store(
 
 
 async def _held(directory: pathlib.Path) -> lock.DirectoryLock:
-    """Lock the directory, once no other process holds it. Raises `InUseError`."""
+    """Lock the directory, waiting briefly for another process to release it. Raises `InUseError`."""
     await anyio.Path(directory).mkdir(mode=0o700, parents=True, exist_ok=True)
     left = round(member_setup.WAIT_S / member_setup.LOOK_S)
     while True:

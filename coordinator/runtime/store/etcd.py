@@ -1,6 +1,6 @@
-"""The commands of `tiercast store` where the store is in etcd. Blocking.
+"""Implements the `tiercast store` commands for a store in etcd. All functions block.
 
-Law: no history is overwritten; a history that is replaced stays where it was.
+Invariant: existing data is never overwritten. When the store is replaced, its old keys stay in etcd.
 """
 
 import pathlib
@@ -22,18 +22,18 @@ R = TypeVar("R")
 
 
 class EtcdAt(inspect.StoreAt, frozen=True):
-    """The store of one server's MIC, in etcd."""
+    """The store of one server's coordinator, kept in etcd."""
 
     used: access.Access
 
     def status(self) -> Iterator[str]:
-        """Lines; from the running MIC, else from etcd itself."""
+        """Yield the status lines from the running coordinator or, if it is stopped, from etcd."""
         answer = self._request(control_socket.Ask("status"))
         if answer is not None and answer.status is not None:
-            yield f"asked     the running MIC ({answer.mic})"
+            yield f"source    the running coordinator ({answer.mic})"
             store_status = answer.status
         else:
-            yield "asked     etcd itself: no MIC runs here"
+            yield "source    etcd (no coordinator is running on this machine)"
             store_status = self._done(lambda store: store.status())
             if not store_status.members:
                 raise errors.NoQuorumError(store_status.alarms[0])
@@ -41,24 +41,28 @@ class EtcdAt(inspect.StoreAt, frozen=True):
         yield from inspect.status_lines(store_status, "")
 
     def check(self) -> Iterator[str]:
-        """Lines, where nothing is wrong. Raises `DamagedError` with the fault, and what etcd refuses."""
+        """Check the store and yield the report lines. Raises `DamagedError` if it finds a fault, or an error from
+        etcd.
+        """
         scan = self._done(lambda store: store.scan(b""))
-        yield f"keys      {len(scan.items)} at revision {scan.revision} of etcd, every large value is whole"
+        yield f"keys      {len(scan.items)} at etcd revision {scan.revision}; all large values are complete"
         yield from inspect.inspected(consistency_check.inspect(scan.items, self.cluster))
 
     def snapshot(self, file: pathlib.Path) -> str:
-        """Write a snapshot and return a message. Raises as `inspect.make_room`."""
+        """Write a snapshot and return the message to print. Raises the same errors as `inspect.make_room`."""
         inspect.make_room(file)
         revision = self._done(lambda store: store.snapshot(file))
         file.chmod(0o600)
-        return f"revision {revision} of etcd is in {file}"
+        return f"saved etcd revision {revision} to {file}"
 
     def restore(self, file: pathlib.Path) -> Iterator[str]:
-        """Lines. Raises `DamagedError`, `IdentityError`, `InUseError` where a store exists below the prefix."""
+        """Restore a snapshot and yield the output lines. Raises `DamagedError`, `IdentityError`, or `InUseError`
+        if the prefix already has a store.
+        """
         loaded = files.load_snapshot(file)
         if loaded.header.cluster != self.cluster:
             raise errors.IdentityError(
-                f"the snapshot is of another cluster (got {loaded.header.cluster}, have {self.cluster})"
+                f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected {self.cluster})"
             )
         items = tuple(item for _key, item in loaded.state.keys.pairs())
         inspected = consistency_check.inspect(items, self.cluster)
@@ -68,8 +72,8 @@ class EtcdAt(inspect.StoreAt, frozen=True):
         async def act(store: etcd.EtcdStore) -> None:
             if await administration.find(store.gateway, self.used.address.prefix, self.cluster) is not None:
                 raise errors.InUseError(
-                    f"there is a store below {self.used.address.prefix} already",
-                    hint="`tiercast store recover --snapshot FILE` lets another one take its place",
+                    f"etcd already has a store under {self.used.address.prefix}",
+                    hint="to replace it, run `tiercast store recover --snapshot FILE`",
                 )
             await store.take_place(items, loaded.state.level)
 
@@ -82,8 +86,8 @@ class EtcdAt(inspect.StoreAt, frozen=True):
 
 
 def find(layout: settings.Layout) -> inspect.StoreAt:
-    """The store of a server, with either engine. Raises `NotFoundError` where the directory has no server,
-    `DamagedError`.
+    """Return a server's store, with either backend. Raises `DamagedError`, or `NotFoundError` if the directory
+    has no server.
     """
     own = inspect.find(layout)
     used = engine.load(disk.DirectoryDisk(layout.root))
@@ -91,7 +95,7 @@ def find(layout: settings.Layout) -> inspect.StoreAt:
 
 
 def done(used: access.Access, cluster: names.ClusterId, act: Callable[[etcd.EtcdStore], Awaitable[R]]) -> R:
-    """Run one function on the store in etcd, without creating one. Raises what it raises."""
+    """Run `act` on the store in etcd and return its result. A missing store is not created."""
 
     async def main() -> R:
         async with etcd.EtcdStore(
@@ -107,7 +111,9 @@ def done(used: access.Access, cluster: names.ClusterId, act: Callable[[etcd.Etcd
 
 
 def check_ours(used: access.Access, cluster: names.ClusterId) -> None:
-    """Check that etcd can be used and no other system has keys below the prefix. Raises what it refuses."""
+    """Check that etcd is usable and that no other cluster has keys under the prefix. Raises `TiercastError` if
+    not.
+    """
 
     async def act(store: etcd.EtcdStore) -> None:
         await administration.find(store.gateway, used.address.prefix, cluster)
@@ -116,14 +122,14 @@ def check_ours(used: access.Access, cluster: names.ClusterId) -> None:
 
 
 def begin(used: access.Access, cluster: names.ClusterId, state: mvcc.State) -> str:
-    """Replace the store below the prefix with this state; returns a note on where the old one is."""
+    """Replace the store under the prefix with this state. Return a note that says where the old keys are."""
     items = tuple(item for _key, item in state.keys.pairs())
     before = done(used, cluster, lambda store: store.take_place(items, state.level))
-    return f"the old keys are in {used.address.prefix}/{before}/ of etcd; " if before else ""
+    return f"the old keys are under {used.address.prefix}/{before}/ in etcd; " if before else ""
 
 
 def stored(used: access.Access, cluster: names.ClusterId) -> tuple[mvcc.State, str]:
-    """The state in the built-in engine of this machine; an empty one and the reason where it cannot be read."""
+    """Read the store in etcd into memory. If it cannot be read, return an empty state and the reason."""
     try:
         return done(used, cluster, _state), ""
     except errors.TiercastError as problem:
@@ -143,15 +149,20 @@ def share(
     wanted: dict[names.ServerName, str],
     output: pathlib.Path | None,
 ) -> Iterator[str]:
-    """Let exactly these servers run MIC, and write the file that the others need for it. MIC may run meanwhile.
+    """Allow exactly these servers to run the coordinator, write the file that they need, and yield the output
+    lines.
 
-    Lines. Raises `NotFoundError` where one is not enrolled, `UsageError`, `InUseError`, and what etcd refuses.
+    The coordinator may keep running. Raises `UsageError`, `InUseError`, an error from etcd, or `NotFoundError` if
+    a server is not enrolled.
     """
     here = server_state.load(ground.layout, ground.clock)
     if len(wanted) > 1 and output is None:
-        raise errors.UsageError("the other servers need a file", hint="name one with -o")
+        raise errors.UsageError(
+            "an output file is required, because the other servers need it to join",
+            hint="specify one with -o FILE",
+        )
     if output is not None and output.exists():
-        raise errors.InUseError(f"{output} exists already", hint="name another file")
+        raise errors.InUseError(f"{output} already exists", hint="choose a different file name")
 
     async def act(store: etcd.EtcdStore) -> dict[names.ServerName, names.ServerId]:
         servers = await handover.servers_of(store, here, wanted)
@@ -168,6 +179,6 @@ def share(
     ]
     if output is not None:
         handover.write(here, output, tuple(seat.member for seat in seats), b"", used)
-        yield f"written   {output}: private keys are in it; take it to the other servers over a way you trust"
+        yield f"written   {output}: contains private keys; copy it to the other servers over a secure channel"
     for name in wanted:
         yield f"member    {name}"

@@ -1,7 +1,8 @@
-"""Reads a member's store from its files, while no process runs it; changes nothing.
+"""Reads a store member's files without changing them, while no process has the store open. All functions block.
 
-Blocking. Repairs (a torn tail, an unfinished snapshot) are left to the next start. Law: the directory is locked
-meanwhile, so that no other process writes to it.
+Repairs, such as removing a torn journal tail or an unfinished snapshot, are left to the next start.
+
+Invariant: the directory is locked while it is read, so no other process can write to it.
 """
 
 import contextlib
@@ -24,7 +25,7 @@ class Image(msgspec.Struct, frozen=True):
     vote: str | None
     last: log.Position
     state: mvcc.State
-    """After the last entry of the log, which may not be committed in a group of several members."""
+    """The state after the last log entry. In a group with several members, that entry may not be committed."""
     records: int
     bytes_read: int
 
@@ -36,9 +37,11 @@ class Image(msgspec.Struct, frozen=True):
 
 @contextlib.contextmanager
 def held(directory: pathlib.Path) -> Iterator[files.DiskFiles]:
-    """The locked directory. Raises `NotFoundError`, `InUseError`."""
+    """Lock the store's directory and yield its files. Raises `NotFoundError` or `InUseError`."""
     if not directory.is_dir():
-        raise errors.NotFoundError(f"there is no store in {directory}", hint="name the server with --dir")
+        raise errors.NotFoundError(
+            f"there is no store in {directory}", hint="specify the server's directory with --dir"
+        )
     result = files.DiskFiles(directory)
     try:
         yield result
@@ -52,12 +55,12 @@ def read(directory: files.Files, cluster: names.ClusterId) -> Image:
     """
     if not journal.exists(directory):
         if snapshot.newest(directory) is not None:
-            raise errors.DamagedError("the journal is missing beside a snapshot")
+            raise errors.DamagedError("the store has a snapshot, but its journal is missing")
         raise errors.NotFoundError("there is no store in this directory")
     recovered = journal.check(directory)
     if recovered.identity.cluster != cluster:
         raise errors.IdentityError(
-            f"the store belongs to another cluster (got {recovered.identity.cluster}, have {cluster})"
+            f"the store belongs to another cluster: {recovered.identity.cluster} (expected {cluster})"
         )
     loaded = recovery.load(directory)
     end = loaded.header.end if loaded else log.NOTHING
@@ -76,4 +79,4 @@ def load_snapshot(file: pathlib.Path) -> snapshot.Loaded:
     try:
         return snapshot.decode(file.name, file.read_bytes())
     except (FileNotFoundError, IsADirectoryError) as wrong:
-        raise errors.NotFoundError(f"there is no file {file}") from wrong
+        raise errors.NotFoundError(f"the file {file} does not exist") from wrong

@@ -1,8 +1,8 @@
-"""Asks running servers one by one for the newest configuration that they hold and for their own admission, as any
-child would.
+"""Asks running servers for their newest configuration and their membership record, by connecting to each as a
+child.
 
-It changes nothing and saves nothing. Law: it returns verified objects only, and names the servers that did not
-answer.
+Invariants: the query changes and saves nothing, and it returns only verified objects. A server that did not
+respond is missing from the result.
 """
 
 import math
@@ -19,24 +19,24 @@ from coordinator.propagation.child import intake, subscriber
 from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import server_state
+from coordinator.support import wording
 
 ANSWER_S = 15.0  # connection, handshake and a large document over a slow line
 AT_ONCE = 64
-NAMED = 5
 
 
 class Told(msgspec.Struct, frozen=True):
-    """One server's answer; its name comes from its admission."""
+    """One server's response. The server's name comes from its membership record."""
 
     server: names.ServerName
     content: mirror.Content
     body: bytes | None
     admission: mirror.SignedAdmission
-    """The server's own admission."""
+    """The server's own membership record."""
 
 
 class Place(msgspec.Struct, frozen=True):
-    """Address of a ServerShell; without a name, the answer tells which server it is."""
+    """The address of a server agent. If the name is empty, the response reveals which server it is."""
 
     server: names.ServerName
     address: str
@@ -47,15 +47,14 @@ class Place(msgspec.Struct, frozen=True):
 
 
 def announced(places: Sequence[Place]) -> str:
-    """What a person reads while `ask` waits."""
-    some = ", ".join(place.title for place in places[:NAMED])
-    more = f" and {len(places) - NAMED} more" if len(places) > NAMED else ""
+    """Return the progress message to show while `ask` is waiting."""
+    some = wording.listing(place.title for place in places)
     longest_s = math.ceil(len(places) / AT_ONCE) * ANSWER_S
-    return f"asking {some}{more}, for at most {durations.written(longest_s)}"
+    return f"querying {some}; this takes at most {durations.written(longest_s)}"
 
 
 class _Listening:
-    """A subscriber that also keeps its parent's own admission."""
+    """A subscriber that also records its parent's membership record."""
 
     def __init__(self, machine: subscriber.Subscriber) -> None:
         self.machine = machine
@@ -79,7 +78,9 @@ class _Listening:
 async def ask(
     here: server_state.Home, clock: effects.Clock, random: effects.Random, places: Sequence[Place]
 ) -> Mapping[Place, Told]:
-    """Ask all servers at once, within `ANSWER_S`; servers missing in the result did not answer."""
+    """Query the servers concurrently, allowing `ANSWER_S` for each. Servers that did not respond are missing from
+    the result.
+    """
     result: dict[Place, Told] = {}
     slots = anyio.Semaphore(AT_ONCE)
 
@@ -120,10 +121,12 @@ async def _query(
             await enough.wait()
     finally:
         with anyio.CancelScope(shield=True):
-            await used.close("asked enough")
+            await used.close("query finished")
     if not machine.shown:
         return None
     own = mirror.verify(machine.shown, taking.keyring)
-    assert isinstance(own, mirror.SignedAdmission), "a subscriber trusts no other parent"
+    assert isinstance(own, mirror.SignedAdmission), (
+        "a subscriber only accepts a parent that has a membership record"
+    )
     body = shelf.get(taking.content.digest) if taking.content.target is not None else None
     return Told(own.content.name, taking.content, body, own)

@@ -1,10 +1,12 @@
-"""Replaces the list of members of the store: the old group is sealed, and every member of the new group starts from
-its snapshot.
+"""Replaces the store's members: the old Raft group is sealed, and every member of the new group starts from its
+snapshot.
 
-Every step may be repeated after a crash: the seal is a permanent entry of the old group's log, and the store's
-directory changes by renames. The file for the other members contains the authority's private keys, because every MIC
-issues identities and signs. Law: no way back, and never two active groups: the new one starts from the last entry of
-the old one.
+Every step can be repeated after a crash, because the seal is a permanent entry in the old group's log and the
+store's directory is changed only by renames. The file for the other members contains the authority's private
+keys, because every coordinator issues identities and signs objects.
+
+Invariants: a handover cannot be undone, and two groups are never active at the same time. The new group starts
+from the old group's last entry.
 """
 
 import pathlib
@@ -35,7 +37,7 @@ _PART = "store-handover.part"
 
 
 class HandOver(msgspec.Struct, frozen=True, array_like=True):
-    """The start state of a member of the new group; secret."""
+    """Everything that a member of the new group needs to start. It contains private keys."""
 
     cluster: names.ClusterId
     members: tuple[str, ...]
@@ -44,9 +46,9 @@ class HandOver(msgspec.Struct, frozen=True, array_like=True):
     ca_pem: bytes
     signing_private: bytes
     etcd: access.Access | None = None
-    """The settings of etcd, where the store is there: then there is no snapshot."""
+    """The etcd settings, if the store is in etcd. In that case there is no snapshot."""
     authority: bytes = b""
-    """The complete authority, where keys were rotated since `init`."""
+    """The complete encoded authority, which is needed if keys were rotated since `init`."""
 
 
 class _File(msgspec.Struct, frozen=True, array_like=True):
@@ -63,21 +65,21 @@ class StoreEnv(msgspec.Struct, frozen=True):
 
     @property
     def next(self) -> pathlib.Path:
-        """Directory of the new group's store until it replaces the old one's."""
+        """Return the directory that holds the new group's store until it replaces the old one."""
         return member_setup.next_to(self.layout.store)
 
 
 def decode(data: bytes) -> HandOver:
-    """Raises `DamagedError`, `NewerError`."""
-    format_number.check("the file of `store members`", format_number.of(data), _FORMAT)
+    """Decode a handover file. Raises `DamagedError` or `NewerError`."""
+    format_number.check("the file from `tiercast store members`", format_number.of(data), _FORMAT)
     try:
         file = msgspec.msgpack.decode(data, type=_File)
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
         raise errors.DamagedError(
-            f"the file is none of `store members`: {redaction.reason(wrong)}"
+            f"the file is damaged or was not written by `tiercast store members`: {redaction.reason(wrong)}"
         ) from wrong
     if file.format != _FORMAT:
-        raise errors.DamagedError(f"the file is of another kind (got {file.format}, have {_FORMAT})")
+        raise errors.DamagedError(f"the file has an unsupported format: {file.format} (expected {_FORMAT})")
     return file.content
 
 
@@ -87,28 +89,34 @@ def decode(data: bytes) -> HandOver:
 def hand_over(
     ground: StoreEnv, wanted: dict[names.ServerName, str], output: pathlib.Path | None
 ) -> Iterator[str]:
-    """Lines. Raises `NotFoundError`, `InUseError`, `RefusedError`, `UsageError`, `NoQuorumError`, `DamagedError`."""
+    """Hand the store over to the `wanted` members, and yield the output lines.
+
+    Raises `NotFoundError`, `InUseError`, `RefusedError`, `UsageError`, `NoQuorumError` or `DamagedError`.
+    """
     here = server_state.load(ground.layout, ground.clock)
     if member_setup.finish(ground.layout.store):
-        yield "done      what an interrupted run had left"
+        yield "done      completed an interrupted handover"
     with files.held(ground.layout.store) as held:
         image = files.read(held, here.identity.cluster)
     if len(wanted) > 1 and output is None:
-        raise errors.UsageError("the other members need a file", hint="name one with -o")
+        raise errors.UsageError(
+            "an output file is required, because the other members need it to join",
+            hint="specify one with -o FILE",
+        )
     if set(wanted.items()) == _named(image):
-        yield "done      these are the members"
+        yield "done      the store already has these members"
         return
     if output is not None and output.exists() and not _written_before(output, image.state.sealed):
-        raise errors.InUseError(f"{output} exists already", hint="name another file")
+        raise errors.InUseError(f"{output} already exists", hint="choose a different file name")
     part = ground.layout.root / _PART
     part.unlink(missing_ok=True)
     members = anyio.run(_sealed, ground, here, wanted, part)
     data = part.read_bytes()
     part.unlink()
-    yield f"sealed    the old group ({', '.join(image.identity.members)}) has ended"
+    yield f"sealed    the old group ({', '.join(image.identity.members)}) accepts no more writes"
     if output is not None:
         write(here, output, members, data)
-        yield f"written   {output}: private keys are in it; take it to the other members over a way you trust"
+        yield f"written   {output}: contains private keys; copy it to the other members over a secure channel"
     own = next((seat for seat in membership.seats(members) if seat.server == here.identity.server_id), None)
     if own is not None:
         begin(ground, here.identity.cluster, own.member, members, data)
@@ -135,9 +143,9 @@ async def _sealed(
                 pass
         if not await _quorum(store):
             raise errors.NoQuorumError(
-                "no majority of the store's members answers, so nothing was changed",
-                hint="start the MICs (or `tiercast store join`) on the other members first; where a majority is lost for "
-                "good: `tiercast store recover`",
+                "a majority of the store's members is not responding; nothing was changed",
+                hint="start the coordinator (or `tiercast store join`) on the other members first. If a "
+                "majority is lost permanently, run `tiercast store recover`",
             )
         servers = await servers_of(store, here, wanted)
         # Not from the files: their last entry may be a seal that no majority accepted and that is gone.
@@ -151,22 +159,23 @@ async def _sealed(
         items = {(seat.server, seat.address) for seat in membership.seats(members)}
         if items != {(servers[name], address) for name, address in wanted.items()}:
             raise errors.RefusedError(
-                f"the store is sealed for other members already ({', '.join(members)})",
-                hint="say those again with --set; afterwards they can be changed once more",
+                f"the store is already sealed for a handover to other members ({', '.join(members)})",
+                hint="finish that handover by passing the same members to --set; you can change them again "
+                "afterwards",
             )
         await store.snapshot(part)
     return members
 
 
 def _named(image: files.Image) -> set[tuple[names.ServerName, str]]:
-    """Name and address of the present members, where their admissions name them."""
+    """Return the server name and address of each current member that has a membership record."""
     by_id = {admission.content.server_id: admission.content.name for admission in _admissions(image)}
     seats = [membership.seat(member) for member in image.identity.members]
     return {(by_id[seat.server], seat.address) for seat in seats if seat is not None and seat.server in by_id}
 
 
 def _admissions(image: files.Image) -> list[mirror.SignedAdmission]:
-    """The admissions that verify."""
+    """Return the verified membership records in the store."""
     held = {item.key: item.value for item in image.items}
     if keys.TRUST not in held:
         return []
@@ -176,7 +185,7 @@ def _admissions(image: files.Image) -> list[mirror.SignedAdmission]:
 
 
 def _written_before(output: pathlib.Path, sealed: tuple[str, ...]) -> bool:
-    """Whether an interrupted run of this hand-over has left the file."""
+    """Return whether an interrupted run of this same handover wrote the file."""
     try:
         return bool(sealed) and decode(output.read_bytes()).members == sealed
     except errors.DamagedError:
@@ -194,10 +203,10 @@ async def _quorum(store: raft.RaftStore) -> bool:
 async def servers_of(
     store: port.Store, here: server_state.Home, wanted: dict[names.ServerName, str]
 ) -> dict[names.ServerName, names.ServerId]:
-    """Ids of the given servers, each enrolled. Raises `NotFoundError`."""
+    """Return the ids of the given servers. Raises `NotFoundError` if one of them is not enrolled."""
     trust = await store.get(keys.TRUST)
     if trust is None:
-        raise errors.NotFoundError("nothing was ever issued from this store")
+        raise errors.NotFoundError("the store has not been initialised yet")
     keyring = signing.Keyring.trusting(trust.value, here.identity.cluster)
     signed = [mirror.verify(item.value, keyring) for item in (await store.scan(keys.ADMISSIONS)).items]
     result = {
@@ -209,7 +218,8 @@ async def servers_of(
     missing = [name for name in wanted if name not in result]
     if missing:
         raise errors.NotFoundError(
-            f"not enrolled: {', '.join(missing)}", hint="`tiercast server enroll NAME -o FILE` first"
+            f"these servers are not enrolled: {', '.join(missing)}",
+            hint="enroll each one first with `tiercast server enroll NAME -o FILE`",
         )
     return {name: result[name] for name in wanted}
 
@@ -221,7 +231,7 @@ def write(
     data: bytes,
     used: access.Access | None = None,
 ) -> None:
-    """Raises `NotFoundError` without the authority, `OSError`."""
+    """Write the handover file. Raises `OSError`, or `NotFoundError` if this server has no authority keys."""
     own = authority.Authority.load(here.root)
     content = HandOver(
         here.identity.cluster,
@@ -243,7 +253,7 @@ def write(
 def begin(
     ground: StoreEnv, cluster: names.ClusterId, member: str, members: tuple[str, ...], data: bytes
 ) -> None:
-    """Create the new group's member beside the store. Raises `DamagedError`."""
+    """Create the new group's member next to the current store. Raises `DamagedError`."""
     shutil.rmtree(ground.next, ignore_errors=True)
     ground.next.mkdir(mode=0o700, parents=True)
     loaded = snapshot.decode("the snapshot", data)
@@ -252,16 +262,17 @@ def begin(
 
 
 def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
-    """Become the member that the file names for this server; can be repeated.
+    """Set up this server's member from a handover file, and yield the output lines. It is safe to repeat.
 
-    Lines. Raises `IdentityError` where it names none, `InUseError` where a store exists that was not handed over.
+    Raises `IdentityError` if the file does not list this server, or `InUseError` if an unsealed store exists
+    here.
     """
     here = server_state.load(ground.layout, ground.clock)
     cluster = here.identity.cluster
     seats = membership.seats(content.members)
     own = next((seat for seat in seats if seat.server == here.identity.server_id), None)
     if content.cluster != cluster or own is None:
-        raise errors.IdentityError("this server is none of the members that the file names")
+        raise errors.IdentityError("the file does not list this server as a member of the store")
     _take_authority(here, content)
     if content.etcd is not None:
         engine.save(here.root, content.etcd)
@@ -274,7 +285,7 @@ def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
 
 
 def _make_way(ground: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
-    """Move a sealed store aside; False where the new member exists already."""
+    """Move a sealed store aside. Return False if the new member already exists."""
     member_setup.finish(ground.layout.store)
     if not ground.layout.store.exists():
         return True
@@ -288,8 +299,8 @@ def _make_way(ground: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
         return False
     if not sealed:
         raise errors.InUseError(
-            f"there is a store of another group here, which was not handed over ({identity.member})",
-            hint=f"if that group has ended, move {ground.layout.store} away by hand",
+            f"this server has a store from another group that was not handed over (member {identity.member})",
+            hint=f"if that group is no longer in use, move {ground.layout.store} aside manually",
         )
     member_setup.rename(ground.layout.store, ground.layout.root / f"store.before-{_short(identity.member)}")
     return True
@@ -303,20 +314,20 @@ def _take_authority(here: server_state.Home, content: HandOver) -> None:
 
 
 def keep_authority(here: server_state.Home, given: authority.Authority) -> None:
-    """Save it, unless the one here is as new or newer (rotated since). Raises `IdentityError`."""
+    """Save the authority keys, unless the local ones are at least as new. Raises `IdentityError`."""
     try:
         held = authority.Authority.load(here.root)
     except errors.NotFoundError:
         given.save(here.root)
         return
     if held.cluster != given.cluster:
-        raise errors.IdentityError("this server holds the authority of another cluster")
+        raise errors.IdentityError("this server has the authority keys of another cluster")
     if held.number < given.number:
         given.save(here.root)
 
 
 async def serve(ground: StoreEnv) -> names.Version | None:
-    """Run the member until a revision places mic on this server, which then runs it; returns that revision."""
+    """Run the store member until a revision assigns the `mic` role to this server, and return that version."""
     here = server_state.load(ground.layout, ground.clock)
     if placed(here):
         return here.content.version
@@ -333,7 +344,7 @@ async def serve(ground: StoreEnv) -> names.Version | None:
 
 
 def placed(here: server_state.Home) -> bool:
-    """Whether the document that this server has accepted places mic on it."""
+    """Return whether the document that this server has accepted assigns it the `mic` role."""
     own = here.content.admissions.get(here.identity.server_id)
     if own is None or here.body is None:
         return False

@@ -1,6 +1,6 @@
-"""The commands of `tiercast store`, without their options. Blocking.
+"""Implements the `tiercast store` commands, apart from their option parsing. All functions block.
 
-Law: never writes to a store that a process has open; a change is complete or has not started.
+Invariants: a store that another process has open is never written to, and every change is atomic.
 """
 
 import pathlib
@@ -15,6 +15,7 @@ from coordinator.mic.state import consistency_check, high_water_mark
 from coordinator.runtime.store import control_socket, files
 from coordinator.store import port
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
+from coordinator.support import wording
 from coordinator.trust import authority
 
 MEMBER_BYTES = 8
@@ -37,20 +38,24 @@ class StoreAt(msgspec.Struct, frozen=True):
     # --- status and check -----------------------------------------------------------------------------------------
 
     def status(self) -> Iterator[str]:
-        """Lines. Raises `NotFoundError`, `InUseError`, `DamagedError` and what MIC answers."""
+        """Yield the status lines. Raises `NotFoundError`, `InUseError`, `DamagedError` or the coordinator's
+        error.
+        """
         answer = self._request(control_socket.Ask("status"))
         if answer is None:
             yield from _offline(self._read())
             return
         assert answer.status is not None
-        yield f"asked     the running MIC ({answer.mic})"
+        yield f"source    the running coordinator ({answer.mic})"
         yield from status_lines(answer.status, answer.member)
 
     def check(self) -> Iterator[str]:
-        """Lines, where nothing is wrong. Raises `DamagedError` with the fault, `InUseError` while MIC runs."""
+        """Check the store and yield the report lines. Raises `DamagedError` if it finds a fault, or `InUseError`
+        if the coordinator is running.
+        """
         image = self._read()
-        yield f"records   {image.records}, {image.bytes_read} bytes: every checksum is right"
-        yield f"keys      {len(image.items)} at revision {image.state.revision} of the store"
+        yield f"records   {image.records}, {image.bytes_read} bytes; all checksums are valid"
+        yield f"keys      {len(image.items)} at store revision {image.state.revision}"
         yield from inspected(consistency_check.inspect(image.items, self.cluster))
 
     def _read(self) -> files.Image:
@@ -61,33 +66,42 @@ class StoreAt(msgspec.Struct, frozen=True):
         return control_socket.ask(self.layout.socket(control_socket.NAME), ask)
 
     def upgrade(self) -> Iterator[str]:
-        """Lines. Raises `NotFoundError` where no MIC runs here, `RefusedError` where there is no higher level."""
+        """Raise the feature level and yield the output lines. Raises `NotFoundError` if no coordinator is running
+        here, or `RefusedError` if there is no higher level.
+        """
         answer = self._request(control_socket.Ask("raise-level"))
         if answer is None:
-            raise errors.NotFoundError("no MIC runs here", hint="start it first: `tiercast server run`")
-        yield f"level     {answer.revision}: older programs cannot open this store any more"
-        yield f"kept      {snapshot.BEFORE_LEVEL}{answer.revision} in {self.directory}: a copy that they can read"
+            raise errors.NotFoundError(
+                "no coordinator is running on this machine", hint="start it first with `tiercast server run`"
+            )
+        yield f"level     {answer.revision}: older versions can no longer open this store"
+        yield (
+            f"kept      {snapshot.BEFORE_LEVEL}{answer.revision} in {self.directory}: a copy that "
+            "older versions can read"
+        )
 
     # --- snapshot and restore -------------------------------------------------------------------------------------
 
     def snapshot(self, file: pathlib.Path) -> str:
-        """Write a snapshot and return a message. Raises as `make_room`."""
+        """Write a snapshot and return the message to print. Raises the same errors as `make_room`."""
         make_room(file)
         answer = self._request(control_socket.Ask("snapshot", str(file)))
         if answer is not None:
             file.chmod(0o600)
-            return f"revision {answer.revision} of the store is in {file}, written by the running MIC"
+            return f"saved store revision {answer.revision} to {file}, written by the running coordinator"
         image = self._read()
         header = snapshot.Header(snapshot.FORMAT, self.cluster, image.last, image.identity.members)
         disk.DirectoryDisk(file.parent).write(file.name, b"".join(snapshot.encode(header, image.state)))
-        return f"revision {image.state.revision} of the store is in {file}, read from the files"
+        return f"saved store revision {image.state.revision} to {file}, read from the files"
 
     def restore(self, file: pathlib.Path) -> Iterator[str]:
-        """Lines. Raises `DamagedError`, `IdentityError`, `InUseError` where a store exists."""
+        """Restore a snapshot and yield the output lines. Raises `DamagedError`, `IdentityError`, or `InUseError`
+        if a store exists.
+        """
         loaded = files.load_snapshot(file)
         if loaded.header.cluster != self.cluster:
             raise errors.IdentityError(
-                f"the snapshot is of another cluster (got {loaded.header.cluster}, have {self.cluster})"
+                f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected {self.cluster})"
             )
         items = tuple(item for _key, item in loaded.state.keys.pairs())
         inspected = consistency_check.inspect(items, self.cluster)
@@ -99,8 +113,8 @@ class StoreAt(msgspec.Struct, frozen=True):
             if held.names():
                 here, aside = shlex.quote(str(self.directory)), shlex.quote(f"{self.directory}.old")
                 raise errors.InUseError(
-                    f"there is a store in {self.directory} already, or a part of one",
-                    hint=f"move it aside, and repeat: mv {here} {aside}",
+                    f"{self.directory} already contains a store or part of one",
+                    hint=f"move it aside and try again: mv {here} {aside}",
                 )
             made = journal.Identity(self.cluster, member, (member,))
             recovery.begin_from(held, made, clock.SystemRandom(), loaded)
@@ -108,44 +122,49 @@ class StoreAt(msgspec.Struct, frozen=True):
         yield from self._older_than_issued(inspected.version)
 
     def _older_than_issued(self, version: names.Version) -> Iterator[str]:
-        """A warning where MIC will refuse to continue from this version, because it has issued a newer one."""
+        """Yield a warning if the coordinator has already issued a newer version, and so will not continue from
+        this one.
+        """
         for state in sorted(self.layout.state.glob(f"*/{high_water_mark.NAME}")):
             mark = high_water_mark.HighWater(disk.DirectoryDisk(state.parent)).mark
             if mark is not None and mark.version > version:
-                yield f"warning   {mark.version} was issued: MIC will say `needs recovery` and serve read-only until `tiercast store recover`"
+                yield (
+                    f"warning   the newer {mark.version} was already issued; the coordinator will report "
+                    "`needs recovery` and stay read-only until you run `tiercast store recover`"
+                )
 
 
 def make_room(file: pathlib.Path) -> None:
-    """Create the folder of a new file. Raises `InUseError` where the file exists, `OSError`."""
+    """Create the parent directory for a new file. Raises `OSError`, or `InUseError` if the file exists."""
     if file.exists():
-        raise errors.InUseError(f"{file} exists already", hint="name another file")
+        raise errors.InUseError(f"{file} already exists", hint="choose a different file name")
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
 
 
 def find(layout: settings.Layout) -> StoreAt:
-    """The store of a server. Raises `NotFoundError` where the directory has no server, `DamagedError`."""
+    """Return a server's store. Raises `DamagedError`, or `NotFoundError` if the directory has no server."""
     if not layout.identity.is_dir():
         raise errors.NotFoundError(
-            f"no server lives in {layout.root}", hint="name the server's directory with --dir"
+            f"{layout.root} is not a server directory", hint="specify the server's directory with --dir"
         )
     return StoreAt(layout, authority.Identity.load(disk.DirectoryDisk(layout.root)))
 
 
 def inspected(inspected: consistency_check.Inspected) -> Iterator[str]:
-    """Lines. Raises `DamagedError` with the faults."""
+    """Yield the report lines of a consistency check, and then raise `DamagedError` if it found any fault."""
     yield f"signed    {inspected.signed} objects, {inspected.bodies} documents"
     yield f"active    {inspected.version}"
     for finding in inspected.findings:
-        yield f"wrong     {finding}"
+        yield f"invalid   {finding}"
     if inspected.findings:
         raise errors.DamagedError(
-            f"the store holds what MIC cannot have written ({len(inspected.findings)} findings)",
-            hint="restore a snapshot: `tiercast store restore`",
+            f"the store is inconsistent: the check found {wording.count(len(inspected.findings), 'problem')}",
+            hint="restore a snapshot with `tiercast store restore`",
         )
 
 
 def status_lines(status: port.StoreStatus, member: str) -> Iterator[str]:
-    """Lines about a running store."""
+    """Yield the status lines of a running store."""
     yield f"revision  {status.revision} (compacted before {status.compacted})"
     yield f"size      {'' if status.hidden else f'{status.size_bytes} bytes in '}{status.keys} keys"
     if status.level:
@@ -164,7 +183,7 @@ def status_lines(status: port.StoreStatus, member: str) -> Iterator[str]:
         if item.matched is not None:
             notes.append(f"{max(0, status.committed - item.matched)} entries behind")
         if item.silent_s is not None:
-            notes.append(f"heard {item.silent_s:.1f} s ago")
+            notes.append(f"last contact {item.silent_s:.1f} s ago")
         if item.note:
             notes.append(item.note)
         place = f" {item.address}" if item.address else ""
@@ -172,17 +191,17 @@ def status_lines(status: port.StoreStatus, member: str) -> Iterator[str]:
     for alarm in status.alarms:
         yield f"alarm     {alarm}"
     if status.sealed:
-        yield "sealed    this group has ended; another one goes on"
+        yield "sealed    this group accepts no more writes; a new group has taken over"
 
 
 def _next_level(status: port.StoreStatus) -> str:
     if status.next_level <= status.level:
         return ""
-    return f"; all members understand {status.next_level}: `tiercast store upgrade` raises it now"
+    return f"; all members support level {status.next_level}: run `tiercast store upgrade` to raise it now"
 
 
 def _offline(image: files.Image) -> Iterator[str]:
-    yield "read      from the files: no MIC runs here, so leader and lag are not known"
+    yield "source    the files (no coordinator is running on this machine, so leader and lag are unknown)"
     yield f"revision  {image.state.revision} (compacted before {image.state.compacted})"
     yield f"size      {image.state.size_bytes} bytes in {len(image.state.keys)} keys"
     yield f"level     {image.state.level}"

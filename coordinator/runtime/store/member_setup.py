@@ -1,8 +1,10 @@
-"""Opens this server's member of the store, alone or with the others of its group.
+"""Opens this server's member of the store, either alone or as part of a Raft group.
 
-Creates a store only where `init` left its seed and no other server runs MIC: `high_water_mark` decides whether an
-empty one may issue anything. Anywhere else a missing store is refused, because an empty disk is no member. Law: the
-journal names the members; a member accepts connections from servers whose certificate names one of them.
+A new store is created only on the server where `init` ran, and only if no other server runs the coordinator.
+`high_water_mark` then decides whether the empty store may issue anything. Everywhere else a missing store is an
+error, because an empty disk must not act as a member.
+
+Invariant: the journal lists the members, and a member accepts connections only from the servers on that list.
 """
 
 import os
@@ -30,7 +32,10 @@ LOOK_S = 0.25
 async def open_store(
     directory: pathlib.Path, here: server_state.Home, clock: effects.Clock, random: effects.Random
 ) -> raft.RaftStore:
-    """Raises `InUseError`, `NotFoundError`, `DamagedError`, `IdentityError`, `NoSpaceError`, `OSError`."""
+    """Open this server's store member.
+
+    Raises `InUseError`, `NotFoundError`, `DamagedError`, `IdentityError`, `NoSpaceError` or `OSError`.
+    """
     await anyio.to_thread.run_sync(finish, directory)
     first = (
         here.root.read(bootstrap.FILE) is not None
@@ -39,8 +44,9 @@ async def open_store(
     identity = await _identity(directory)
     if identity is None and not first:
         raise errors.NotFoundError(
-            "there is no member of the store on this server",
-            hint="on the machine that has one: `tiercast store members --set ...`; here: `tiercast store join FILE`",
+            "this server is not a member of the store",
+            hint="run `tiercast store members --set ...` on a current member, then `tiercast store join "
+            "FILE` on this server",
         )
     group = None if identity is None or len(identity.members) == 1 else group_of(identity, here, clock)
     return await raft.open_store(
@@ -49,10 +55,10 @@ async def open_store(
 
 
 def finish(directory: pathlib.Path) -> bool:
-    """Finish a hand-over that was interrupted before its last step; returns whether there was one.
+    """Finish a handover that was interrupted before its last rename, and return whether there was one.
 
-    By then the old group's store has been moved aside and the new one's is complete: without that step the directory
-    would be missing, and the first server would create a new, empty one.
+    At that point the old store has been moved aside and the new one is complete. Without the rename the directory
+    would be missing, and the first server would create a new, empty store.
     """
     following = next_to(directory)
     if directory.exists() or not following.exists():
@@ -68,7 +74,7 @@ def finish(directory: pathlib.Path) -> bool:
 
 
 def next_to(directory: pathlib.Path) -> pathlib.Path:
-    """Directory in which the new group's store is created, until it replaces the old one's."""
+    """Return the directory that holds the new group's store until it replaces the old one."""
     return directory.with_name(f"{directory.name}.next")
 
 
@@ -83,7 +89,9 @@ def rename(old: pathlib.Path, new: pathlib.Path) -> None:
 
 
 async def _identity(directory: pathlib.Path) -> journal.Identity | None:
-    """The identity of the store, read once no process holds the directory. Raises `InUseError`, `DamagedError`."""
+    """Read the store's identity, waiting briefly for another process to release the directory. Raises
+    `InUseError` or `DamagedError`.
+    """
     left = round(WAIT_S / LOOK_S)
     while True:
         left -= 1
@@ -101,14 +109,15 @@ async def _identity(directory: pathlib.Path) -> journal.Identity | None:
 
 
 def group_of(identity: journal.Identity, here: server_state.Home, clock: effects.Clock) -> transport.Group:
-    """The links of this member to the others. Raises `IdentityError` where it belongs to another server,
-    `DamagedError`.
+    """Return the settings for this member's connections to the others. Raises `DamagedError`, or `IdentityError`
+    if the member belongs to another server.
     """
     seats = membership.seats(identity.members)
     own = membership.seat(identity.member)
     if own is None or own.server != here.identity.server_id:
         raise errors.IdentityError(
-            f"the member of the store is another server's (got {identity.member}, have {here.identity.server_id})"
+            f"the store member {identity.member} belongs to another server (this server is "
+            f"{here.identity.server_id})"
         )
     return transport.Group(
         {seat.member: (seat.address, limits.PORT_RAFT) for seat in seats},
@@ -127,11 +136,11 @@ def _identify(
         shown = tls.identified(certificate, here.identity.cluster, clock.wall())
         peer, pinned = shown.server_id, here.own.pins.get(shown.server_id)
         if pinned is not None and not pinned(shown.key):
-            raise errors.IdentityError(f"it holds another key than its admission names (got {peer})")
+            raise errors.IdentityError(f"the key of server {peer} does not match its membership record")
         if not here.own.counts(shown):
-            raise errors.IdentityError(f"its certificate is of a retired CA (got {peer})")
+            raise errors.IdentityError(f"the certificate of server {peer} was issued by a retired CA")
         if peer in here.own.revoked or peer not in members:
-            raise errors.IdentityError(f"not a member of the store (got {peer})")
+            raise errors.IdentityError(f"server {peer} is not a member of the store")
         return members[peer]
 
     return identify

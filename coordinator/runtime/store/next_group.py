@@ -1,7 +1,9 @@
-"""Makes a server's member of the group that follows one that has ended, and reads what is left of the old one.
+"""Creates a server's member of the new Raft group after a store move, and reads the old group's remaining files.
 
-Blocking, but for `Ended.moved`. Law: a directory is put in place by a rename once it is complete, and the old group's files stay
-beside it until every new member has everything.
+All functions block, except for the methods of `Ended`.
+
+Invariants: a directory is renamed into place only when it is complete. The old group's files are kept until every
+new member has a complete copy.
 """
 
 import contextlib
@@ -23,27 +25,27 @@ from coordinator.store.backends.raft import catching_up, copying, log
 from coordinator.store.backends.raft.disk import journal, recovery
 
 ORDER: Final = "store.order"
-"""The file, in the server's directory, with the order by which a process copies the store to this server."""
+"""The file in the server's directory that holds the order to copy the store to this server."""
 BEFORE: Final = "store.before-"
 ANSWER_S: Final = 5.0
 
 
 class Ended:
-    """The content with which a group has ended. It never changes, so it is read without asking other members."""
+    """The final state of a sealed group. It never changes, so it can be read without a quorum."""
 
     def __init__(self, source: copying.Source) -> None:
         self._source = source
 
     @property
     def members(self) -> tuple[str, ...]:
-        """Of the next group."""
+        """Return the members of the new group."""
         return self._source.state.sealed
 
     def source(self) -> copying.Source:
         return self._source
 
     async def moved(self) -> None:
-        """It never does."""
+        """Wait forever, because a sealed state never changes."""
         await anyio.sleep_forever()
 
     async def get(self, key: bytes) -> port.KeyValue | None:
@@ -52,20 +54,20 @@ class Ended:
     async def scan(
         self, prefix: bytes, *, limit: int = 0, revision: int = 0, after: bytes = b""
     ) -> port.Scan:
-        assert not revision, "there is one revision"
+        assert not revision, "a sealed state has only one revision"
         return watch.scan(self._source.state, watch.Wanted(prefix, limit, after))
 
 
 def seat_of(members: Iterable[str], server: names.ServerId) -> membership.Seat | None:
-    """The member that runs on this server."""
+    """Return the member that runs on this server, if any."""
     return next((seat for seat in membership.seats(members) if seat.server == server), None)
 
 
 @contextlib.contextmanager
 def alone(layout: settings.Layout, *, wait: bool) -> Iterator[None]:
-    """Mic and the process that copies the store to this server replace it one after the other.
+    """Hold the lock that keeps the coordinator and the copying process from replacing the store at the same time.
 
-    Raises `InUseError` where the other one does so at this moment, unless `wait`.
+    If the other process holds the lock, this raises `InUseError` unless `wait` is set.
     """
     try:
         order = os.open(layout.root / ORDER, os.O_RDONLY | os.O_CLOEXEC)
@@ -76,7 +78,7 @@ def alone(layout: settings.Layout, *, wait: bool) -> Iterator[None]:
         fcntl.flock(order, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
         yield
     except BlockingIOError:
-        raise errors.InUseError("the mic of this server replaces its store") from None
+        raise errors.InUseError("the coordinator on this server is replacing its store") from None
     finally:
         os.close(order)
 
@@ -88,10 +90,10 @@ def create(
     ended: mvcc.State,
     random: effects.Random,
 ) -> None:
-    """Make the member and put it in place of what is here; may be repeated.
+    """Create the new member and replace the local store with it. It is safe to repeat.
 
-    Raises `RefusedError` where the store of another group is here that has not ended, `InUseError` where mic runs here,
-    `IdentityError`, `OSError`.
+    Raises `RefusedError` if the local store belongs to an unsealed group, `InUseError` if the coordinator is
+    running here, `IdentityError` or `OSError`.
     """
     with alone(layout, wait=False):
         member_setup.finish(layout.store)
@@ -111,10 +113,10 @@ def make(
     ended: mvcc.State,
     random: effects.Random,
 ) -> None:
-    """Make the member beside what is here. Raises `IdentityError`, `OSError`."""
+    """Create the new member next to the local store. Raises `IdentityError` or `OSError`."""
     own = seat_of(ended.sealed, server)
     if own is None:
-        raise errors.IdentityError("the next group has no member on this server")
+        raise errors.IdentityError("the store's new group has no member on this server")
     following = member_setup.next_to(layout.store)
     shutil.rmtree(following, ignore_errors=True)
     following.mkdir(mode=0o700, parents=True)
@@ -124,9 +126,9 @@ def make(
 
 
 def place(layout: settings.Layout, server: names.ServerId, ended: mvcc.State) -> None:
-    """Put the made member in place of the old one, which has been closed. Raises `OSError`."""
+    """Replace the closed old member with the one that `make` created. Raises `OSError`."""
     own = seat_of(ended.sealed, server)
-    assert own is not None, "it was made"
+    assert own is not None, "`make` has checked that this server is a member"
     if layout.store.exists():
         aside = _aside(layout, own.member)
         shutil.rmtree(aside, ignore_errors=True)
@@ -135,15 +137,17 @@ def place(layout: settings.Layout, server: names.ServerId, ended: mvcc.State) ->
 
 
 def late(layout: settings.Layout) -> pathlib.Path:
-    """Where the member of a group that goes on already is made, while the mic here has the old one open."""
+    """Return the directory in which a late-joining member waits while the local coordinator has the old member
+    open.
+    """
     return layout.root / "store.late"
 
 
 def begin_late(layout: settings.Layout, identity: journal.Identity, random: effects.Random) -> None:
-    """Make that member without any content and without a vote, and put it in place unless mic has the old one open.
+    """Create an empty, non-voting member of a group that is already running, unless this server already has it.
 
-    Nothing happens where this server has the member already. Raises `OSError`, `UnreachableError` where it is not known which
-    member mic has open.
+    The member replaces the local store unless the coordinator has that open. Raises `OSError`, or
+    `UnreachableError` if the coordinator does not report which member it has open.
     """
     try:
         here, is_open = _here(layout), False
@@ -163,17 +167,19 @@ def begin_late(layout: settings.Layout, identity: journal.Identity, random: effe
 
 
 def _open(layout: settings.Layout) -> str:
-    """The member that mic has open here, as it says itself."""
+    """Ask the local coordinator which member it has open."""
     answer = control_socket.ask(
         layout.socket(control_socket.NAME), control_socket.Ask("status"), timeout_s=ANSWER_S
     )
     if answer is None or not answer.member:
-        raise errors.UnreachableError("the mic of this server does not say which member it is")
+        raise errors.UnreachableError(
+            "the coordinator on this server did not report which store member it runs"
+        )
     return answer.member
 
 
 def is_late(layout: settings.Layout, member: str) -> bool:
-    """Whether another member than this one, which is open, was made here to take its place."""
+    """Return whether a different member is waiting on disk to replace the open `member`."""
     if not late(layout).exists():
         return False
     with files.held(late(layout)) as held:
@@ -185,10 +191,10 @@ def is_late(layout: settings.Layout, member: str) -> bool:
 
 
 def place_late(layout: settings.Layout) -> None:
-    """Put it in place of what is here. Raises `OSError`."""
+    """Replace the local store with the late-joining member. Raises `OSError`."""
     with files.held(late(layout)) as held:
         identity = journal.identity(held)
-    assert identity is not None, "it was made before it got its name"
+    assert identity is not None, "the directory is renamed only after the member is complete"
     if layout.store.exists():
         aside = _aside(layout, identity.member)
         shutil.rmtree(aside, ignore_errors=True)
@@ -211,18 +217,21 @@ def _check_ended(layout: settings.Layout, cluster: names.ClusterId) -> None:
         image = files.read(held, cluster)
     if not image.state.sealed:
         raise errors.RefusedError(
-            f"there is a store of another group here, which has not ended ({image.identity.member})",
-            hint=f"if that group is gone, move {layout.store} away by hand",
+            "this server has a store from another group that has not been sealed (member "
+            f"{image.identity.member})",
+            hint=f"if that group no longer exists, move {layout.store} aside manually",
         )
 
 
 def _aside(layout: settings.Layout, member: str) -> pathlib.Path:
-    """Where the group before that of `member` is kept."""
+    """Return the directory that keeps the files of the group that preceded `member`'s group."""
     return layout.root / f"{BEFORE}{member.partition('/')[0]}"
 
 
 def before(layout: settings.Layout, cluster: names.ClusterId, member: str) -> Ended | None:
-    """The group before that of `member`, where it is kept here. Raises `DamagedError`."""
+    """Return the final state of the group that preceded `member`'s group, if it is kept here. Raises
+    `DamagedError`.
+    """
     directory = _aside(layout, member)
     if not directory.exists():
         return None
@@ -233,10 +242,10 @@ def before(layout: settings.Layout, cluster: names.ClusterId, member: str) -> En
 
 
 def forget(layout: settings.Layout, member: str) -> None:
-    """Remove what is kept of the group before that of `member`."""
+    """Remove the files of the group that preceded `member`'s group."""
     shutil.rmtree(_aside(layout, member), ignore_errors=True)
 
 
 def placed(layout: settings.Layout) -> bool:
-    """Whether the document that this server has accepted places mic on it."""
+    """Return whether the document that this server has accepted assigns it the `mic` role."""
     return handover.placed(server_state.load(layout, clock.SystemClock()))

@@ -1,8 +1,13 @@
-"""Copies the store to a server to which it moves, and makes this server's member of the next group of it.
+"""Copies the store to this server during a store move, and creates this server's member of the new Raft group
+from the copy.
 
-ServerShell runs it as a process of its own, by a signed order of MIC: `python -m coordinator.runtime.store.receive DIR`. It
-follows the active MIC until the old group has ended, writes everything, and goes on saying so until a revision places mic
-here. Laws: nothing is written into `store/` before all of it is there; it may be killed at any point and begins again.
+On a signed order from the coordinator, the server agent runs this module as a separate process: `python -m
+coordinator.runtime.store.receive DIR`. The process follows the active coordinator until the old group is sealed
+and writes the copy to disk. It then keeps reporting that it is done until a revision assigns the `mic` role to
+this server.
+
+Invariants: nothing is written to `store/` until the copy is complete. The process can be killed at any point and
+started again.
 """
 
 import pathlib
@@ -28,7 +33,9 @@ from coordinator.trust import authority, sealing
 
 ORDER: Final = next_group.ORDER
 SAID: Final = "store.said"
-"""What keeps the copy from its end, in one line; for MIC where no connection to it can say so."""
+"""The file with a one-line reason why the copy is stuck. The coordinator gets it this way if the copy cannot
+connect.
+"""
 RETRY_S: Final = 0.1  # nothing can be changed while the end of the log is fetched
 LOOK_S: Final = 1.0
 SOON_S: Final = LOOK_S / 4  # MIC waits for what is said then
@@ -39,14 +46,14 @@ _LOG = logs.Log("store")
 
 
 class Order(msgspec.Struct, frozen=True):
-    """Where the store is, and this server's address in the next group."""
+    """The coordinators to copy from, and this server's address in the new group."""
 
     address: str
     parents: tuple[tuple[str, int], ...]
 
 
 class Receiving:
-    """One copy on its way."""
+    """A copy in progress."""
 
     def __init__(self, layout: settings.Layout, order: Order, here: server_state.Home) -> None:
         self._layout = layout
@@ -55,15 +62,15 @@ class Receiving:
         self._taker = copying.Taker()
         self._whole = False
         self._taken_all = anyio.Event()
-        """Set with `_whole`."""
+        """Set when the copy is complete."""
         self._trouble = ""
         self._told = ""
         self._looked = False
-        """Whether it was seen that the next group can work here."""
+        """Whether the checks of disk space and connectivity have run at least once."""
         self._local = order.address if order.address.startswith("127.") else None
 
     async def run(self) -> None:
-        """Return once a revision places mic here."""
+        """Copy the store, and return once a revision assigns the `mic` role to this server."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(credentials.follow, self._here, self._layout)
             tasks.start_soon(self._look)
@@ -75,7 +82,7 @@ class Receiving:
     # --- the connection -------------------------------------------------------------------------------------------
 
     async def _follow(self) -> None:
-        """Try each MIC in turn, for ever."""
+        """Keep trying each coordinator in turn, until cancelled."""
         while True:
             for place in self._order.parents:
                 try:
@@ -85,7 +92,7 @@ class Receiving:
             await anyio.sleep(RETRY_S)
 
     async def _copy(self, place: tuple[str, int]) -> None:
-        """Raises what ends the connection."""
+        """Copy from one coordinator until the connection fails, and raise the cause."""
         stream = await store_stream.dial(*place, self._here.own, self._local)
         try:
             await stream.send(self._said())
@@ -131,20 +138,22 @@ class Receiving:
         )
 
     def _tell(self, problem: str) -> None:
-        """For the order's answer. A full disk keeps the old word."""
+        """Log why the copy is stuck and write the reason to `SAID`. If the disk is full, the file may not be
+        updated.
+        """
         if problem == self._told:
             return
         self._told = problem
-        _LOG.info("copies the store", waits=problem)
+        _LOG.info("waiting to copy the store", waits=problem)
         try:
             (self._layout.root / SAID).write_text(problem, encoding="utf-8")
         except OSError as wrong:
-            _LOG.warning("not noted", reason=redaction.reason(wrong))
+            _LOG.warning("cannot record why the copy is waiting", reason=redaction.reason(wrong))
 
     # --- the machine ----------------------------------------------------------------------------------------------
 
     async def _look(self) -> None:
-        """See whether the next group can work here, each second once it can."""
+        """Keep checking that this server has enough disk space and can reach the other new members."""
         listening: knock.Listener | None = None
         while not self._whole:
             state = self._taker.state
@@ -171,13 +180,15 @@ class Receiving:
             listening.close()
 
     async def _knock(self, seats: tuple[membership.Seat, ...]) -> None:
-        """Raises `UnreachableError`, `IdentityError`."""
+        """Check the connection to each other new member. Raises `UnreachableError` or `IdentityError`."""
         for seat in seats:
             if seat.server != self._here.identity.server_id:
                 await knock.knock((seat.address, limits.PORT_RAFT), self._here.own, seat.server, self._local)
 
     def _keep(self) -> None:
-        """Make the member of the next group, with the keys of MIC; tried again where the disk refuses."""
+        """Save the authority keys and create the new group's member. After a disk error, this is retried with the
+        next frame.
+        """
         state = self._taker.state
         assert state is not None
         own = self._here.identity
@@ -187,20 +198,22 @@ class Receiving:
                 self._take_authority(box.value)
             next_group.create(self._layout, own.cluster, own.server_id, state, clock.SystemRandom())
         except errors.InUseError as problem:
-            _LOG.info("the mic that runs here goes on by itself", reason=problem.message)
+            _LOG.info(
+                "the coordinator on this server will switch to the new store itself", reason=problem.message
+            )
         except (OSError, errors.TiercastError) as problem:
             self._trouble = redaction.reason(problem)
-            _LOG.error("the store is not kept yet", reason=self._trouble)
+            _LOG.error("cannot save the copy of the store yet", reason=self._trouble)
             return
         self._whole, self._trouble = True, ""
-        _LOG.info("store taken", revision=state.revision)
+        _LOG.info("finished copying the store", revision=state.revision)
 
     def _begin_late(self, given: copies.Late) -> None:
-        """The others go on already. Raises `OSError`, `DamagedError`."""
+        """Create an empty member of a group that is already running. Raises `OSError` or `DamagedError`."""
         own = self._here.identity
         seat = next_group.seat_of(given.members, own.server_id)
         if seat is None:
-            raise errors.IdentityError("the next group has no member on this server")
+            raise errors.IdentityError("the store's new group has no member on this server")
         if given.authority:
             self._take_authority(given.authority)
         identity = journal.Identity(own.cluster, seat.member, given.members)
@@ -222,7 +235,7 @@ def _room(directory: pathlib.Path, needed: int) -> str:
     free = shutil.disk_usage(directory).free
     if free >= needed:
         return ""
-    return f"the disk of {directory} is too full (got {free >> 20} MiB free, need {needed >> 20})"
+    return f"not enough free space in {directory}: {free >> 20} MiB free, {needed >> 20} MiB needed"
 
 
 async def _main() -> None:

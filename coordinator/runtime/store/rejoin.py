@@ -1,7 +1,10 @@
-"""`tiercast store rejoin`: the member of this server begins with nothing, and the others give it everything again.
+"""Implements `tiercast store rejoin`, which empties this server's store member so that it catches up from the
+others.
 
-For a disk that is damaged, lost or older than it was. Law: the member keeps its place in the group and has no vote until it
-has caught up, so what it had acknowledged before counts as long as the others hold it; the old files are put aside.
+Use it when the member's disk is damaged, lost or restored to an older state.
+
+Invariants: the member keeps its place in the group but does not vote until it has caught up, so entries that it
+had acknowledged stay safe as long as the others have them. The old files are moved aside.
 """
 
 import pathlib
@@ -15,18 +18,22 @@ from coordinator.store import membership
 from coordinator.store.backends.raft import catching_up
 from coordinator.store.backends.raft.disk import journal
 
-_WHICH = "the file that `tiercast store members -o` wrote says which members there are"
+_WHICH = "the file written by `tiercast store members -o`, which lists the members"
 
 
 def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
-    """Lines. Raises `NotFoundError`, `InUseError` while MIC runs, `RefusedError`, `IdentityError`, `DamagedError`."""
+    """Reset the member and yield the output lines.
+
+    Raises `NotFoundError`, `RefusedError`, `IdentityError`, `DamagedError`, or `InUseError` if the coordinator is
+    running.
+    """
     here = server_state.load(at.layout, at.clock)
     member_setup.finish(at.layout.store)
     found = _identity(at) if file is None else _named(here, file)
     if len(found.members) == 1:
         raise errors.RefusedError(
-            "this store has one member: there are no others that could give it anything",
-            hint="`tiercast store recover` takes what the field holds",
+            "the store has only one member, so there is no other member to copy from",
+            hint="run `tiercast store recover` to rebuild it from the running servers",
         )
     shutil.rmtree(at.next, ignore_errors=True)
     at.next.mkdir(mode=0o700, parents=True)
@@ -42,22 +49,24 @@ def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
 
 
 def _identity(at: handover.StoreEnv) -> journal.Identity:
-    """By the files that are here."""
+    """Read the member's identity from the local store files."""
     try:
         with files.held(at.layout.store) as held:
             found = journal.identity(held)
     except errors.DamagedError as problem:
-        raise errors.DamagedError(problem.message, hint=f"name a FILE: {_WHICH}") from problem
+        raise errors.DamagedError(problem.message, hint=f"pass as FILE {_WHICH}") from problem
     if found is None:
-        raise errors.NotFoundError("nothing here says who the members are", hint=f"name a FILE: {_WHICH}")
+        raise errors.NotFoundError(
+            "the list of store members is missing on this server", hint=f"pass as FILE {_WHICH}"
+        )
     return found
 
 
 def _named(here: server_state.Home, file: pathlib.Path) -> journal.Identity:
-    """By a file of `store members`."""
+    """Read the member's identity from a file that `tiercast store members` wrote."""
     content = handover.decode(file.read_bytes())
     seats = () if content.etcd is not None else membership.seats(content.members)
     own = next((one for one in seats if one.server == here.identity.server_id), None)
     if content.cluster != here.identity.cluster or own is None:
-        raise errors.IdentityError("this server is none of the members that the file names")
+        raise errors.IdentityError("the file does not list this server as a member of the store")
     return journal.Identity(names.ClusterId(content.cluster), own.member, content.members)

@@ -1,7 +1,10 @@
-"""Raises the level of a store in an external etcd, which does not know what programs the MICs run.
+"""Raises the feature level of a store in an external etcd, which does not know the coordinators' versions.
 
-Law: the level rises only while every other server that was given the way to the store is linked and speaks the newest
-protocol. It rises on request, or by itself after `commands.RISE_AFTER_S` of that without a break.
+The level is raised on request, or automatically once that has been possible for `commands.RISE_AFTER_S` without
+interruption.
+
+Invariant: the level rises only while every other server with access to the store is connected and supports the
+newest protocol.
 """
 
 from collections.abc import Awaitable, Callable
@@ -17,35 +20,38 @@ from coordinator.store import commands
 from coordinator.support import redaction
 
 LOOK_S: Final = 60.0
-"""Between two looks at the servers."""
+"""The interval between checks of the servers."""
 
 _LOG = logs.Log("mic")
 
 
 async def behind(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
-    """Other servers of the store that are away, or whose programs are older than this one."""
+    """Return the other servers with access to the store that are offline or run an older version."""
     away = plan.absent(ctx, ctx.state.document) | plan.older(ctx).keys()
     return tuple(sorted((await plan.members(ctx) - {ctx.deps.server}) & away))
 
 
 async def raise_now(ctx: context.RequestContext, raise_level: Callable[[], Awaitable[int]]) -> int:
-    """The new level. Raises `RefusedError` and what the store raises."""
+    """Raise the level and return it. Raises `RefusedError` or a store error."""
     if (await ctx.store.status()).shared and (older := await behind(ctx)):
         raise errors.RefusedError(
-            f"the store cannot rise now: {', '.join(older)} may open it with an older program",
-            hint="let all servers with mic run the new program at once, then ask again",
+            f"cannot upgrade the store now: {', '.join(older)} may be offline or may still run an "
+            "older version",
+            hint="make sure that all servers with the mic role are online and upgraded, then try again",
         )
     return await raise_level()
 
 
 class Wait:
-    """Pure: since when nothing has stood in the way of the newest level."""
+    """Tracks how long an upgrade to the newest level has been possible without interruption."""
 
     def __init__(self) -> None:
         self._since: float | None = None
 
     def over(self, *, free: bool, now: float) -> bool:
-        """Whether the level is to rise; `free`: all servers of the store run the newest program."""
+        """Return whether to raise the level now. `free` means that all the store's servers run the newest
+        version.
+        """
         if not free:
             self._since = None
             return False
@@ -56,14 +62,16 @@ class Wait:
 async def keep_raising(
     active: Callable[[], context.RequestContext | None], raise_level: Callable[[], Awaitable[int]]
 ) -> None:
-    """Until cancelled. `active`: the MIC of this server while it is in office."""
+    """Raise the level when it is due, until cancelled. `active` returns the local coordinator's context while it
+    is the leader.
+    """
     wait = Wait()
     while True:
         ctx = active()
         if ctx is not None and ctx.store.level < commands.LEVEL:
             try:
                 if wait.over(free=not await behind(ctx), now=ctx.clock.monotonic()):
-                    _LOG.info("store level raised", level=await raise_now(ctx, raise_level))
+                    _LOG.info("raised the store's feature level", level=await raise_now(ctx, raise_level))
             except (errors.TiercastError, OSError) as problem:
-                _LOG.warning("store level not raised", reason=redaction.reason(problem))
+                _LOG.warning("cannot raise the store's feature level", reason=redaction.reason(problem))
         await anyio.sleep(LOOK_S)

@@ -1,7 +1,8 @@
-"""Automatic snapshots of the store at an interval, beside the ledger.
+"""Saves automatic snapshots of the store at a fixed interval, in the server's directory.
 
-They help against damage of the store's own files; being on the same disk, they are no backup of the machine. Law: a
-file under its final name is complete; at most `KEPT` of them stay.
+They protect against damage to the store's own files. They are on the same disk, so they do not replace a backup.
+
+Invariants: a file that has its final name is complete, and at most `KEPT` files are kept.
 """
 
 import pathlib
@@ -31,18 +32,20 @@ class Source(Protocol):
 
 
 async def keep_saving(store: Source, root: pathlib.Path) -> None:
-    """Until cancelled."""
+    """Save a snapshot every `EVERY_S` seconds, until cancelled."""
     await anyio.sleep(FIRST_S)
     while True:
         try:
             await save(store, root / DIRECTORY)
         except (errors.TiercastError, OSError) as problem:
-            _LOG.warning("store not saved", reason=redaction.reason(problem))
+            _LOG.warning("cannot save an automatic snapshot of the store", reason=redaction.reason(problem))
         await anyio.sleep(EVERY_S)
 
 
 async def save(store: Source, directory: pathlib.Path) -> pathlib.Path:
-    """Write a snapshot unless nothing has changed, and remove the oldest. Raises `NoQuorumError`, `OSError`."""
+    """Write a snapshot and remove the oldest ones. An unchanged store adds no file. Raises `NoQuorumError` or
+    `OSError`.
+    """
     await anyio.Path(directory).mkdir(mode=0o700, exist_ok=True)
     part = directory / _PART
     await anyio.Path(part).unlink(missing_ok=True)

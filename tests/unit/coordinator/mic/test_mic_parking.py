@@ -184,7 +184,7 @@ def test_an_ic_tells_of_a_parked_server_and_carries_its_request_for_a_certificat
         (rotate_keys.Waited("n2", names.ServerId("i2"), True, ""), "tiercast server expel i2"),
         (
             rotate_keys.Waited("n3", names.ServerId("i3"), True, "connected through icc1 at central"),
-            "by itself",
+            "automatically",
         ),
     ],
 )
@@ -193,5 +193,5 @@ def test_a_rotation_that_waits_says_for_whom_and_what_to_do(
 ) -> None:
     trust._show(rotate_keys.Progress(2, 1, (waited,), 1))
     out = capsys.readouterr().out
-    assert f"waits for     {waited.name}\n" in out
+    assert f"waiting for   {waited.name}\n" in out
     assert told in out

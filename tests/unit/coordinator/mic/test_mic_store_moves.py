@@ -113,7 +113,7 @@ def test_mic_and_the_copy_replace_the_store_one_after_the_other(tmp_path: pathli
     (tmp_path / next_group.ORDER).write_bytes(b"{}")
     with (
         next_group.alone(layout, wait=True),
-        pytest.raises(errors.InUseError, match="the mic of this server replaces its store"),
+        pytest.raises(errors.InUseError, match="is replacing its store"),
     ):
         next_group.create(layout, names.ClusterId("acme"), names.ServerId("s1"), never, never)
     with next_group.alone(layout, wait=False):

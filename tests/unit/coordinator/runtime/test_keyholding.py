@@ -100,7 +100,7 @@ async def test_a_member_of_the_store_must_hold_the_key_that_its_admission_names(
             await mic_world.until(lambda: second in here.own.pins)
             tasks.cancel_scope.cancel()
         assert group.identify(shown(key)) == members[1]
-        with pytest.raises(errors.IdentityError, match="another key"):
+        with pytest.raises(errors.IdentityError, match="does not match its membership record"):
             group.identify(shown(certificates.new_key()))
         here.own.trust((), (second,))
         with pytest.raises(errors.IdentityError, match="not a member"):

@@ -32,7 +32,7 @@ def test_a_store_in_etcd_does_not_rise_past_a_server_that_is_away_or_older(monke
         for one in (mic_world.FIRST, server):
             await world.store.commit(commands.Txn(success=(commands.put(keys.MEMBERS + one.encode(), b""),)))
         assert await shared_level.behind(served.ctx) == ("n1",)
-        with pytest.raises(errors.RefusedError, match="n1 may open it with an older program"):
+        with pytest.raises(errors.RefusedError, match="n1 may be offline or may still run an older version"):
             await shared_level.raise_now(served.ctx, raise_level)
         tree.connect(server)
         content = served.ctx.state.content

@@ -66,9 +66,9 @@ def test_files_in_any_form_give_the_same_certificate_and_it_can_be_shown(tmp_pat
     ("cert", "key", "told"),
     [
         ("cert", "", "holds no private key"),
-        ("", "key", "needs its certificate"),
+        ("", "key", "without a certificate"),
         ("cert", "locked", "encrypted"),
-        ("cert", "other", "not that of the certificate"),
+        ("cert", "other", "does not match the certificate"),
         ("cert", "broken", "damaged"),
         ("cert", "cert", "holds no private key"),
         ("key", "key", "no certificate"),

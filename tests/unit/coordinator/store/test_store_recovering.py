@@ -84,8 +84,10 @@ def test_the_message_of_the_adopted_revision_ends_where_the_former_one_is_empty(
 
 def test_a_person_reads_who_is_asked_and_how_long_that_takes() -> None:
     places = [fleet_query.Place(names.ServerName(f"n{number}"), "10.1.0.1") for number in range(65)]
-    assert fleet_query.announced(places[:2]) == "asking n0, n1, for at most 15.0 s"
-    assert fleet_query.announced(places) == "asking n0, n1, n2, n3, n4 and 60 more, for at most 30.0 s"
+    assert fleet_query.announced(places[:2]) == "querying n0, n1; this takes at most 15.0 s"
+    assert (
+        fleet_query.announced(places) == "querying n0, n1, n2, n3, n4 and 60 more; this takes at most 30.0 s"
+    )
 
 
 def test_keys_from_before_a_rotation_sign_only_where_the_store_has_the_new_ones() -> None:
