@@ -1,4 +1,4 @@
-"""The system clock and the system's source of randomness; all other modules get them injected."""
+"""Provides the system clock and the system's source of randomness. All other modules receive them by injection."""
 
 import random
 import secrets

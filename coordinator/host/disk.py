@@ -1,11 +1,11 @@
-"""Small files below one directory, each replaced atomically and durable on return: `effects.Disk` of this machine.
+"""Implements `effects.Disk`: small files under one directory, each replaced atomically and durably.
 
-Directories are 0700, files 0600. Names are resolved one directory descriptor at a time without following links, so no
-name leads out of the root. Law: after `write` returns, a power cut leaves the new bytes; before, either the old or
-the new ones. A failing fsync is raised and never retried: the kernel may have dropped the pages that it failed to
-write. One process writes below a root (`host.lock`), one thread at a time per name.
+Directories have mode 0700 and files 0600. Names are resolved one directory descriptor at a time without following
+symbolic links, so no name can escape the root. `file_pair` writes the files that are replaced often.
 
-Files that are replaced often are written by `file_pair`.
+Invariants: after `write` returns, a power cut leaves the new bytes; before that, it leaves either the old or the
+new ones. A failed fsync is raised and never retried, because the kernel may have dropped the pages that it could
+not write. Only one process writes under a root (see `host.lock`), and only one thread at a time writes each name.
 """
 
 import contextlib
@@ -25,8 +25,8 @@ class DirectoryDisk:
     """The files below `root`, which is created if it is missing."""
 
     def __init__(self, root: str | pathlib.Path, often: Collection[str] = ()) -> None:
-        """`often`: names of files that are replaced often, contain no secrets, and are read by this process alone; their
-        former version is kept as well.
+        """Open the directory. `often` lists files that are replaced frequently, contain no secrets and are read
+        only by this process. Their previous version is kept on disk too.
         """
         self._often = frozenset(often)
         self._pairs: dict[str, file_pair.FilePair] = {}
@@ -64,7 +64,9 @@ class DirectoryDisk:
                     self._pairs[name] = file_pair.FilePair(directory, self.root / name, temporary)
 
     def _exchanged(self, name: str, data: bytes) -> bool:
-        """Write a file that is replaced often; false where that has to be done as for others."""
+        """Try to write a frequently replaced file through its `FilePair`. Return False if the normal method must
+        be used.
+        """
         pair = self._pairs.get(name)
         if pair is None:
             return False
@@ -78,7 +80,7 @@ class DirectoryDisk:
         return False
 
     def stage(self, name: str, data: bytes) -> None:
-        """Write what `swap` will replace the file by: after it, a full disk does not hinder that."""
+        """Write the content that a later `swap` installs, so that a full disk cannot prevent the swap."""
         *folders, last = _parts(name)
         with self._directory(folders, create=True) as directory:
             try:
@@ -88,11 +90,11 @@ class DirectoryDisk:
                 raise
 
     def is_staged(self, name: str) -> bool:
-        """Whether `swap` finds what was staged, on a disk that is not read-only. Takes a microsecond."""
+        """Return whether the staged file exists and is writable. The check takes about a microsecond."""
         return os.access(self.root / f"{name}{_TEMPORARY_SUFFIX}", os.W_OK)
 
     def swap(self, name: str) -> None:
-        """Replace the file by what was staged last."""
+        """Replace the file with the content that was last staged."""
         *folders, last = _parts(name)
         with self._directory(folders, create=False) as directory:
             try:
@@ -150,7 +152,7 @@ def _opened(parent: int, folder: str, *, create: bool) -> int:
 
 
 def _let_go(directory: int, name: str) -> None:
-    """Remove what was written beside the file: on a full disk its space is needed."""
+    """Remove the temporary file, because its space may be needed on a full disk."""
     with contextlib.suppress(OSError):
         os.unlink(name + _TEMPORARY_SUFFIX, dir_fd=directory)
 
@@ -175,7 +177,7 @@ def _write_durably(directory: int, name: str, data: bytes) -> None:
 
 
 def _lacks_inodes(disk: os.statvfs_result) -> bool:
-    """Whether only they are used up; file systems that make them as needed have none to count."""
+    """Return whether the file system has run out of inodes. One that allocates them on demand never does."""
     return disk.f_files > 0 and disk.f_ffree == 0
 
 
@@ -194,8 +196,8 @@ def _make_directories(path: pathlib.Path) -> None:
 
 
 def _parts(name: str) -> list[str]:
-    """The parts of a name. Raises `ValueError` where one of them does not lead downwards."""
+    """Split a name into its path components. Raises `ValueError` if one is invalid or could escape the directory."""
     parts = name.split("/")
     if any(part in {"", ".", ".."} or "\0" in part or part.endswith(_TEMPORARY_SUFFIX) for part in parts):
-        raise ValueError(f"not a name below the directory (got {name[:200]!r})")
+        raise ValueError(f"{name[:200]!r} is not a valid file name inside the directory")
     return parts

@@ -1,6 +1,7 @@
-"""The event loop of server processes: uvloop's where it is installed (`tiercast[speed]`), else asyncio's.
+"""Chooses the event loop for server processes: uvloop if it is installed (`tiercast[speed]`), and otherwise
+asyncio's own.
 
-Law: programs behave the same on both; only the cost of a frame differs.
+Invariant: behaviour is the same with both loops, and only the cost per frame differs.
 """
 
 import asyncio
@@ -16,8 +17,8 @@ lasting objects at once: with Python's default of 700, the collector took half o
 
 
 REUSED_BYTES = 1024 * 1024
-"""Buffers up to this size are reused. For every record of TLS, uvloop allocates 256 KiB, which glibc otherwise requests from
-the kernel and returns at once: that took two thirds of the time of an encrypted link.
+"""The size up to which glibc reuses freed buffers. uvloop allocates 256 KiB for every TLS record. By default
+glibc requests that from the kernel and returns it each time, which took two thirds of a connection's CPU time.
 """
 
 
@@ -31,7 +32,7 @@ def factory() -> Callable[[], asyncio.AbstractEventLoop]:
 
 
 def tune() -> None:
-    """Set how often this process collects garbage, and which memory it reuses."""
+    """Tune this process's garbage collection and memory reuse."""
     gc.set_threshold(COLLECT_AFTER, 20, 20)
     bytes(
         REUSED_BYTES

@@ -1,8 +1,10 @@
-"""A small file that is replaced often: it changes places with its former version, which the next write overwrites.
+"""Speeds up a small, frequently replaced file by swapping it with its previous version, which the next write
+overwrites.
 
-That takes half of the CPU time of creating and removing files, and half of the rest is saved by descriptors that stay
-open. Laws: as of `disk.DirectoryDisk.write`; a former version that others can reach is never written to, nor a directory that
-has been moved away.
+This takes half the CPU time of creating and removing files, and keeping the descriptors open halves the rest.
+
+Invariants: the durability guarantees are those of `disk.DirectoryDisk.write`. The previous version is never
+overwritten if others can access it, or if its directory has been moved.
 """
 
 import contextlib
@@ -19,10 +21,12 @@ _RENAME_EXCHANGE = 2
 
 
 class FilePair:
-    """The file `name` and its former version `former`, in one directory."""
+    """A file and its previous version, in the same directory."""
 
     def __init__(self, directory: int, path: pathlib.Path, former: str) -> None:
-        """`path` leads to the file, in this open directory. Raises `OSError` where one of the files is missing."""
+        """Open the file at `path` and its previous version `former` in the open `directory`. Raises `OSError` if
+        either is missing.
+        """
         self._former_name, self._name, self._former_path = former, path.name, str(path.with_name(former))
         opened: list[int] = []
         self.close = weakref.finalize(self, _close, opened)
@@ -34,7 +38,9 @@ class FilePair:
         self._files = {file: _identity(os.fstat(file)) for file in opened[1:]}
 
     def write(self, data: bytes) -> bool:
-        """Replace the file durably; false where the two cannot change places, and the file is as it was. Raises `OSError`."""
+        """Replace the file durably. Return False, leaving the file unchanged, if the two versions cannot be
+        swapped. Raises `OSError`.
+        """
         size = self._former_size()
         if size is None:
             return False
@@ -49,13 +55,13 @@ class FilePair:
         return True
 
     def give_up(self) -> None:
-        """Remove the former version, whose space may be needed, and release the descriptors."""
+        """Remove the previous version, whose space may be needed, and release the descriptors."""
         with contextlib.suppress(OSError):
             os.unlink(self._former_name, dir_fd=self._directory)
         self.close()
 
     def _former_size(self) -> int | None:
-        """None where its path leads to another file by now, or others can reach it."""
+        """Return the size of the previous version, or None if it has been replaced or others can access it."""
         try:
             found = os.lstat(self._former_path)
         except (FileNotFoundError, NotADirectoryError):
@@ -83,6 +89,6 @@ def write_all(descriptor: int, data: bytes) -> None:
 
 
 def exchange(directory: int, one: str, other: str) -> bool:
-    """Let two files change places atomically; false where there is only one, or the file system cannot do that."""
+    """Swap two files atomically. Return False if one is missing or the file system does not support the swap."""
     places = (directory, os.fsencode(one), directory, os.fsencode(other))
     return _RENAMEAT2 is not None and _RENAMEAT2(*places, _RENAME_EXCHANGE) == 0

@@ -1,7 +1,7 @@
-"""Locks a directory for one process: an advisory lock that ends with the process, however it ends.
+"""Locks a directory for one process, with an advisory lock that is released however the process exits.
 
-The directory itself is locked too: systemd-tmpfiles skips a locked directory below `/tmp` with all its content, however old
-(tmpfiles.d(5), "Age").
+The directory itself is locked too, because systemd-tmpfiles then skips it and all its content, however old (see
+"Age" in tmpfiles.d(5)).
 """
 
 import contextlib
@@ -20,7 +20,7 @@ class DirectoryLock:
     """Held from construction until `release` or the end of the process; children do not inherit it."""
 
     def __init__(self, directory: str | pathlib.Path) -> None:
-        """Raises `InUseError` naming the process that holds it."""
+        """Acquire the lock. Raises `InUseError` with the id of the process that holds it."""
         path = pathlib.Path(directory) / FILE
         self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         try:
@@ -28,7 +28,7 @@ class DirectoryLock:
         except BlockingIOError:
             holder = os.pread(self._descriptor, 32, 0).decode("ascii", "replace").strip() or "unknown"
             os.close(self._descriptor)
-            hint = "stop it with `tiercast server stop`, or name another directory with --dir"
+            hint = "stop it with `tiercast server stop`, or specify another directory with --dir"
             raise errors.InUseError(f"{directory} is in use by process {holder}", hint=hint) from None
         os.ftruncate(self._descriptor, 0)
         os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0)
@@ -56,7 +56,9 @@ class DirectoryLock:
 
 
 def holder(directory: str | pathlib.Path) -> int | None:
-    """The process that holds the lock of the directory. It looks only, where trying the lock would disturb a start."""
+    """Return the id of the process that holds the directory's lock, or None. It never takes the lock, which could
+    disturb a starting server.
+    """
     try:
         noted = (pathlib.Path(directory) / FILE).read_text(encoding="ascii").strip()
         held = pathlib.Path("/proc/locks").read_text(encoding="ascii").splitlines()

@@ -1,9 +1,11 @@
-"""Logging: one JSON object a line, or text on a terminal; based on the standard library.
+"""Structured logging on top of the standard library: one JSON object per line, or plain text on a terminal.
 
-A line has a constant phrase and facts, so that it can be counted and searched. Usual keys: `site server node role
-revision rollout`. Law: no secret is written; a fact whose key suggests one is hidden, bytes show as their number, and
-an exception shows its stack without texts that may contain input (`redaction`). Text from unknown peers can neither
-fill the disk (`Flood`) nor control a terminal.
+Each line has a constant message (`phrase`) and fields (`facts`), so that it can be counted and searched. The
+usual fields are `site`, `server`, `node`, `role`, `revision` and `rollout`.
+
+Invariants: no secret is written. A field whose name suggests a secret is hidden, bytes are shown only as their
+length, and an exception shows its stack without any text that may contain input (see `redaction`). Text from
+unknown peers can neither fill the disk (see `Flood`) nor control a terminal.
 """
 
 import logging
@@ -31,14 +33,14 @@ Fact = object
 
 
 class Log:
-    """A logger with a name, and facts that every line contains."""
+    """A named logger, with fields that are added to every line."""
 
     def __init__(self, name: str, facts: Mapping[str, Fact] | None = None) -> None:
         self._logger = logging.getLogger(f"{ROOT}.{name}")
         self._facts = dict(facts or {})
 
     def bound(self, **facts: Fact) -> "Log":
-        """The same log with more facts in every line."""
+        """Return a logger that adds these further fields to every line."""
         bound = Log.__new__(Log)
         bound._logger = self._logger  # noqa: SLF001 the class's own field
         bound._facts = self._facts | facts  # noqa: SLF001 the class's own field
@@ -66,14 +68,16 @@ class Log:
 
 
 class Flood(logging.Filter):
-    """Limits the lines of one phrase in a window, and adds the number of omitted lines to the next one."""
+    """Rate-limits each message per time window, and reports the number of dropped lines in the next window."""
 
     def __init__(self) -> None:
         super().__init__()
         self._windows: dict[tuple[str, str], tuple[float, int]] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Applies only to loggers of this project, whose phrases are constant and few."""
+        """Return whether to write the record. Only Tiercast's own loggers are limited, because their messages are
+        constant and few.
+        """
         if not record.name.startswith(ROOT):
             return True
         key = (record.name, record.getMessage())
@@ -88,7 +92,7 @@ class Flood(logging.Filter):
 
 
 class JsonFormatter(logging.Formatter):
-    """One object a line; keys in a fixed order, then the facts."""
+    """Formats each record as one JSON object: the standard keys in a fixed order, and then the fields."""
 
     def __init__(self, facts: Mapping[str, Fact]) -> None:
         super().__init__()
@@ -108,7 +112,7 @@ class JsonFormatter(logging.Formatter):
 
 
 class TextFormatter(logging.Formatter):
-    """Text for a terminal; facts common to the whole process are omitted."""
+    """Formats each record as text for a terminal, without the fields that are common to the whole process."""
 
     def format(self, record: logging.LogRecord) -> str:
         facts = "".join(f" {key}={_harmless(_shown(key, value))}" for key, value in _facts(record).items())
@@ -123,9 +127,9 @@ def configure(
     level: str = "info",
     facts: Mapping[str, Fact] | None = None,
 ) -> None:
-    """Send all logs to `stream` (stderr), `form` json, text or auto; every JSON line contains `facts`.
+    """Send all logs to `stream` (default: stderr), replacing any earlier configuration.
 
-    Replaces an earlier configuration.
+    `form` is `json`, `text` or `auto`. `facts` are added to every JSON line.
     """
     stream = sys.stderr if stream is None else stream
     text = form == "text" or (form == "auto" and stream.isatty())
@@ -142,7 +146,7 @@ def configure(
 
 
 def _event(record: logging.LogRecord) -> str:
-    """The event of a record; of a library's record with an exception only the first line, because the rest contains
+    """Return the record's message. If it has an exception, only the first line is used, because libraries append
     the exception's text.
     """
     text = record.getMessage()

@@ -1,6 +1,7 @@
-"""Metrics of one process, in its own registry; aggregates only, so labels are few and bounded.
+"""Collects the Prometheus metrics of one process in its own registry.
 
-Names are given without the prefix `tiercast_`, units last.
+Metrics are aggregates, so their labels are few and bounded. Pass names without the `tiercast_` prefix and with
+the unit last.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,7 @@
-"""Reads certificates from files as people save them: PEM in any encoding, indented or with comments, or DER, as
-Windows exports them.
+"""Reads certificate files in the forms in which users save them: PEM in any encoding, indented or with comments,
+or DER as Windows exports it.
 
-Law: the result is PEM in ASCII; a private key beside the certificates is never part of it.
+Invariant: the result is ASCII PEM and never includes a private key from the same file.
 """
 
 import base64
@@ -28,6 +28,6 @@ def certificates(data: bytes) -> str:
     result = "".join(_CERTIFICATES.findall(text))
     if not result or not result.isascii():
         raise errors.UsageError(
-            "it holds no certificate", hint="a certificate begins with -----BEGIN CERTIFICATE-----"
+            "it contains no certificate", hint="a certificate begins with -----BEGIN CERTIFICATE-----"
         )
     return result

@@ -1,6 +1,7 @@
-"""Private keys in files as people save them, for a certificate of another authority: PEM in any encoding, or DER.
+"""Reads the private key of a certificate from another CA, in the forms in which users save it: PEM in any
+encoding, or DER.
 
-Law: the result is PKCS #8 in PEM, and no error shows anything of the key.
+Invariants: the result is PKCS #8 in PEM, and no error reveals any part of the key.
 """
 
 import re
@@ -19,7 +20,7 @@ _DER = b"\x30"
 
 
 def read(data: bytes) -> str:
-    """Of a file, which may hold certificates too. Raises `UsageError`."""
+    """Return the private key in a file's content, which may contain certificates too. Raises `UsageError`."""
     try:
         key = _loaded(data)
     except TypeError:  # it wants a password
@@ -27,7 +28,7 @@ def read(data: bytes) -> str:
             "its private key is encrypted", hint="decrypt it first: openssl pkey -in FILE -out DECRYPTED"
         ) from None
     except (ValueError, exceptions.UnsupportedAlgorithm):
-        raise errors.UsageError("its private key is damaged, or of a kind that is not known") from None
+        raise errors.UsageError("its private key is damaged or of an unsupported type") from None
     form = serialization.PrivateFormat.PKCS8
     return key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption()).decode()
 
@@ -38,12 +39,14 @@ def _loaded(data: bytes) -> types.PrivateKeyTypes:
     text = "\n".join(line.strip() for line in decoding.document(data).split("\n"))
     match = _KEY.search(text)
     if match is None:
-        raise errors.UsageError("it holds no private key", hint="name the key's file with --store-key")
+        raise errors.UsageError("it contains no private key", hint="specify the key file with --store-key")
     return serialization.load_pem_private_key(match.group().encode(), None)
 
 
 def is_of(key_pem: str, cert_pem: str) -> bool:
-    """Whether it is the key of the first certificate. Raises `UsageError` where that cannot be read."""
+    """Return whether the key matches the first certificate. Raises `UsageError` if the certificate cannot be
+    read.
+    """
     try:
         certificate = x509.load_pem_x509_certificate(cert_pem.encode())
         public = certificate.public_key()

@@ -1,7 +1,4 @@
-"""The number of a revision on a command line.
-
-Law: imports click alone.
-"""
+"""Parses a revision number on the command line. To stay cheap to import, this module depends only on click."""
 
 from typing import Any
 
@@ -9,7 +6,7 @@ import click
 
 
 class Revision(click.IntRange):
-    """From 1, also as tables show it: `42`, `r42`."""
+    """A revision number of at least 1, written as `42` or, as in tables, `r42`."""
 
     def __init__(self) -> None:
         super().__init__(min=1)

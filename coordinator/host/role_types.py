@@ -12,14 +12,16 @@ _LOG = logs.Log("catalogue")
 
 
 def _logged(name: str, reason: str) -> None:
-    _LOG.error("role type not loaded", role_type=name, reason=reason)
+    _LOG.error("cannot load a role type", role_type=name, reason=reason)
 
 
 def load(
     group: str = role.RoleType.ENTRY_POINTS, tell: Callable[[str, str], None] = _logged
 ) -> role.Catalogue:
-    """All usable types by name. `tell` gets name and reason of an unusable one, which is omitted: documents that need
-    it are refused, and every other type works.
+    """Return all usable role types by name.
+
+    An unusable type is omitted, and `tell` is called with its name and the reason. Documents that need it are
+    rejected, but all other types keep working.
     """
     result: dict[names.RoleTypeName, role.RoleType] = {}
     for point in importlib.metadata.entry_points(group=group):

@@ -1,8 +1,9 @@
-"""Reads passwords and passphrases from the first line of a file or of standard input, or from a prompt; never from an
-argument.
+"""Reads passwords and passphrases from the first line of a file or of standard input, never from an argument.
 
-Law: a secret gives the same text, however it was saved or typed. An existing secret may have more readings: version
-0.1.0 made other texts of the same bytes, and only these open what it encrypted or stored.
+An existing secret may have several readings. Version 0.1.0 decoded some bytes differently, and only its reading
+matches what it encrypted or stored.
+
+Invariant: a secret decodes to the same text however it was saved or typed.
 """
 
 import io
@@ -14,11 +15,13 @@ from coordinator import errors
 from coordinator.support import decoding, redaction
 
 LINE_BYTES = 64 * 1024
-PIPED = "what came by standard input"
+PIPED = "standard input"
 
 
 def file(path: pathlib.Path, *, new: bool) -> tuple[str, ...]:
-    """Readings of a file's first line; a new secret has one. Raises `UsageError`, which shows nothing of it."""
+    """Return the possible readings of a file's first line; a new secret has only one. Raises `UsageError`, which
+    never reveals the secret.
+    """
     try:
         with path.open("rb") as opened:
             data = _line(opened)
@@ -33,7 +36,7 @@ def piped(stdin: BinaryIO, *, new: bool) -> tuple[str, ...]:
 
 
 def next_line(stdin: BinaryIO) -> tuple[bytes, BinaryIO]:
-    """One line, and the stream with the next one. Raises `UsageError`."""
+    """Read one line, and return it with the stream from which to read the next one. Raises `UsageError`."""
     line = _line(stdin)
     if not _is_wide(line):
         return line, stdin
@@ -45,7 +48,7 @@ def next_line(stdin: BinaryIO) -> tuple[bytes, BinaryIO]:
 
 
 def readings(data: bytes, source: str, *, new: bool) -> tuple[str, ...]:
-    """Readings of the first line of some bytes, the standard one first. Raises `UsageError`."""
+    """Return the possible readings of the first line of `data`, with the standard one first. Raises `UsageError`."""
     former = io.TextIOWrapper(io.BytesIO(data), "utf-8", "surrogateescape").readline().rstrip("\r\n")
     try:
         text = decoding.secret(data).partition("\n")[0]
@@ -58,15 +61,15 @@ def readings(data: bytes, source: str, *, new: bool) -> tuple[str, ...]:
     control = next((place for place, item in enumerate(text, 1) if unicodedata.category(item) == "Cc"), 0)
     if control:
         raise errors.UsageError(
-            f"{source} holds a control character (column {control})", hint="write plain text"
+            f"{source} contains a control character (column {control})", hint="use plain text only"
         )
     return (text,)
 
 
 def oddity(secret: str) -> str:
-    """A warning for people who will type the secret; empty where there is none."""
+    """Return a warning about whitespace that is easy to miss when typing the secret, or an empty string."""
     if secret != secret.strip() or any(item.isspace() and item != " " for item in secret):
-        return "it begins or ends with a blank, or holds an unusual one: that has to be typed too"
+        return "it begins or ends with whitespace, or contains unusual whitespace; you will have to type that too"
     return ""
 
 

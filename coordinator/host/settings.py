@@ -1,6 +1,8 @@
-"""Settings of a process (the configuration of the system is the document), and the paths of its files.
+"""Defines the settings of one process and the paths of a server's files. The cluster's configuration is in the
+document instead.
 
-From options and `TIERCAST_*` variables. Worker nodes read them too, hence msgspec rather than pydantic.
+Settings come from options and `TIERCAST_*` environment variables. Workers read them too, so this module uses
+msgspec instead of the heavier pydantic.
 """
 
 import enum
@@ -18,7 +20,7 @@ PREFIX = "TIERCAST_"
 
 
 SOCKETS = ("shell", "view", "store")
-"""Sockets of a server, by their names below `run`."""
+"""The names of a server's sockets in its `run` directory."""
 
 
 class LogForm(enum.StrEnum):
@@ -43,7 +45,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read(environment: Mapping[str, str], flags: Mapping[str, str | None] | None = None) -> Settings:
-    """Options take precedence over variables, variables over defaults. Raises `UsageError`."""
+    """Read the settings. Options override environment variables, which override the defaults. Raises
+    `UsageError`.
+    """
     fields = Settings.__struct_fields__
     result = {field: variable(environment, PREFIX + field.upper()) for field in fields}
     result = {
@@ -56,12 +60,12 @@ def read(environment: Mapping[str, str], flags: Mapping[str, str | None] | None 
         return msgspec.convert(result, Settings)
     except msgspec.ValidationError as wrong:
         raise errors.UsageError(
-            f"a setting cannot be used: {redaction.reason(wrong)}", hint="see `tiercast server run --help`"
+            f"a setting is invalid: {redaction.reason(wrong)}", hint="see `tiercast server run --help`"
         ) from None
 
 
 def variable(environment: Mapping[str, str], name: str) -> str:
-    """One variable, without the carriage return of files with Windows line ends; empty where it is not set."""
+    """Return an environment variable without any Windows line ending, or an empty string if it is not set."""
     return environment.get(name, "").strip("\r\n")
 
 
@@ -71,7 +75,7 @@ class Layout:
     def __init__(self, root: str | pathlib.Path) -> None:
         self.root = pathlib.Path(root).absolute()
         self.word = shlex.quote(str(self.root))
-        """The directory, quoted for a command that people copy."""
+        """The directory, shell-quoted for use in commands that users copy."""
         self.identity = self.root / "identity"
         self.ledger = self.root / "ledger"
         self.store = self.root / "store"
@@ -81,25 +85,26 @@ class Layout:
         self.logs = self.root / "logs"
 
     def check(self) -> None:
-        """Raises `UsageError` where the directory's path is too long for its Unix sockets."""
+        """Raise `UsageError` if the directory's path is too long for its Unix sockets."""
         for name in SOCKETS:
             self.socket(name)
 
     def socket(self, name: str) -> str:
-        """Path of a Unix socket under `run`; a long name is replaced by its hash. Raises `UsageError` where even that
-        is too long.
+        """Return the path of a Unix socket in `run`. A long name is replaced by its hash. Raises `UsageError` if
+        the path is still too long.
         """
         short = f"{hashlib.sha256(name.encode()).hexdigest()[:12]}.sock"
         paths = [str(self.run / file) for file in (f"{name}.sock", short)]
         for path in paths:
             if len(path.encode()) <= limits.UNIX_PATH_BYTES:
                 return path
-        result = f"(got {len(paths[-1].encode())}, have {limits.UNIX_PATH_BYTES})"
+        result = f"{len(paths[-1].encode())} bytes (limit {limits.UNIX_PATH_BYTES})"
         raise errors.UsageError(
-            f"{self.root} is too long a path for the sockets below it {result}", hint="choose a shorter --dir"
+            f"the path {self.root} is too long: a socket in it would need {result}",
+            hint="choose a shorter --dir",
         )
 
 
 def given(directory: str | None) -> str:
-    """The option that names this directory in a command to type; empty where none was given."""
+    """Return the `--dir` option to append to a suggested command, or an empty string if no directory was given."""
     return "" if directory is None else f" --dir {shlex.quote(directory)}"

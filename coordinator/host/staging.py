@@ -1,9 +1,9 @@
-"""Creates the directory of a new server completely or not at all; the directory may exist already, and be a mount
-point.
+"""Creates the directory of a new server atomically. The directory may already exist and may be a mount point.
 
-Everything is written into a subdirectory and moved up at the end, `identity` last: that rename makes it a server's
-directory. Law: after an earlier crash there is nothing that could be taken for a server, and nothing that prevents
-the next attempt.
+Everything is written to a subdirectory and moved up at the end. `identity` is moved last, and that rename turns
+the directory into a server directory.
+
+Invariant: a crash leaves nothing that could be mistaken for a server, and nothing that blocks the next attempt.
 """
 
 import contextlib
@@ -14,28 +14,29 @@ from collections.abc import Iterator
 
 from coordinator import errors
 from coordinator.host import disk
+from coordinator.support import wording
 
 FOUND = frozenset({"lost+found"})
-"""Entries that a file system has in its root directory."""
+"""The entries that an empty file system has in its root directory."""
 ENTRIES = ("ledger", "store.json", "identity")
 """The possible entries of a new server's directory, in the order in which they are moved there."""
 _STAGE = ".unfinished"
 
 
 def check_unused(root: pathlib.Path) -> None:
-    """Raises `InUseError` where the directory is not empty, `OSError` where it cannot be read."""
-    hint = "name another directory with --dir, or remove it if it is really not needed"
+    """Raise `InUseError` if the directory is not empty, or `OSError` if it cannot be read."""
+    hint = "specify another directory with --dir, or remove this one if you are sure that it is not needed"
     if root.exists() and not root.is_dir():
-        raise errors.InUseError(f"{root} is no directory", hint=hint)
+        raise errors.InUseError(f"{root} is not a directory", hint=hint)
     there = {path.name for path in root.iterdir()} if root.exists() else set()
     if result := sorted(there - FOUND - _left_over(root)):
-        raise errors.InUseError(f"{root} is not empty (got {', '.join(result[:5])})", hint=hint)
+        raise errors.InUseError(f"{root} is not empty: it contains {wording.listing(result)}", hint=hint)
 
 
 @contextlib.contextmanager
 def filled(root: pathlib.Path) -> Iterator[disk.DirectoryDisk]:
-    """The disk on which to write `ENTRIES`; they are moved to `root` at the end of the context. Raises as
-    `check_unused`, and `OSError`.
+    """Yield a disk on which to write `ENTRIES`, and move them into `root` when the context exits. Raises
+    `InUseError` or `OSError`.
     """
     check_unused(root)
     existed = root.exists()
@@ -57,7 +58,7 @@ def emptied(root: pathlib.Path, *, existed: bool) -> None:
 
 
 def _left_over(root: pathlib.Path) -> set[str]:
-    """Entries left by an attempt that crashed: without an identity, none of them is in use."""
+    """Return the entries left by a crashed attempt. None of them is in use, because there is no identity yet."""
     if not (root / _STAGE).is_dir():
         return set()
     unmoved = (root / _STAGE / ENTRIES[-1]).exists() and not (root / ENTRIES[-1]).exists()
@@ -80,7 +81,7 @@ def _move_up(root: pathlib.Path) -> None:
 
 
 def _clear(root: pathlib.Path) -> None:
-    """Remove the staging directory last: while it has an identity, the other entries are known to be leftovers."""
+    """Remove the entries and then the staging directory, whose identity marks the other entries as leftovers."""
     for name in (*reversed(ENTRIES), _STAGE):
         place = root / name
         if place.is_dir():

@@ -1,7 +1,9 @@
-"""Unix sockets of a server whose files come back: a cleaner of temporary files may take them away under a running program.
+"""Serves and connects to Unix sockets whose files a temporary-file cleaner may remove while the server is
+running.
 
-Law: who listens looks once a second whether the file is there, and makes it again; connections that are open go on. Who
-connects waits for that as long as the program that listens runs.
+The listener checks once per second that its file exists, and recreates it if not; open connections are
+unaffected. A client waits briefly for the file to come back, provided that the listening process is still
+running.
 """
 
 import contextlib
@@ -26,12 +28,12 @@ _LOG = logs.Log("sockets")
 
 
 def make_folder(path: str) -> None:
-    """Of a socket. Raises `OSError`."""
+    """Create the parent directory of a socket. Raises `OSError`."""
     pathlib.Path(path).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
 
 
 def there(path: str) -> bool:
-    """Whether its file is; whose it is does not matter."""
+    """Return whether a file exists at the socket's path, whoever owns it."""
     return os.path.lexists(path)
 
 
@@ -63,7 +65,7 @@ async def _listen(path: str) -> anyio.abc.SocketListener:
 
 
 async def _replaced(path: str) -> anyio.abc.SocketListener:
-    """Once the file has gone: a listener at a new one."""
+    """Wait until the socket file disappears, and then return a listener on a new one."""
     report = False
     while True:
         await anyio.sleep(LOOK_S)
@@ -73,15 +75,17 @@ async def _replaced(path: str) -> anyio.abc.SocketListener:
             fresh = await _listen(path)
         except OSError as problem:
             if not report:
-                _LOG.warning("socket not made again", path=path, reason=redaction.reason(problem))
+                _LOG.warning("cannot recreate the socket file", path=path, reason=redaction.reason(problem))
             report = True
             continue
-        _LOG.warning("socket was removed, and made again", path=path)
+        _LOG.warning("recreated the socket file after it was removed", path=path)
         return fresh
 
 
 def connect(connected: socket.socket, path: str, directory: str | pathlib.Path) -> None:
-    """Blocking; waits for a socket that was removed while a program holds the lock of `directory`. Raises `OSError`."""
+    """Connect, waiting for a removed socket to be recreated as long as a process holds the lock of `directory`.
+    Blocking. Raises `OSError`.
+    """
     pause = threading.Event()
     for _ in range(round(BACK_S / PAUSE_S)):
         try:

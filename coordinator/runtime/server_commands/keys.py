@@ -76,7 +76,7 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
 
     (passphrase,) = _passphrases(passphrase_file, new=True)
     if odd := secret_input.oddity(passphrase):
-        click.echo(f"warning: the passphrase {odd}", err=True)
+        click.echo(f"check the passphrase: {odd}", err=True)
     made = key_backup.export(_layout(directory), output, passphrase, clock.SystemClock())
     click.echo(
         f"exported  {output}  cluster {made.cluster}  server {made.server_id}  {len(made.files)} files"

@@ -37,7 +37,7 @@ def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
     layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
     password = _password(name, from_stdin=from_stdin)
     if odd := secret_input.oddity(password):
-        click.echo(f"warning: the password {odd}", err=True)
+        click.echo(f"check the password: {odd}", err=True)
     path = layout.socket(control_socket.NAME)
     answer = control_socket.ask(path, control_socket.Ask("reset-admin", name=name, password=password))
     if answer is None:

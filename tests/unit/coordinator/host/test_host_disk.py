@@ -91,7 +91,7 @@ def test_removing_is_quiet_about_what_is_not_there(tmp_path: pathlib.Path) -> No
 def test_names_that_lead_elsewhere_are_refused(tmp_path: pathlib.Path, name: str) -> None:
     one = disk.DirectoryDisk(tmp_path)
     for act in (one.read, one.remove, lambda name: one.write(name, b"")):
-        with pytest.raises(ValueError, match="not a name"):
+        with pytest.raises(ValueError, match="not a valid file name"):
             act(name)
 
 

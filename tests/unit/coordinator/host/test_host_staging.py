@@ -60,7 +60,7 @@ def test_a_mount_point_with_lost_and_found_is_filled(mounted: pathlib.Path) -> N
 
 @pytest.mark.root
 def test_what_fails_in_a_mount_point_leaves_it_as_it_was(mounted: pathlib.Path) -> None:
-    with pytest.raises(ValueError, match="not a name"), staging.filled(mounted) as stage:
+    with pytest.raises(ValueError, match="not a valid file name"), staging.filled(mounted) as stage:
         list(map(stage.write, ("identity/server.pem", "../out"), (b"a", b"b")))
     assert [one.name for one in mounted.iterdir()] == ["lost+found"]
 
@@ -75,7 +75,7 @@ def test_what_stands_there_is_named_and_left_alone(tmp_path: pathlib.Path, name:
 
 def test_a_file_in_its_place_is_named(tmp_path: pathlib.Path) -> None:
     (tmp_path / "c1").write_bytes(b"mine")
-    with pytest.raises(errors.InUseError, match="is no directory"):
+    with pytest.raises(errors.InUseError, match="is not a directory"):
         fill(tmp_path / "c1")
 
 
@@ -107,5 +107,5 @@ def test_a_directory_too_deep_for_a_socket_is_known_before_anything_runs_in_it()
     assert {shell.SOCKET, view_socket.SOCKET, control_socket.NAME} == set(settings.SOCKETS)
     longest = limits.UNIX_PATH_BYTES - len("/run/shell.sock")
     settings.Layout("/" + "x" * (longest - 1)).check()
-    with pytest.raises(errors.UsageError, match="too long a path"):
+    with pytest.raises(errors.UsageError, match="is too long"):
         settings.Layout("/" + "x" * longest).check()

@@ -120,7 +120,7 @@ def test_a_secret_is_what_was_meant(kind: str, form: str, given: Given) -> None:
 def test_a_blank_that_nobody_sees_is_told_of(text: str, given: Given) -> None:
     done = given.driven.run("admin", "add", "bob", "--password-stdin", stdin=text.encode())
     assert done.exit == 0
-    assert "has to be typed too" in done.talk
+    assert "have to type that too" in done.talk
     assert not secret_input.oddity(PASSWORD)
 
 
@@ -144,7 +144,7 @@ def test_the_user_of_etcd_is_who_was_meant(form: str, given: Given) -> None:
 )
 def test_a_secret_that_is_no_text_is_refused_and_not_shown(kind: str, data: bytes, given: Given) -> None:
     given.file.write_bytes(data)
-    why = r" (is not (UTF-8|UTF-16|text) \(line 1,|holds a control character \().*column \d+\)"
+    why = r" (is not (UTF-8|UTF-16|text) \(line 1,|contains a control character \().*column \d+\)"
     with pytest.raises(errors.UsageError, match=why) as told:
         SECRETS[kind](given)
     assert "Katze" not in told.value.message

@@ -65,12 +65,12 @@ def test_files_in_any_form_give_the_same_certificate_and_it_can_be_shown(tmp_pat
 @pytest.mark.parametrize(
     ("cert", "key", "told"),
     [
-        ("cert", "", "holds no private key"),
+        ("cert", "", "contains no private key"),
         ("", "key", "without a certificate"),
         ("cert", "locked", "encrypted"),
         ("cert", "other", "does not match the certificate"),
         ("cert", "broken", "damaged"),
-        ("cert", "cert", "holds no private key"),
+        ("cert", "cert", "contains no private key"),
         ("key", "key", "no certificate"),
     ],
 )
