@@ -1,8 +1,10 @@
-"""The cluster's certificate authority, and the identity of one server as files and as an enrolment bundle.
+"""The cluster's certificate authority, and a server's identity as files and as an enrolment bundle.
 
-Decides which servers get a certificate; `certificates` builds them. It does no file I/O itself: it saves through
-`effects.Disk`, whose files are 0600 below 0700. Law: an identity is several files and exists once the last of them is
-written, so a crash in between leaves none rather than half of one.
+This module decides which servers get a certificate, and `certificates` builds them. All file access goes through
+`effects.Disk`, which creates files with mode 0600 in directories with mode 0700.
+
+Invariant: an identity consists of several files and exists only once the last one is written, so a crash leaves
+no identity instead of a partial one.
 """
 
 import hmac
@@ -20,22 +22,22 @@ AUTHORITY_DIRECTORY = "identity/authority/"
 TRUST_FILE = "identity/trust"
 """The signed `trust` object with which an identity starts."""
 ADMISSION_FILE = "identity/admission"
-"""The signed admission with which an enrolled server starts, until its ledger has a newer one."""
+"""The signed membership record that an enrolled server uses until its local cache has a newer one."""
 JOINED_FILE = "identity/joined"
-"""JSON, [[address, port], ...]: the parents to which an enrolled server subscribes first."""
+"""The parents that an enrolled server contacts first, as JSON: [[address, port], ...]."""
 CURRENT_FILE = "identity/current"
-"""The identity after its first renewal; until then, the files of the enrolment are the identity."""
+"""The identity after its first renewal. Until then, the files from the enrolment are used."""
 NEXT_KEY_FILE = "identity/next.key"
-"""A private key whose certificate is requested and not issued yet."""
+"""A private key for which a certificate has been requested but not issued yet."""
 ROTATED_FILE = "identity/authority/current"
 """The authority after its first rotation."""
-_BACK = "put a copy of identity/ back, or move this file away: the identity before it may still be good"
+_BACK = "restore identity/ from a backup, or move this file aside: the previous identity may still be valid"
 CHAIN = 32  # former CAs that a handshake can be chained to, at 700 bytes each; a context that pins an older one must be made anew
 BUNDLE_VERSION = 1
 
 
 class Authority(msgspec.Struct, frozen=True):
-    """The keys that only servers with the master's keys hold: the CA and the first signing key."""
+    """The cluster's private keys, which only coordinator servers hold: the CA key and the signing key."""
 
     cluster: names.ClusterId
     ca_key_pem: bytes
@@ -60,8 +62,8 @@ class Authority(msgspec.Struct, frozen=True):
         return signer.sign(signing.TRUST, msgspec.msgpack.encode(body))
 
     def save(self, disk: effects.Disk) -> None:
-        """Write the authority below `identity/authority/`; after a rotation it is one file, and the files it replaces
-        are removed.
+        """Write the authority to `identity/authority/`. After a rotation it is a single file, and the older key
+        files are removed.
         """
         if self.number > 1:
             disk.write(ROTATED_FILE, msgspec.msgpack.encode(self))
@@ -75,7 +77,9 @@ class Authority(msgspec.Struct, frozen=True):
 
     @classmethod
     def load(cls, disk: effects.Disk) -> "Authority":
-        """Raises `NotFoundError` where this server holds no authority, `DamagedError` where the files cannot be read."""
+        """Load the authority. Raises `NotFoundError` if this server has none, or `DamagedError` if the files
+        cannot be read.
+        """
         rotated = disk.read(ROTATED_FILE)
         if rotated is not None:
             return cls.decode(rotated)
@@ -87,18 +91,19 @@ class Authority(msgspec.Struct, frozen=True):
         )
 
     def encode(self) -> bytes:
-        """All fields, private keys included."""
+        """Encode all fields, including the private keys."""
         return msgspec.msgpack.encode(self)
 
     @classmethod
     def decode(cls, data: bytes) -> "Authority":
-        """Raises `DamagedError`, `NewerError`."""
+        """Decode the result of `encode`. Raises `DamagedError` or `NewerError`."""
         format_number.check(ROTATED_FILE, format_number.of(data))
         try:
             return msgspec.msgpack.decode(data, type=cls)
         except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
             hint = (
-                "put a copy of identity/authority/ back, or `tiercast server export-keys` of another member"
+                "restore identity/authority/ from a backup, or from `tiercast server export-keys` on "
+                "another coordinator"
             )
             raise errors.DamagedError(
                 f"the authority's keys cannot be read: {redaction.reason(wrong)}", hint=hint
@@ -106,11 +111,13 @@ class Authority(msgspec.Struct, frozen=True):
 
     @property
     def public_ca_pem(self) -> bytes:
-        """The CA as it is given to clients of any kind."""
+        """Return the CA certificate in a form that every TLS client accepts across rotations."""
         return certificates.without_path_limit(_issuer(self))
 
     def with_new_ca(self, wall_s: float) -> "Authority":
-        """The next authority: a new CA, certified by the present one; the signing key stays."""
+        """Return the next authority, with a new CA that the current CA cross-certifies. The signing key is
+        unchanged.
+        """
         issuer = certificates.root(self.cluster, wall_s)
         crossed = certificates.succeeded(_issuer(self), issuer, wall_s)
         return Authority(
@@ -123,7 +130,7 @@ class Authority(msgspec.Struct, frozen=True):
         )
 
     def with_new_signer(self) -> "Authority":
-        """The next authority: a new signing key; the CA stays."""
+        """Return the next authority, with a new signing key. The CA is unchanged."""
         private = ed25519.Ed25519PrivateKey.generate().private_bytes_raw()
         return msgspec.structs.replace(self, signing_private=private, number=self.number + 1)
 
@@ -141,14 +148,14 @@ class Identity(msgspec.Struct, frozen=True):
         return f"Identity(server_id={self.server_id!r}, cluster={self.cluster!r})"
 
     def save(self, disk: effects.Disk) -> None:
-        """Write it below `identity/`."""
+        """Write the identity to `identity/`."""
         disk.write(DIRECTORY + "ca.pem", self.ca_pem)
         disk.write(DIRECTORY + "server.key", self.key_pem)
         disk.write(DIRECTORY + "server.pem", self.cert_pem)
 
     @property
     def key_digest(self) -> str:
-        """The digest by which the server's admission names its key."""
+        """Return the digest that identifies the server's key in its membership record."""
         return certificates.key_digest(certificates.private_key(self.key_pem).public_key())
 
     def replace(self, disk: effects.Disk) -> None:
@@ -157,8 +164,8 @@ class Identity(msgspec.Struct, frozen=True):
 
     @classmethod
     def load(cls, disk: effects.Disk) -> "Identity":
-        """Raises `NotFoundError` where there is no identity, `DamagedError` where key, certificate and CA do not
-        match.
+        """Load the identity. Raises `NotFoundError` if there is none, or `DamagedError` if the key, certificate
+        and CA do not match.
         """
         current = disk.read(CURRENT_FILE)
         if current is not None:
@@ -214,25 +221,27 @@ def issue(authority: Authority, server_id: names.ServerId, public: bytes, wall_s
 def issue_https(
     authority: Authority, public: bytes, addresses: Sequence[str], host_names: Sequence[str], wall_s: float
 ) -> bytes:
-    """The HTTPS certificate (PEM) of the web role for these addresses and host names; hops refuse it.
+    """Issue an HTTPS certificate (PEM) for these addresses and host names. It is not valid as a server identity.
 
-    Raises `IdentityError` on a key that is not P-256, `ValueError` on an invalid address.
+    Raises `IdentityError` if the key is not P-256, or `ValueError` if an address is invalid.
     """
     leaf = certificates.of_web(_issuer(authority), public, addresses, host_names, wall_s)
     return b"".join((leaf, *authority.chain))
 
 
 def program_mark(authority: Authority, token: str) -> str:
-    """`ProgramIdentity.mark` of a token. It changes with the signing key, and not with the CA."""
+    """Return the `ProgramIdentity.mark` for a token. It changes when the signing key is rotated, but not when the
+    CA is.
+    """
     return hmac.new(authority.signing_private, f"program certificate {token}".encode(), "sha256").hexdigest()
 
 
 def issue_program(
     authority: Authority, token: str, name: str, public: bytes, span: certificates.Span
 ) -> bytes:
-    """The certificate (PEM) of a program's public key (PEM), with the rights of a token; no server's identity.
+    """Issue a client certificate (PEM) that has the permissions of a token. It is not valid as a server identity.
 
-    Raises `IdentityError` on a key that is not P-256.
+    Raises `IdentityError` if the key is not P-256.
     """
     mark = program_mark(authority, token)
     program = peers.ProgramIdentity(token, authority.cluster, mark=mark)
@@ -255,7 +264,9 @@ def bundle(identity: Identity, trust: bytes, admission: bytes, parents: Sequence
 
 
 def unbundle(data: bytes) -> Bundle:
-    """Raises `DamagedError` where the data is no bundle, or where its key, certificate and CA do not match."""
+    """Decode an enrolment bundle. Raises `DamagedError` if it is invalid or if its key, certificate and CA do not
+    match.
+    """
     hint = "enroll the server again"
     format_number.check("the identity file", format_number.of(data, msgspec.json, "tiercast"), BUNDLE_VERSION)
     try:
@@ -265,8 +276,8 @@ def unbundle(data: bytes) -> Bundle:
             f"the identity file cannot be read: {redaction.reason(wrong)}", hint=hint
         ) from None
     if file.tiercast != BUNDLE_VERSION:
-        wanted = f"(got {file.tiercast}, have {BUNDLE_VERSION})"
-        raise errors.DamagedError(f"the identity file is of another kind {wanted}", hint=hint)
+        wanted = f"{file.tiercast} (expected {BUNDLE_VERSION})"
+        raise errors.DamagedError(f"the identity file has an unsupported format: {wanted}", hint=hint)
     identity = _checked(file.key_pem, file.cert_pem, file.ca_pem)
     return Bundle(identity, file.trust, file.admission, file.parents)
 
@@ -284,5 +295,5 @@ def _read(disk: effects.Disk, name: str) -> bytes:
     data = disk.read(name)
     if data is None:
         hint = "run `tiercast server init`, or enroll this server"
-        raise errors.NotFoundError(f"there is no {name} here", hint=hint)
+        raise errors.NotFoundError(f"{name} is missing from the server's directory", hint=hint)
     return data

@@ -1,7 +1,10 @@
-"""A server's request for a new certificate, signed with its present key, and the answer. Pure.
+"""Builds and verifies a server's request for a new certificate, and defines the response. This module does no
+I/O.
 
-A relay can read the request but not change it: the request names the new public key and is signed by the old key; the
-new key signs its own request (PKCS #10). Law: the signature covers cluster, server and every field of the request.
+A relay can read the request but cannot alter it. The request contains a PKCS #10 request signed by the new key,
+and is itself signed by the current key.
+
+Invariant: the signature covers the cluster, the server and every field of the request.
 """
 
 import msgspec
@@ -25,12 +28,14 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     public: bytes
     """Public key (PEM) that signs this request."""
     uses: bool
-    """The server already uses the new key, so the former key may be dropped from its admission."""
+    """Whether the server already uses the new key, so that the previous key can be removed from its membership
+    record.
+    """
     signature: bytes
 
 
 class Renewed(msgspec.Struct, frozen=True):
-    """The answer; contains no secret."""
+    """The response to a renewal request. It contains no secret."""
 
     certificate_pem: bytes
     """The new certificate, followed by the cross-certificates to former CAs."""
@@ -84,13 +89,15 @@ def read(cluster: names.ClusterId, data: bytes) -> Wanted:
         errors.IdentityError,
         *certificates.UNREADABLE,
     ) as wrong:
-        raise errors.UnauthenticatedError("the request for a certificate has an invalid signature") from wrong
+        raise errors.UnauthenticatedError("the certificate request has an invalid signature") from wrong
     if not proven:
-        raise errors.UnauthenticatedError("the request for a certificate is not signed by its own key")
+        raise errors.UnauthenticatedError(
+            "the certificate request is not signed by the key that it asks to certify"
+        )
     return Wanted(request.server_id, public, digest, certificates.key_digest(signer), request.uses)
 
 
 def _statement(cluster: names.ClusterId, server_id: names.ServerId, csr: bytes, *, uses: bool) -> bytes:
-    """The parts, each preceded by its length."""
+    """Return the bytes to sign: each part, prefixed with its length."""
     parts = (_DOMAIN, _RENEW, cluster.encode(), server_id.encode(), csr, b"uses" if uses else b"")
     return b"".join(len(part).to_bytes(4, "big") + part for part in parts)

@@ -1,9 +1,10 @@
-"""X.509 certificates of this system: one root, certificates of servers and of the web role, and the identity that a
-certificate names.
+"""Builds and parses the cluster's X.509 certificates: the root CA, and certificates for servers, the `ws` role
+and API clients.
 
-No file, no policy: `authority` decides which servers get one. Law: a server's certificate names its random id in the
-subject and, with the cluster, in one URI; a web certificate has no such URI and no client purpose, so a hop refuses
-it.
+This module has no file access and no policy; `authority` decides who gets a certificate.
+
+Invariants: a server's certificate has the server's random id in its subject and, together with the cluster id, in
+one URI. An HTTPS certificate has no such URI and no client purpose, so it cannot act as a server identity.
 """
 
 import datetime as dt
@@ -41,7 +42,7 @@ _Extensions = list[tuple[x509.ExtensionType, bool]]
 
 
 class Span(msgspec.Struct, frozen=True):
-    """From when on a certificate counts, and for how many days."""
+    """The start of a certificate's validity, and its length in days."""
 
     wall_s: float
     days: float = CERTIFICATE_DAYS
@@ -71,7 +72,9 @@ def public_pem(key_pem: bytes) -> bytes:
 
 
 def key_digest(key: object) -> str:
-    """sha256 of a public key's DER form, hexadecimal; admissions name keys by it. Raises `IdentityError`."""
+    """Return the hexadecimal sha256 of a public key's DER form, as used in membership records. Raises
+    `IdentityError`.
+    """
     if not isinstance(key, ec.EllipticCurvePublicKey):
         raise errors.IdentityError("the key is not ECDSA P-256")
     form = serialization.PublicFormat.SubjectPublicKeyInfo
@@ -85,9 +88,10 @@ def signing_request(key_pem: bytes, common: str) -> bytes:
 
 
 def root(cluster: names.ClusterId, wall_s: float) -> Issuer:
-    """A new root of this cluster, dated `wall_s`.
+    """Create a root CA for this cluster, dated `wall_s`.
 
-    It limits no path: Go, GnuTLS and Firefox count the certificates of `succeeded` too, which RFC 5280 does not.
+    It has no path length limit, because Go, GnuTLS and Firefox count cross-certificates against that limit,
+    although RFC 5280 does not.
     """
     key_pem = new_key()
     name = _name(f"{SCHEME} {cluster}")
@@ -95,7 +99,11 @@ def root(cluster: names.ClusterId, wall_s: float) -> Issuer:
 
 
 def without_path_limit(issuer: Issuer) -> bytes:
-    """The root (PEM) as every client accepts it over a rotation; anew, with the same key, where it has a limit."""
+    """Return the root certificate (PEM) without a path length limit, so that every client accepts it across a
+    rotation.
+
+    A root that has a limit is reissued with the same key.
+    """
     old = x509.load_pem_x509_certificate(issuer.ca_pem)
     if old.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length is None:
         return issuer.ca_pem
@@ -130,9 +138,10 @@ def succeeded(old: Issuer, new: Issuer, wall_s: float) -> bytes:
 def of_server(
     issuer: Issuer, cluster: names.ClusterId, server_id: names.ServerId, public: bytes, wall_s: float
 ) -> bytes:
-    """The certificate (PEM) of a server's public key (PEM), valid for both ends of a hop.
+    """Issue a certificate (PEM) for a server's public key (PEM), valid for both TLS client and server
+    authentication.
 
-    Raises `IdentityError` where the key is not ECDSA P-256.
+    Raises `IdentityError` if the key is not ECDSA P-256.
     """
     uri = x509.UniformResourceIdentifier(f"{SCHEME}:{cluster}/{server_id}")
     purposes = [oid.ExtendedKeyUsageOID.CLIENT_AUTH, oid.ExtendedKeyUsageOID.SERVER_AUTH]
@@ -146,9 +155,9 @@ def of_server(
 def of_web(
     issuer: Issuer, public: bytes, addresses: Sequence[str], host_names: Sequence[str], wall_s: float
 ) -> bytes:
-    """The HTTPS certificate (PEM) of the web role for these addresses and host names.
+    """Issue an HTTPS certificate (PEM) for these addresses and host names.
 
-    Raises `IdentityError` where the key is not ECDSA P-256, `ValueError` on an invalid address.
+    Raises `IdentityError` if the key is not ECDSA P-256, or `ValueError` if an address is invalid.
     """
     result: list[x509.GeneralName] = [x509.IPAddress(ipaddress.ip_address(address)) for address in addresses]
     result += [x509.DNSName(name) for name in host_names]
@@ -160,9 +169,9 @@ def of_web(
 
 
 def of_program(issuer: Issuer, program: peers.ProgramIdentity, name: str, public: bytes, span: Span) -> bytes:
-    """The certificate (PEM) that stands for a token, with the name of its person.
+    """Issue a client certificate (PEM) that represents a token. `name` is the name of the token's user.
 
-    Raises `IdentityError` where the key is not ECDSA P-256.
+    Raises `IdentityError` if the key is not ECDSA P-256.
     """
     uri = x509.UniformResourceIdentifier(f"{SCHEME}:{program.cluster}{_TOKEN}{program.token}/{program.mark}")
     extensions: _Extensions = [
@@ -173,7 +182,7 @@ def of_program(issuer: Issuer, program: peers.ProgramIdentity, name: str, public
 
 
 def program(certificate: x509.Certificate) -> peers.ProgramIdentity | None:
-    """Of which token a certificate is; None where it names none."""
+    """Return the token that a client certificate represents, or None if it represents none."""
     try:
         alternative = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = alternative.get_values_for_type(x509.UniformResourceIdentifier)
@@ -187,7 +196,7 @@ def program(certificate: x509.Certificate) -> peers.ProgramIdentity | None:
 
 
 def named(certificate: x509.Certificate) -> tuple[names.ClusterId, names.ServerId]:
-    """The cluster and server that a hop's certificate names. Raises `IdentityError` where it names no server."""
+    """Return the cluster id and server id in a server's certificate. Raises `IdentityError` if it has none."""
     try:
         alternative = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = alternative.get_values_for_type(x509.UniformResourceIdentifier)
@@ -200,27 +209,28 @@ def named(certificate: x509.Certificate) -> tuple[names.ClusterId, names.ServerI
         x509.UnsupportedGeneralNameType,
         *UNREADABLE,
     ) as wrong:
-        raise errors.IdentityError("the certificate names no server") from wrong
+        raise errors.IdentityError("the certificate does not identify a server") from wrong
     if len(uris) != 1 or len(common) != 1 or not uris[0].startswith(f"{SCHEME}:"):
-        raise errors.IdentityError("the certificate names no server")
+        raise errors.IdentityError("the certificate does not identify a server")
     cluster, _, server_id = uris[0].removeprefix(f"{SCHEME}:").partition("/")
     if not _ID.fullmatch(cluster) or not _ID.fullmatch(server_id) or common[0] != server_id:
-        raise errors.IdentityError("the certificate names no server")
+        raise errors.IdentityError("the certificate does not identify a server")
     return names.ClusterId(cluster), names.ServerId(server_id)
 
 
 def authority_id(ca_pem: bytes) -> str:
-    """The key identifier by which certificates name their CA: all CAs of a cluster have the same subject name.
+    """Return a CA's key identifier. Certificates refer to their CA by it, because all CAs of a cluster have the
+    same name.
 
-    Raises the exceptions of the library (`UNREADABLE`, `x509.ExtensionNotFound`).
+    Raises `x509.ExtensionNotFound` or one of `UNREADABLE`.
     """
     extensions = x509.load_pem_x509_certificate(ca_pem).extensions
     return extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest.hex()
 
 
 def issuer_id(certificate: x509.Certificate) -> str:
-    """Key identifier of the CA that the certificate names as its issuer; empty where it names none. Reliable only
-    once the chain is verified.
+    """Return the key identifier of the certificate's issuer, or an empty string. Trust it only after the chain is
+    verified.
     """
     try:
         authority_key_identifier = certificate.extensions.get_extension_for_class(
@@ -232,9 +242,7 @@ def issuer_id(certificate: x509.Certificate) -> str:
 
 
 def is_of(cert_pem: bytes, ca_pem: bytes) -> bool:
-    """Whether this CA signed the certificate; names are not compared. Raises the exceptions of the library
-    (`UNREADABLE`).
-    """
+    """Return whether this CA signed the certificate. Raises one of `UNREADABLE`."""
     try:
         certificate = x509.load_pem_x509_certificate(cert_pem)
         certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(ca_pem))
@@ -246,8 +254,8 @@ def is_of(cert_pem: bytes, ca_pem: bytes) -> bool:
 
 
 def belonging(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> tuple[names.ClusterId, names.ServerId]:
-    """The cluster and server that key, certificate and CA name together. Raises `DamagedError` where they do not
-    match.
+    """Check that the key, certificate and CA belong together, and return the cluster id and server id. Raises
+    `DamagedError`.
     """
     try:
         certificate = x509.load_pem_x509_certificate(cert_pem)
@@ -255,22 +263,28 @@ def belonging(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> tuple[names.Clu
         recipient = named(certificate)
         same = certificate.public_key() == private_key(key_pem).public_key()
     except exceptions.InvalidSignature as wrong:
-        raise errors.DamagedError("the identity's certificate is not its root's") from wrong
+        raise errors.DamagedError(
+            "the server's certificate was not issued by the CA that is stored with it"
+        ) from wrong
     except (*UNREADABLE, errors.IdentityError) as wrong:
         raise errors.DamagedError(f"the identity cannot be read: {redaction.reason(wrong)}") from wrong
     if not same:
-        raise errors.DamagedError("the identity's key is not its certificate's")
+        raise errors.DamagedError("the server's private key does not match its certificate")
     return recipient
 
 
 def validity(cert_pem: bytes) -> tuple[float, float]:
-    """Wall-clock seconds between which a certificate is valid; of a chain, those of the first one."""
+    """Return the start and end of a certificate's validity as Unix times. For a chain, the first certificate
+    counts.
+    """
     certificate = x509.load_pem_x509_certificate(cert_pem)
     return certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
 
 
 def issued_after(cert_pem: bytes) -> float:
-    """Earliest wall-clock second at which a certificate can have been issued: a clock that shows less is behind."""
+    """Return the earliest Unix time at which the certificate can have been issued. A clock that shows an earlier
+    time is behind.
+    """
     return x509.load_pem_x509_certificate(cert_pem).not_valid_before_utc.timestamp()
 
 
@@ -336,7 +350,9 @@ def _name(common: str) -> x509.Name:
 
 
 def private_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
-    """Raises `IdentityError` on a key that is not ECDSA P-256, `ValueError` where the text is no key."""
+    """Load a private key. Raises `IdentityError` if it is not an ECDSA key, or `ValueError` if the data is not a
+    key.
+    """
     key = serialization.load_pem_private_key(pem, password=None)
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise errors.IdentityError("the private key is not ECDSA P-256")
@@ -344,7 +360,7 @@ def private_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
 
 
 def public_key(pem: bytes) -> ec.EllipticCurvePublicKey:
-    """Raises `IdentityError` where it is not ECDSA P-256."""
+    """Load a public key. Raises `IdentityError` if it is not ECDSA P-256."""
     try:
         key = serialization.load_pem_public_key(pem)
     except UNREADABLE as wrong:

@@ -1,9 +1,10 @@
-"""Limit on connections that have not authenticated yet; evicts from the source with the most connections. Knows
-nothing of sockets except how to close one.
+"""Limits the number of unauthenticated connections by evicting one from the source that has the most.
 
-Refusing new connections while the limit is reached would let one peer lock out all others by never finishing its
-handshake. Law: at most `room` connections are held; one more evicts the oldest of the source that holds most, the new
-one counted, so a source with fewer connections than the others never loses one to them.
+If new connections were rejected at the limit instead, one peer could lock out all others by never finishing its
+handshakes.
+
+Invariant: at most `room` connections are held. A further one evicts the oldest connection of the source that has
+the most, counting the new one. A source therefore never loses a connection to a source that has more.
 """
 
 import contextlib
@@ -30,8 +31,8 @@ class Crowd:
         return len(self._sources)
 
     def enter(self, source: str, give_way: Callable[[], object]) -> int:
-        """Add a connection and return its ticket. `give_way` is called at once when this connection is evicted; its
-        ticket has left by then.
+        """Add a connection and return its ticket. If the connection is evicted later, its ticket is removed and
+        `give_way` is called.
         """
         while len(self._sources) >= self._room:
             self.push_out(source)
@@ -50,7 +51,7 @@ class Crowd:
                 del self._by_source[source]
 
     def push_out(self, source: str) -> bool:
-        """Evict the connection that has to go for one more of this source; False where there is none."""
+        """Evict one connection to make room for a new one from `source`. Return False if there is none to evict."""
         if not self._sources:
             return False
         most = max(self._by_source.values(), key=len)
@@ -73,7 +74,9 @@ def hang_up(connected: socket.socket) -> None:
 
 
 def of_one(address: str) -> str:
-    """The source of an address: the address itself for IPv4 (also when mapped into IPv6), the /64 network for IPv6."""
+    """Return the source that an address counts as: the address itself for IPv4 (also if IPv6-mapped), or its /64
+    network for IPv6.
+    """
     try:
         parsed = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:

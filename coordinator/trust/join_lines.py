@@ -1,8 +1,11 @@
-"""Join lines, `tc1.<CA pin>.<id>.<secret>`, and proofs made with their secret, which is never sent. Pure.
+"""Parses join tokens (`tc1.<CA pin>.<id>.<secret>`) and builds proofs from their secret, which is never sent.
+This module does no I/O.
 
-The secret of a line is derived from the authority's own key and the line's id: every holder of the authority can
-verify it, and nothing of it is stored. Law: a proof covers cluster, line, public key and purpose, each preceded by
-its length, so that it is valid for that purpose alone; proofs are compared in constant time.
+A token's secret is derived from the CA's private key and the token's id. Every coordinator can therefore verify
+it, and it is not stored anywhere.
+
+Invariants: a proof covers the cluster, token, public key and purpose, each prefixed with its length, so it is
+valid only for that purpose. Proofs are compared in constant time.
 """
 
 import hashlib
@@ -26,7 +29,7 @@ _FORM = re.compile(rf"tc1\.([0-9a-f]{{64}})\.([0-9a-f]{{{2 * ID_BYTES}}})\.([0-9
 
 
 class Line(msgspec.Struct, frozen=True):
-    """A join line, which an administrator hands to the owner of a new machine."""
+    """A join token, which an administrator gives to the owner of a new machine."""
 
     pin: str
     """sha256 of the CA certificate, hexadecimal."""
@@ -42,18 +45,19 @@ class Line(msgspec.Struct, frozen=True):
 
 
 def parse(text: str) -> Line:
-    """Parse a join line. Raises `UsageError`, which never repeats the text."""
+    """Parse a join token. Raises `UsageError`, whose message never includes the text."""
     match = _FORM.fullmatch(text.strip())
     if match is None:
         raise errors.UsageError(
-            f"this is no join line (got {len(text.strip())} characters)",
-            hint="copy the whole of it, tc1.<CA pin>.<id>.<secret>, from `tiercast token create`",
+            f"this is not a valid join token ({len(text.strip())} characters)",
+            hint="copy the whole token, tc1.<CA pin>.<id>.<secret>, from the output of `tiercast token "
+            "create`",
         )
     return Line(match[1], match[2], match[3])
 
 
 def pin(ca_pem: bytes) -> str:
-    """The fingerprint of a CA certificate (PEM). Raises `IdentityError` where it is none."""
+    """Return the fingerprint of a CA certificate (PEM). Raises `IdentityError` if the data is not a certificate."""
     try:
         return x509.load_pem_x509_certificate(ca_pem).fingerprint(hashes.SHA256()).hex()
     except ValueError as wrong:
@@ -61,26 +65,29 @@ def pin(ca_pem: bytes) -> str:
 
 
 def vouched(wanted: str, roots: tuple[bytes, ...], der: bytes) -> tuple[names.ClusterId, bytes]:
-    """Cluster and CA (PEM) of the peer with this certificate; `wanted` is the pin, `roots` are the CAs that the peer
-    names.
+    """Verify a peer's certificate against the pinned CA, and return the cluster id and that CA (PEM).
 
-    Raises `IdentityError` on another cluster (with both fingerprints) or a certificate that the pinned CA did not
-    issue.
+    `wanted` is the pin, and `roots` are the CAs that the peer presented. Raises `IdentityError` if none of them
+    matches the pin, or if the pinned CA did not issue the certificate.
     """
     pinned = next((root for root in roots if pin(root) == wanted), None)
     if pinned is None:
         got = pin(roots[0]) if roots else "none"
-        raise errors.IdentityError(f"it is another cluster (got CA {got}, have {wanted})")
+        raise errors.IdentityError(
+            f"the server belongs to another cluster: its CA is {got}, but the join token expects {wanted}"
+        )
     try:
         certificate = x509.load_der_x509_certificate(der)
         certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(pinned))
     except (exceptions.InvalidSignature, ValueError, TypeError) as wrong:
-        raise errors.IdentityError("its certificate is not of the CA that the line pins") from wrong
+        raise errors.IdentityError(
+            "the server's certificate was not issued by the CA that the join token pins"
+        ) from wrong
     return certificates.named(certificate)[0], pinned
 
 
 def secret(ca_key_pem: bytes, cluster: names.ClusterId, line_id: str) -> str:
-    """The secret of the line with this id; needs the authority's private key."""
+    """Derive the secret of the join token with this id from the CA's private key."""
     key = serialization.load_pem_private_key(ca_key_pem, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     number = key.private_numbers().private_value.to_bytes((key.key_size + 7) // 8, "big")
@@ -89,12 +96,16 @@ def secret(ca_key_pem: bytes, cluster: names.ClusterId, line_id: str) -> str:
 
 
 def request_proof(line: Line, cluster: names.ClusterId, public: bytes, wall_s: float) -> bytes:
-    """Proof with which a machine requests a certificate for its public key (DER); `wall_s` is the time of its clock."""
+    """Return the proof with which a machine requests a certificate for its public key (DER). `wall_s` is its
+    current time.
+    """
     return _proof(line.secret, _JOIN, cluster, line.id, public, repr(wall_s).encode())
 
 
 def grant_proof(line: Line, cluster: names.ClusterId, public: bytes, grant: bytes) -> bytes:
-    """Proof with which MIC authenticates its answer to the machine, through any relay."""
+    """Return the proof with which the coordinator authenticates its response to the machine, whichever relay
+    forwards it.
+    """
     return _proof(line.secret, _GRANT, cluster, line.id, public, grant)
 
 
@@ -104,14 +115,14 @@ def same(data: bytes, other: bytes) -> bool:
 
 
 def signed_leave(key_pem: bytes, cluster: names.ClusterId, server_id: names.ServerId) -> tuple[bytes, bytes]:
-    """A server's public key (DER) and its signed statement that it leaves for good."""
+    """Return a server's public key (DER) and its signature on the statement that it is leaving permanently."""
     key = serialization.load_pem_private_key(key_pem, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     return public_der(key.public_key()), key.sign(_leaving(cluster, server_id), ec.ECDSA(hashes.SHA256()))
 
 
 def says_leave(public: bytes, signature: bytes, cluster: names.ClusterId, server_id: names.ServerId) -> bool:
-    """Whether the holder of this public key (DER) signed that this server leaves."""
+    """Return whether the holder of this public key (DER) signed the statement that this server is leaving."""
     try:
         key = serialization.load_der_public_key(public)
         if not isinstance(key, ec.EllipticCurvePublicKey):
@@ -123,12 +134,12 @@ def says_leave(public: bytes, signature: bytes, cluster: names.ClusterId, server
 
 
 def key_digest(public: bytes) -> str:
-    """The digest by which an admission names a public key (DER)."""
+    """Return the digest that identifies a public key (DER) in a membership record."""
     return hashlib.sha256(public).hexdigest()
 
 
 def public_der(key: ec.EllipticCurvePublicKey) -> bytes:
-    """The DER form of the public key, which proofs contain and admissions hash."""
+    """Return the public key in DER form, which proofs contain and membership records hash."""
     form = serialization.PublicFormat.SubjectPublicKeyInfo
     return key.public_bytes(serialization.Encoding.DER, form)
 

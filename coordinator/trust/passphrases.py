@@ -1,8 +1,7 @@
-"""Encryption of bytes with a passphrase: scrypt, then AES-256-GCM over the whole. Pure but for the salt and the
-nonce.
+"""Encrypts data with a passphrase, using scrypt and AES-256-GCM. This module does no I/O.
 
-Law: `unsealed(sealed(data, p), p) == data`; a change of any byte, header included, is refused like a wrong
-passphrase.
+Invariants: `unsealed(sealed(data, p), p) == data`. Changing any byte, including in the header, makes decryption
+fail as a wrong passphrase does.
 """
 
 import os
@@ -38,24 +37,24 @@ class _File(msgspec.Struct, frozen=True, array_like=True):
 
 
 def check(passphrase: str) -> None:
-    """Raises `UsageError` where it is too short."""
+    """Raise `UsageError` if the passphrase is too short."""
     if len(passphrase) < CHARACTERS_MIN:
         raise errors.UsageError(
-            f"the passphrase is too short (got {len(passphrase)} characters, have need of {CHARACTERS_MIN})",
-            hint="four or five random words are good",
+            f"the passphrase is too short: {len(passphrase)} characters (minimum {CHARACTERS_MIN})",
+            hint="use four or five random words",
         )
 
 
 def former(passphrase: str) -> tuple[str, ...]:
-    """The passphrases that version 0.1.0 used where this one was in a file with a byte-order mark: in UTF-8, or in
-    UTF-16.
+    """Return the passphrases that version 0.1.0 would have read from a UTF-8 or UTF-16 file that has a byte-order
+    mark.
     """
     wide = b"\xff\xfe" + passphrase.encode("utf-16-le", "surrogatepass")
     return "\ufeff" + passphrase, wide.decode(errors="surrogateescape")
 
 
 def sealed(data: bytes, passphrase: str) -> bytes:
-    """Raises `UsageError` on a passphrase that is too short."""
+    """Encrypt `data` with the passphrase. Raises `UsageError` if the passphrase is too short."""
     check(passphrase)
     header = _Header(COST, BLOCK, LANES, os.urandom(SALT_BYTES), os.urandom(NONCE_BYTES))
     encoded = msgspec.msgpack.encode(header)
@@ -64,25 +63,27 @@ def sealed(data: bytes, passphrase: str) -> bytes:
 
 
 def unsealed(file: bytes, passphrase: str) -> bytes:
-    """Raises `DamagedError` where the file has another format, `NotAllowedError` where the passphrase is wrong or the
-    file was altered.
+    """Decrypt a file. Raises `DamagedError` if it has another format, or `NotAllowedError` if the passphrase is
+    wrong or the file was altered.
     """
     mark = _MARK.match(file)
-    format_number.check("the file of sealed keys", format_number.FIRST if mark is None else int(mark[1]))
+    format_number.check("the encrypted key backup", format_number.FIRST if mark is None else int(mark[1]))
     if not file.startswith(MAGIC):
-        raise errors.DamagedError("this is no file of sealed keys")
+        raise errors.DamagedError("this file is not an encrypted key backup")
     try:
         parts = msgspec.msgpack.decode(file[len(MAGIC) :], type=_File)
         header = msgspec.msgpack.decode(parts.header, type=_Header)
         if not (1 < header.cost <= COST_MAX and header.block == BLOCK and header.lanes == LANES):
-            raise errors.DamagedError(f"sealed at an unknown cost (got {header.cost})")
+            raise errors.DamagedError(
+                f"the key backup uses unsupported encryption parameters (scrypt cost {header.cost})"
+            )
         key = _key(header, passphrase)
         return aead.AESGCM(key).decrypt(header.nonce, parts.body, MAGIC + parts.header)
     except exceptions.InvalidTag as wrong:
         raise errors.NotAllowedError("the passphrase is wrong, or the file was altered") from wrong
     except (msgspec.DecodeError, UnicodeDecodeError, ValueError) as wrong:
         raise errors.DamagedError(
-            f"the file of sealed keys cannot be read: {redaction.reason(wrong)}"
+            f"the encrypted key backup cannot be read: {redaction.reason(wrong)}"
         ) from wrong
 
 

@@ -1,8 +1,10 @@
-"""Password hashing with argon2id, stored as PHC strings.
+"""Hashes passwords with argon2id, in the PHC string format.
 
-Blocks for its whole cost (266 ms at 64 MiB) without holding the interpreter lock: call it in a worker thread, few at
-once. Law: a stored hash that asks for more than this program would spend is not computed, wherever it came from;
-checking an unknown name takes as long as checking a wrong password.
+Hashing blocks (266 ms at 64 MiB) but releases the interpreter lock, so call it in a worker thread and limit the
+number of concurrent calls.
+
+Invariants: a stored hash whose parameters exceed our own cost is never computed, wherever it came from. Checking
+an unknown user takes as long as checking a wrong password.
 """
 
 import re
@@ -31,19 +33,24 @@ class Cost(msgspec.Struct, frozen=True):
 
 
 def checked(password: str, name: str) -> bytes:
-    """The normalised bytes that are hashed. Raises `UsageError` on a password that is too short, too long or equal to
-    the name.
+    """Validate a new password and return the normalised bytes to hash. Raises `UsageError` if it is too short,
+    too long or too easy to guess.
     """
     plain = unicodedata.normalize("NFKC", password)
     if not limits.PASSWORD_CHARACTERS_MIN <= len(plain) <= limits.PASSWORD_CHARACTERS:
         raise errors.UsageError(
-            f"a password has {limits.PASSWORD_CHARACTERS_MIN} to {limits.PASSWORD_CHARACTERS} characters",
+            f"a password must have {limits.PASSWORD_CHARACTERS_MIN} to {limits.PASSWORD_CHARACTERS} "
+            "characters",
             hint="a few words are easy to remember and hard to guess",
         )
     if any(unicodedata.category(item) in {"Cc", "Cs"} for item in plain):
-        raise errors.UsageError("a password is one line of text", hint="without control characters")
+        raise errors.UsageError("a password must be one line of text", hint="remove the control characters")
     if plain.casefold().strip() == name.casefold() or len(set(plain)) < 4:
-        raise errors.UsageError("this password is guessed at once", hint="a few words do better")
+        raise errors.UsageError(
+            "this password is too easy to guess",
+            hint="use a few words; a password must differ from the user name and have at least 4 "
+            "different characters",
+        )
     return _bytes(plain)
 
 

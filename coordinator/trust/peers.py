@@ -1,4 +1,6 @@
-"""The authenticated peer of a hop or of etcd's API, as a value. Light to import, because every worker node does."""
+"""Values that describe an authenticated TLS peer. The module must stay cheap to import, because every worker
+imports it.
+"""
 
 import msgspec
 
@@ -6,25 +8,25 @@ from coordinator import names
 
 
 class PeerIdentity(msgspec.Struct, frozen=True):
-    """The server that a hop's certificate names; the chain has been verified."""
+    """The server that a verified certificate identifies."""
 
     server_id: names.ServerId
     cluster: names.ClusterId
     expired: bool
     """The certificate has expired: the peer may only receive signed objects, ack and renew."""
     key: str = ""
-    """sha256 of its public key, hexadecimal, as its admission names it."""
+    """The hexadecimal sha256 of the peer's public key, as used in its membership record."""
     issuer: str = ""
-    """The CA of its certificate, as `certificates.authority_id` names it."""
+    """The `certificates.authority_id` of the CA that issued the peer's certificate."""
 
 
 class ProgramIdentity(msgspec.Struct, frozen=True):
-    """A certificate that stands for a token, and for no server."""
+    """The identity in a client certificate that represents a token instead of a server."""
 
     token: str
-    """Its public id."""
+    """The token's public id."""
     cluster: names.ClusterId
     issuer: str = ""
-    """As `PeerIdentity.issuer`."""
+    """The `certificates.authority_id` of the CA that issued the certificate."""
     mark: str = ""
-    """Proves to MIC that it issued a certificate for this token, also after a rotation of the CA."""
+    """Proves to the coordinator that it issued a certificate for this token, even after a CA rotation."""

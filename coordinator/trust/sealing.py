@@ -1,9 +1,10 @@
-"""Encryption to one server: only the holder of its private key can decrypt. Pure but for the randomness of the
-cipher.
+"""Encrypts data to one server, so that only the holder of that server's private key can decrypt it.
 
-ECDH over P-256 with an ephemeral key, HKDF-SHA256, AES-256-GCM; it uses the servers' own keys, so no other keys are
-stored. Law: `opened(key, sealed(public(key), data, to), to) == data`; with another key or addressee, or an altered
-byte, decryption fails.
+It uses ECDH over P-256 with an ephemeral key, HKDF-SHA256 and AES-256-GCM. The servers' existing keys are used,
+so no further keys are stored.
+
+Invariants: `opened(key, sealed(public(key), data, to), to) == data`. Decryption fails with another key, another
+recipient or any altered byte.
 """
 
 import os
@@ -31,7 +32,9 @@ class _Box(msgspec.Struct, frozen=True, array_like=True):
 
 
 def sealed(public_pem: bytes, data: bytes, to: str) -> bytes:
-    """`to` names the addressee; it is bound to the box. Raises `IdentityError` on a key that is not P-256."""
+    """Encrypt `data` to a public key and bind it to the recipient id `to`. Raises `IdentityError` if the key is
+    not P-256.
+    """
     once = ec.generate_private_key(ec.SECP256R1())
     form = serialization.PublicFormat.UncompressedPoint
     point = once.public_key().public_bytes(serialization.Encoding.X962, form)
@@ -42,7 +45,7 @@ def sealed(public_pem: bytes, data: bytes, to: str) -> bytes:
 
 
 def opened(key_pem: bytes, box: bytes, to: str) -> bytes:
-    """Raises `DamagedError` where the box is for another key or addressee, or was altered."""
+    """Decrypt a box. Raises `DamagedError` if it is for another key or recipient, or was altered."""
     try:
         result = msgspec.msgpack.decode(box, type=_Box)
         once = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), result.public)
@@ -51,7 +54,7 @@ def opened(key_pem: bytes, box: bytes, to: str) -> bytes:
             result.nonce, result.data, to.encode()
         )
     except (msgspec.DecodeError, ValueError, UnicodeDecodeError, exceptions.InvalidTag) as wrong:
-        raise errors.DamagedError("what is sealed here is not for this server, or was altered") from wrong
+        raise errors.DamagedError("the encrypted data was altered or is not meant for this server") from wrong
 
 
 def _derived(shared: bytes, point: bytes, to: str) -> bytes:

@@ -1,7 +1,8 @@
-"""TLS contexts of the hops and of HTTPS, and the identity of the peer.
+"""Builds the TLS contexts for connections between servers and for HTTPS, and identifies the peer of a connection.
 
-Law: on a hop both ends show a certificate of the cluster's own root. An expired certificate is reported and accepted:
-revocation ends an identity, time does not. The caller checks `trust` for revocation.
+Invariants: between servers, both ends present a certificate from the cluster's own CA. An expired certificate is
+accepted and reported, because only revocation ends an identity. The caller checks the trust bundle for
+revocations.
 """
 
 import os
@@ -19,21 +20,23 @@ NO_CHECK_TIME = ssl.VerifyFlags(0x200000)  # X509_V_FLAG_NO_CHECK_TIME; Python h
 
 
 def server_context(identity: authority.Identity, roots: Iterable[bytes] = ()) -> ssl.SSLContext:
-    """For the parent of a hop; `roots` are those of `trust`, by default the identity's own root."""
+    """Return the TLS context for a parent. `roots` are the trusted CAs; the default is the identity's own CA."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.num_tickets = 0  # a resumed session would show the certificate of an earlier connection
     return _hop_context(context, identity, roots)
 
 
 def client_context(identity: authority.Identity, roots: Iterable[bytes] = ()) -> ssl.SSLContext:
-    """For the child of a hop. No host name is checked: the certificate names a server id, see `peer_identity`."""
+    """Return the TLS context for a child. Host names are not checked, because certificates identify servers by id
+    (see `peer_identity`).
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     return _hop_context(context, identity, roots)
 
 
 def door_context(identity: authority.Identity) -> ssl.SSLContext:
-    """For the listener that new machines join at: this server shows its certificate and requests none."""
+    """Return the TLS context for the join endpoint, which presents this server's certificate and requests none."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.num_tickets = 0
@@ -42,8 +45,9 @@ def door_context(identity: authority.Identity) -> ssl.SSLContext:
 
 
 def stranger_context() -> ssl.SSLContext:
-    """For a joining machine, which knows a root only by its fingerprint: it must verify the certificate itself before
-    it sends anything.
+    """Return a non-verifying TLS context for a joining machine, which knows the CA only by its fingerprint.
+
+    The caller must verify the server's certificate itself before it sends anything.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -53,7 +57,7 @@ def stranger_context() -> ssl.SSLContext:
 
 
 def https_context(cert_pem: bytes, key_pem: bytes) -> ssl.SSLContext:
-    """For HTTPS: clients authenticate by token, not by certificate."""
+    """Return the TLS context for HTTPS, where clients authenticate with a token instead of a certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     renew_https(context, cert_pem, key_pem)
@@ -66,7 +70,7 @@ def renew_https(context: ssl.SSLContext, cert_pem: bytes, key_pem: bytes) -> Non
 
 
 def pinned_client_context(ca_pem: bytes) -> ssl.SSLContext:
-    """For the command line: trusts this one root alone, checks host name or address, TLS 1.3."""
+    """Return the CLI's TLS 1.3 context, which trusts only this CA and checks the host name or address."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.load_verify_locations(cadata=ca_pem.decode("ascii"))
@@ -79,11 +83,11 @@ def peer_identity(peer: ssl.SSLObject, cluster: names.ClusterId, wall_s: float) 
 
 
 def identified(der: bytes | None, cluster: names.ClusterId, wall_s: float) -> peers.PeerIdentity:
-    """The server that a verified certificate names; `wall_s` only decides whether it is reported as expired. Raises
-    `IdentityError`.
+    """Return the server that a verified certificate identifies. `wall_s` only determines the `expired` flag.
+    Raises `IdentityError`.
     """
     if der is None:
-        raise errors.IdentityError("the peer shows no certificate")
+        raise errors.IdentityError("the peer did not present a certificate")
     try:
         certificate = x509.load_der_x509_certificate(der)
         found_cluster, server_id = certificates.named(certificate)
@@ -92,7 +96,9 @@ def identified(der: bytes | None, cluster: names.ClusterId, wall_s: float) -> pe
     except certificates.UNREADABLE as wrong:
         raise errors.IdentityError("the peer's certificate cannot be read") from wrong
     if found_cluster != cluster:
-        raise errors.IdentityError(f"the peer is of another cluster (got {found_cluster}, have {cluster})")
+        raise errors.IdentityError(
+            f"the peer belongs to another cluster: {found_cluster} (expected {cluster})"
+        )
     expired = certificate.not_valid_after_utc.timestamp() < wall_s
     return peers.PeerIdentity(server_id, found_cluster, expired, key, issuer)
 
@@ -102,7 +108,7 @@ def identified_pem(pem: bytes, cluster: names.ClusterId, wall_s: float) -> peers
     try:
         der = x509.load_pem_x509_certificate(pem).public_bytes(serialization.Encoding.DER)
     except certificates.UNREADABLE as wrong:
-        raise errors.IdentityError("the peer shows no certificate that can be read") from wrong
+        raise errors.IdentityError("the peer did not present a readable certificate") from wrong
     return identified(der, cluster, wall_s)
 
 
@@ -119,7 +125,10 @@ def _hop_context(
 
 
 def use_certificate(context: ssl.SSLContext, cert_pem: bytes, key_pem: bytes) -> None:
-    """Show it to the other end. `load_cert_chain` takes paths only: an anonymous file in memory keeps the key off the disk."""
+    """Load a certificate and its key into the context.
+
+    `load_cert_chain` accepts only paths, so an anonymous in-memory file is used to keep the key off the disk.
+    """
     descriptor = syscalls.memfd_create("tiercast-identity")
     try:
         os.write(descriptor, cert_pem + b"\n" + key_pem)

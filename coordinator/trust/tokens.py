@@ -1,7 +1,10 @@
-"""Administrators' tokens: `tca_<id>_<secret>`, shown once, stored as a hash.
+"""Creates and checks API tokens of the form `tca_<id>_<secret>`. A token is displayed once and stored only as a
+hash.
 
-Pure. A plain sha256 is enough, unlike for a password: the secret has 256 random bits and cannot be guessed, and a
-slow hash would slow every request. Law: a token is compared in constant time.
+A plain sha256 is enough, unlike for a password, because the secret has 256 random bits and cannot be guessed. A
+slow hash would slow down every request.
+
+Invariant: tokens are compared in constant time.
 """
 
 import hashlib
@@ -33,7 +36,7 @@ def new_token(random: effects.Random) -> Token:
 
 
 def identifier(text: str) -> str | None:
-    """The public id within a token, or None where the text is no token."""
+    """Return the public id within a token, or None if the text is not a token."""
     match = _FORM.fullmatch(text)
     return None if match is None else match[1]
 

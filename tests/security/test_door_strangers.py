@@ -330,10 +330,10 @@ def test_a_root_that_is_merely_shown_vouches_for_nobody() -> None:
     honest, liar = (authority.create_authority(CLUSTER, WALL) for _ in range(2))
     forged = authority.enrolled(liar, names.ServerId("id-c1"), WALL)
     der = ssl.PEM_cert_to_DER_cert(forged.cert_pem.decode())
-    with pytest.raises(errors.IdentityError, match="not of the CA"):
+    with pytest.raises(errors.IdentityError, match="not issued by the CA"):
         join_lines.vouched(join_lines.pin(honest.ca_pem), (liar.ca_pem, honest.ca_pem), der)
     itself = ssl.PEM_cert_to_DER_cert(honest.ca_pem.decode())
-    with pytest.raises(errors.IdentityError, match="names no server"):
+    with pytest.raises(errors.IdentityError, match="does not identify a server"):
         join_lines.vouched(join_lines.pin(honest.ca_pem), (honest.ca_pem,), itself)
 
 
@@ -395,7 +395,7 @@ def test_files_of_sealed_keys_are_read_or_refused_and_cost_no_more_than_they_may
         good = passphrases.sealed(b"secret" * 10, "long enough for this")
     greedy = passphrases._Header(2**30, passphrases.BLOCK, passphrases.LANES, b"s" * 16, b"n" * 12)
     asks = passphrases._File(msgspec.msgpack.encode(greedy), b"x" * 40)
-    with pytest.raises(errors.DamagedError, match="at an unknown cost"):
+    with pytest.raises(errors.DamagedError, match="unsupported encryption parameters"):
         passphrases.unsealed(passphrases.MAGIC + msgspec.msgpack.encode(asks), "long enough for this")
     rng = random.Random("sealed")
     for _ in range(200):

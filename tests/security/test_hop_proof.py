@@ -265,7 +265,7 @@ def test_what_does_not_verify_is_told_once_and_shown_as_long_as_its_link_stands(
         each for each in notes if isinstance(each, events.Note) and each.phrase == "rejected an object"
     ]
     assert len(refused) == 1
-    assert "does not hold" in one.intake.distrust
+    assert "object is invalid" in one.intake.distrust
     one.handle(events.Gone(link, "closed"), 3.0)
     assert one.intake.distrust == ""
 

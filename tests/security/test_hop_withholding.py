@@ -108,7 +108,7 @@ def test_what_mic_has_prepared_becomes_active_by_mics_own_word_alone(
     outputs = cluster.hear(one, link, messages.Offer((made.content.record.raw, forged), None))
     assert not [each for each in outputs if isinstance(each, events.Store | events.Accepted | intake.Changed)]
     assert one.content.target is before
-    assert "does not hold" in one.intake.distrust
+    assert "object is invalid" in one.intake.distrust
 
 
 def test_trust_of_last_month_does_not_bring_a_revoked_server_back(made: cluster.Cluster) -> None:
@@ -119,7 +119,7 @@ def test_trust_of_last_month_does_not_bring_a_revoked_server_back(made: cluster.
     raw = made.sign(objects.Kind.TRUST, older)
     cluster.hear(shell, link, messages.Offer((raw,), None))
     assert shell.intake.keyring.revoked == {cluster.sid("r1")}
-    assert "older than ours" in shell.intake.distrust
+    assert "older than the current one" in shell.intake.distrust
 
 
 @pytest.mark.anyio

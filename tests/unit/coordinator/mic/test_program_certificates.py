@@ -46,7 +46,7 @@ async def test_a_certificate_names_its_token_and_ends_with_it() -> None:
     assert abs(certificate.not_valid_after_utc.timestamp() - answer["expires"]) < 2
     assert certificates.is_of(answer["certificate_pem"].encode(), answer["ca_pem"].encode())
     assert certificate.public_key() == certificates.private_key(KEY).public_key()
-    with pytest.raises(errors.IdentityError, match="names no server"):
+    with pytest.raises(errors.IdentityError, match="does not identify a server"):
         tls.identified_pem(answer["certificate_pem"].encode(), world.means.cluster, world.clock.wall())
 
 

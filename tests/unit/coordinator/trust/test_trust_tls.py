@@ -92,7 +92,7 @@ def test_a_web_certificate_opens_no_hop(ours: authority.Authority) -> None:
     with pytest.raises(ssl.SSLError):  # it has no client purpose
         shake(tls.server_context(known), tls.client_context(web))
     client, _server = shake(tls.server_context(web), tls.client_context(known))
-    with pytest.raises(errors.IdentityError, match="names no server"):
+    with pytest.raises(errors.IdentityError, match="does not identify a server"):
         tls.peer_identity(client, CLUSTER, NOW)
 
 
