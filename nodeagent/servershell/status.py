@@ -90,6 +90,8 @@ def of_node(item: node.Node) -> NodeStatus:
         health = _HEALTH.get(item.process.state, "progressing")
         if ack is not None and item.process.state is machine.State.RUNNING:
             health = role_states.of(ack).health.value
+        elif item.silent or item.given_up or item.trouble:  # as the server's acknowledgement reports it
+            health = role_states.State.FAILED.value
         level = "none" if ack is None else ack.level.word
         code, detail = ("", item.trouble) if ack is None else (ack.code, ack.detail)
         roles.append(RoleStatus(known.name, known.type, health, level, revision, code, detail))
