@@ -1,4 +1,4 @@
-"""The role types of docs/reference/roles.md, installed into an environment of their own as the page says, on a server that runs them."""
+"""The role types of docs/how-to/role-type.md, installed into an environment of their own as the page says, on a server that runs them."""
 
 import pathlib
 import re
@@ -16,7 +16,7 @@ from tests.support import loaded_commands
 pytestmark = pytest.mark.integration
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs" / "reference" / "roles.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "how-to" / "role-type.md").read_text(encoding="utf-8")
 FILE = re.compile(r"^`(ticker/[\w./]+)`.*?^```\w+\n(.*?)^```", re.MULTILINE | re.DOTALL)
 PYTHON = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 ROLE = re.compile(r"^roles:\n  (ticker1: .*)$", re.MULTILINE)
