@@ -171,6 +171,9 @@ class AnyOrder(RuleBasedStateMachine):
 
     @invariant()
     def ready_implies_a_live_process_that_was_observed_in_the_current_run(self):
+        for epoch, generation in self.probes[-4:]:
+            if generation != self.generation:  # an outdated success may arrive after any step
+                self.to_readiness(readiness.Probed(epoch, None))
         if self.ack is not None and self.ack.level is messages.Level.READY and not self.succeeded:
             assert self.alive is not None
             assert self.observed
