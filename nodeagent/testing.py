@@ -1,11 +1,11 @@
-"""A test kit for authors of role types: a worker node that runs one role without a system. docs/reference/roles.md explains it.
+"""A test kit for authors of role types: runs one role without a Tiercast system. See docs/how-to/role-type.md.
 
     with testing.Node(TYPE, tmp_path) as node:
         node.start({"port": 9000})
         assert node.change({"port": 9001}) == "restart"
 
-Law: the role runs in the same host as on a server, with the same results. If the role contradicts what its type declares
-(`hot`, `ports`), an `AssertionError` names the difference.
+The role runs in the same role host as on a server, with the same results. If the role contradicts what its type
+declares in `hot` or `ports`, an `AssertionError` describes the difference.
 """
 
 import contextlib
@@ -35,7 +35,7 @@ Changed = Literal["hot", "restart", "unchanged"]
 
 
 class FailedError(Exception):
-    """The role failed, or was not healthy in time; on a server its last good parameters would run again."""
+    """The role failed or did not become healthy in time. On a server, its last good parameters would run again."""
 
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(f"{code}: {detail}")
@@ -44,7 +44,7 @@ class FailedError(Exception):
 
 
 def document(kind: role.RoleType, params: Mapping[str, Any], *, address: str = ADDRESS) -> model.Document:
-    """The smallest document with a role `role1` of that type."""
+    """Return the smallest document that contains a role `role1` of this type."""
     basic = initial_document.basic_document(
         server=SERVER, address=address, site=SITE, master_domain="acme", fqdn="acme.example"
     )
@@ -54,10 +54,10 @@ def document(kind: role.RoleType, params: Mapping[str, Any], *, address: str = A
 
 
 def findings_of(kind: role.RoleType, params: Mapping[str, Any]) -> tuple[str, ...]:
-    """The messages of `tiercast validate` for these parameters: `params.port: ...`, errors and warnings; empty if
-    there are none.
+    """Return the errors and warnings that `tiercast validate` reports for these parameters, such as `params.port:
+    ...`.
 
-    Raises `AssertionError` if the type itself is invalid.
+    Raises `AssertionError` if the role type itself is invalid.
     """
     assert not role.fault(kind), role.fault(kind)
     found = validation.validate(document(kind, params), {**role_types.load(), kind.name: kind})
@@ -67,7 +67,7 @@ def findings_of(kind: role.RoleType, params: Mapping[str, Any]) -> tuple[str, ..
 
 
 class _Launcher(launcher.LinuxLauncher):
-    """Knows what it has started."""
+    """A launcher that remembers the processes that it has started."""
 
     def __init__(self) -> None:
         super().__init__(bound=True)
@@ -79,23 +79,23 @@ class _Launcher(launcher.LinuxLauncher):
         return process
 
     def end(self) -> int:
-        """Ends what still runs, and says how many that were."""
+        """Kill the processes that are still running, and return their number."""
         left = [process for process in self.started if self.alive(process)]
         process_tree.end_now(left, PORT_S)
         return len(left)
 
 
 class Node:
-    """Runs one role; everything of it has ended when the `with` block is left."""
+    """Runs one role. The role has stopped completely when the `with` block is left."""
 
     def __init__(self, kind: role.RoleType, directory: str | pathlib.Path, *, address: str = ADDRESS) -> None:
-        """`directory` must exist; the role's own is `state/role1` in it."""
+        """`directory` must exist. The role's state directory is `state/role1` inside it."""
         assert not role.fault(kind), role.fault(kind)
         self.kind = kind
         self.address = address
         self.layout = settings.Layout(directory)
         self.log = self.layout.logs / "role1.log"
-        """What programs print that the role starts by `context.launcher`."""
+        """The output of the programs that the role starts through `context.launcher`."""
         self._launcher = _Launcher()
         self._running: Mapping[str, Any] | None = None
         self._revision = 0
@@ -124,8 +124,10 @@ class Node:
     # --- what an author does ------------------------------------------------------------------------------------------
 
     def start(self, params: Mapping[str, Any]) -> role.Report:
-        """Returns once the role is healthy. Raises `role.RoleRefusedError`, `FailedError`; nothing of it runs then."""
-        assert self._running is None, "it runs already: call `change`, or `stop` first"
+        """Start the role, and return once it is healthy. Raises `role.RoleRefusedError` or `FailedError`, in
+        which case the role is not running.
+        """
+        assert self._running is None, "the role is already running; call `change`, or call `stop` first"
         self._host = self._portal.call(self._made)
         self._portal.start_task_soon(self._host.run)
         try:
@@ -138,8 +140,10 @@ class Node:
         return self.report()
 
     def change(self, params: Mapping[str, Any]) -> Changed:
-        """Give it other parameters, and say what that did. Raises as `start`; what ran before runs on then."""
-        assert self._running is not None, "it does not run: call `start`"
+        """Change the parameters, and return how the change was applied. Raises like `start`, in which case the
+        previous parameters keep running.
+        """
+        assert self._running is not None, "the role is not running; call `start` first"
         before, starts = self._running, self._starts
         try:
             self._configure(params)
@@ -154,35 +158,37 @@ class Node:
         found: Changed = "hot" if self._starts == starts else "restart"
         said = "hot" if self.kind.hot(old, new) else "restart"
         assert found == said, (
-            f"the plan says {said!r} of this, as `hot` of the type does, and it was {found!r}"
+            f"the type's `hot` function predicted {said!r} for this change, but the result was {found!r}"
         )
         return found
 
     def stop(self) -> None:
-        """Returns once nothing of it runs, and its ports are closed."""
-        assert self._running is not None, "it does not run"
+        """Stop the role, and check that its ports are closed."""
+        assert self._running is not None, "the role is not running"
         ports = self._ports()
         self._end()
         for port in ports:
             assert not _answers(self.address, port), f"port {port} is still open after `stop`"
 
     def report(self) -> role.Report:
-        """What it says of itself now."""
-        assert self._said is not None, "it does not run"
+        """Return the role's current health."""
+        assert self._said is not None, "the role is not running"
         health = role.Health(self._said.health or role.Health.PROGRESSING)
         return role.Report(health, self._said.code, self._said.detail)
 
     def wait_for(self, health: role.Health, within_s: float = limits.READY_TIMEOUT_S) -> role.Report:
-        """Return once it says so of itself, as after a fault that the test has made. Raises `TimeoutError`."""
+        """Wait until the role reports this health, for example after the test has caused a fault. Raises
+        `TimeoutError`.
+        """
         with self._news:
             if not self._news.wait_for(lambda: self.report().health is health, within_s):
-                raise TimeoutError(f"it still says {self.report()} after {within_s:g} s")
+                raise TimeoutError(f"the role still reports {self.report()} after {within_s:g} s")
         return self.report()
 
     # --- how ------------------------------------------------------------------------------------------------------------
 
     def _configure(self, params: Mapping[str, Any]) -> None:
-        """Raises as `start`."""
+        """Apply the parameters as a new revision. Raises like `start`."""
         assert self._host is not None
         self._revision += 1
         version = names.Version(1, self._revision)
@@ -199,7 +205,7 @@ class Node:
             raise FailedError(ack.code, ack.detail)
 
     def _verdict(self) -> messages.RoleAck:
-        """The host bounds how long that may take."""
+        """Wait until the role is ready or has failed. The host applies the timeout."""
         self._news.wait_for(lambda: self._said is not None and _decided(self._said))
         assert self._said is not None
         return self._said
@@ -209,7 +215,7 @@ class Node:
         self._host.take(view, [wanted])
 
     def _hear(self, ack: acks.NodeAck) -> None:
-        """In the thread of the role."""
+        """Receive an acknowledgement. This runs in the role's thread."""
         with self._news:
             if ack.roles and ack.version.revision == self._revision:
                 self._said = ack.roles[0]
@@ -254,7 +260,7 @@ class Node:
 
     def _check_ports(self) -> None:
         for port in self._ports():
-            said = f"`ports` of the type names {port}, and the healthy role does not answer at {self.address}:{port}"
+            said = f"the type's `ports` function lists {port}, but the healthy role does not accept connections on {self.address}:{port}"
             assert _answers(self.address, port), said
 
 

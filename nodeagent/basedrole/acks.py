@@ -1,6 +1,6 @@
-"""Aggregate the acks of a node's roles into the ack that the node sends to its ServerShell.
+"""Combines the acknowledgements of a worker process's roles into the one that it sends to the server agent.
 
-Pure. Law: the node's level is the lowest of its roles' levels, its outcome the worst of theirs.
+The combined level is the lowest level of any role, and the combined outcome is the worst outcome of any role.
 """
 
 from collections.abc import Iterable
@@ -15,7 +15,7 @@ OUTCOMES = (messages.Outcome.OK, messages.Outcome.REFUSED, messages.Outcome.FAIL
 
 
 class NodeAck(msgspec.Struct, frozen=True):
-    """The complete state of one node for one version; replaces every earlier ack."""
+    """The complete state of one worker process for one version. It replaces every earlier acknowledgement."""
 
     version: names.Version
     digest: names.Digest
@@ -28,7 +28,7 @@ class NodeAck(msgspec.Struct, frozen=True):
 
 
 def roll_up(version: names.Version, digest: names.Digest, roles: Iterable[messages.RoleAck]) -> NodeAck:
-    """A node without roles is ready."""
+    """Combine the acknowledgements of the roles. A worker process without roles is ready."""
     ordered = tuple(sorted(roles, key=lambda ack: ack.role))
     level = min((ack.level for ack in ordered), default=messages.Level.READY)
     worst = max(ordered, key=lambda ack: OUTCOMES.index(ack.outcome), default=None)

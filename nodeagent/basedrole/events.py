@@ -1,8 +1,8 @@
-"""Inputs and outputs of the state machine of one node's roles (`lifecycle`), as values.
+"""The inputs and outputs of `lifecycle`, the state machine for the roles of one worker process.
 
-Contract of the outputs: the host performs them in order, and the operations of one role one at a time; it answers
-each `Start`, `Apply` and `Stop` with exactly one input; after `RoleStarted` and `RoleAppliedHot` it sends a
-`Reported`.
+The host performs the outputs in order, and the operations of each role one at a time. It responds to each
+`Start`, `Apply` and `Stop` with exactly one input, and it sends a `Reported` after `RoleStarted` and
+`RoleAppliedHot`.
 """
 
 from collections.abc import Callable
@@ -27,7 +27,7 @@ class WantedRole(msgspec.Struct, frozen=True):
 
     @property
     def place(self) -> tuple[str, ...]:
-        """The part that cannot change while the role runs."""
+        """The attributes that cannot change while the role is running."""
         return (self.type, self.server, self.site, self.address)
 
     @property
@@ -37,14 +37,14 @@ class WantedRole(msgspec.Struct, frozen=True):
 
 
 class GivenUp(msgspec.Struct, frozen=True):
-    """The node crashed repeatedly under this configuration: start with the last good parameters."""
+    """The worker process crashed repeatedly under this configuration, so its roles use their last good parameters."""
 
     code: str
     detail: str
 
 
 class Configured(msgspec.Struct, frozen=True):
-    """The server has accepted a configuration; `roles` are all roles of this node in it."""
+    """The server has accepted a configuration. `roles` lists all roles of this worker process."""
 
     view: role.View
     roles: tuple[WantedRole, ...]
@@ -52,15 +52,15 @@ class Configured(msgspec.Struct, frozen=True):
 
 
 class Recalled(msgspec.Struct, frozen=True):
-    """Sent before the first configuration: the last good parameters, as an earlier process of the node stored them
-    with `Remember`.
+    """The last good parameters that an earlier worker process stored with `Remember`. This input precedes the
+    first configuration.
     """
 
     roles: tuple[WantedRole, ...]
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """A request to retry what was refused or failed."""
+    """A request to retry the parameters that were rejected or have failed."""
 
 
 class Restart(msgspec.Struct, frozen=True):
@@ -68,15 +68,15 @@ class Restart(msgspec.Struct, frozen=True):
 
     name: names.RoleName
     told: Callable[[], None] = lambda: None
-    """Called once the ack says so."""
+    """Called once the acknowledgement shows that the role is no longer ready."""
 
 
 class StopAll(msgspec.Struct, frozen=True):
-    """Stop all roles of the node; answered by `AllStopped`."""
+    """A request to stop all roles. The machine responds with `AllStopped`."""
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """Time has passed; needed from `deadline` on."""
+    """Time has passed. The host sends this once the machine's `deadline` is reached."""
 
 
 class RoleStarted(msgspec.Struct, frozen=True):
@@ -84,7 +84,7 @@ class RoleStarted(msgspec.Struct, frozen=True):
 
     name: names.RoleName
     patience_s: float = limits.READY_TIMEOUT_S
-    """The longest time from here until it must be healthy."""
+    """How long the role may now take to become healthy."""
 
 
 class RoleAppliedHot(msgspec.Struct, frozen=True):
@@ -107,7 +107,9 @@ class RoleRefused(msgspec.Struct, frozen=True):
     code: str
     detail: str
     passes: bool = False
-    """The cause is the machine, not the parameters: retry automatically."""
+    """Whether the machine, rather than the parameters, caused the rejection. If so, the operation is retried
+    automatically.
+    """
 
 
 class RoleFailed(msgspec.Struct, frozen=True):
@@ -158,7 +160,7 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class Apply(msgspec.Struct, frozen=True):
-    """Apply new parameters; nothing else differs."""
+    """Apply new parameters to a role whose type and place are unchanged."""
 
     name: names.RoleName
     old: WantedRole
@@ -180,27 +182,29 @@ class Cancel(msgspec.Struct, frozen=True):
 
 
 class Tell(msgspec.Struct, frozen=True):
-    """Call the role's `configured`; not answered."""
+    """Call the role's `configured` method. The host does not respond to this output."""
 
     name: names.RoleName
     view: role.View
 
 
 class Remember(msgspec.Struct, frozen=True):
-    """Store the last good parameters of a role for a restart of the node; not answered."""
+    """Store the role's last good parameters for the next worker process. The host does not respond to this
+    output.
+    """
 
     name: names.RoleName
     good: WantedRole
 
 
 class Acked(msgspec.Struct, frozen=True):
-    """The node's ack has changed."""
+    """The acknowledgement of the worker process has changed."""
 
     ack: acks.NodeAck
 
 
 class AllStopped(msgspec.Struct, frozen=True):
-    """No role of the node runs."""
+    """All roles of the worker process have stopped."""
 
 
 RoleOutput = Start | Apply | Stop | Cancel | Tell | Remember

@@ -1,7 +1,7 @@
-"""BasedRole's host: performs the outputs of the node's state machine on real role instances, in one event loop.
+"""The role host: performs the outputs of `lifecycle` on real role instances, in one event loop.
 
-It uses no sockets: the owner calls `take` with each configuration and receives acks through `on_ack`. All inputs go
-through one queue, so that the state machine is never entered concurrently.
+The host uses no sockets. Its owner calls `take` with each configuration and receives acknowledgements through
+`on_ack`. All inputs pass through one queue, so the state machine is never entered concurrently.
 """
 
 from collections import deque
@@ -21,7 +21,7 @@ NO_VIEW = role.View(names.NO_VERSION, names.Digest(""), b"")
 
 
 class Host:
-    """The roles of one worker node."""
+    """Hosts the roles of one worker process."""
 
     def __init__(
         self,
@@ -31,8 +31,8 @@ class Host:
         clock: effects.Clock,
         memory: effects.Disk | None = None,
     ) -> None:
-        """`contexts` creates a role's context from its place and our hooks; `memory` (the node's directory) stores
-        the last good parameters for a restart of the node.
+        """`contexts` creates the context of a role. `memory` is the directory in which the last good parameters
+        are stored for the next worker process.
         """
         self._catalogue = catalogue
         self._contexts = contexts
@@ -53,16 +53,18 @@ class Host:
         roles: Iterable[events.WantedRole],
         given_up: events.GivenUp | None = None,
     ) -> None:
-        """The server has accepted this configuration; `roles` are all roles of this node in it. Returns at once."""
+        """Queue a configuration that the server has accepted. `roles` lists all roles of this worker process."""
         self._view = view
         self._put(events.Configured(view, tuple(map(_plain, roles)), given_up))
 
     def retry(self) -> None:
-        """Retry what was refused or failed."""
+        """Retry the parameters that were rejected or have failed."""
         self._put(events.Retry())
 
     def restart(self, name: names.RoleName, told: Callable[[], None] = lambda: None) -> None:
-        """Restart this role, whatever its state; `told` is called after the ack that it has stopped."""
+        """Restart a role in any state. `told` is called once the acknowledgement shows that the role is no longer
+        ready.
+        """
         self._put(events.Restart(name, told))
 
     def dependents(self) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:
@@ -102,14 +104,16 @@ class Host:
                 self._take(self._inbox.popleft(), tasks)
 
     async def _look_at_health(self) -> None:
-        """A look that finds no change wakes nothing else: a hundred nodes of a server do this every second."""
+        """Poll the health of the roles. A poll that finds no change wakes no other task, which keeps a server
+        with a hundred worker processes idle.
+        """
         while True:
             await anyio.sleep(LOOK_EVERY_S)
             for lane in tuple(self._lanes.values()):
                 lane.look()
 
     async def _sleep(self) -> None:
-        """Until there is an input, or the state machine is due."""
+        """Sleep until an input arrives or the state machine's deadline is reached."""
         if self._stopped.is_set():
             return
         deadline = self._machine.deadline
@@ -165,12 +169,12 @@ class Host:
                 data = self._memory.read(name)
                 recalled += [msgspec.json.decode(data, type=events.WantedRole)] if data else []
             except (OSError, msgspec.DecodeError):
-                log.crashed("last good parameters not read", file=name)
+                log.crashed("cannot read the last good parameters", file=name)
         self._inbox.appendleft(events.Recalled(tuple(recalled)))
 
 
 def _plain(wanted: events.WantedRole) -> events.WantedRole:
-    """Convert to the form that is read back from memory, so that equal parameters compare equal, whatever their
+    """Return the role as it would be read back from disk, so that equal parameters compare equal whatever their
     source.
     """
     return msgspec.json.decode(msgspec.json.encode(wanted), type=events.WantedRole)

@@ -1,12 +1,10 @@
-"""The state machine of the roles of ONE worker node: their wanted and running parameters, and the node's ack.
+"""The pure state machine for the roles of one worker process. It tracks their wanted and running parameters and
+computes the acknowledgement. `events` defines its inputs and outputs, and `role_state` handles a single role.
 
-Pure: no I/O, no clock, no calls of roles; `events` defines the contract of inputs and outputs, `role_state` has the
-table for one role.
-
-Law: the ack says `applied r` only after every role runs r, and `ready` only while every role is healthy on r; a level
-is lowered in the step in which it becomes false, and reported before any operation starts. An unchanged role
-continues undisturbed, and its ack moves to the new version. If parameters are refused or fail, the last good ones
-keep running, and the ack names the problem.
+The acknowledgement is `applied` only after every role runs the revision, and `ready` only while every role is
+healthy on it. A level is lowered in the step in which it becomes false, before any operation starts. An unchanged
+role keeps running and is acknowledged for the new revision. If new parameters are rejected or fail, the last good
+parameters keep running and the acknowledgement reports the problem.
 """
 
 from collections.abc import Iterable
@@ -17,7 +15,7 @@ from nodeagent.supervision import stop_order
 
 
 class Machine:
-    """The roles of a node, by name."""
+    """The roles of one worker process, by name."""
 
     def __init__(self) -> None:
         self.slots: dict[names.RoleName, role_state.Slot] = {}

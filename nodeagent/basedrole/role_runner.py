@@ -1,7 +1,7 @@
-"""Run one role of a node: perform its operations one after the other on a role instance.
+"""Performs the operations of one role on its instance, one after the other.
 
-Law: errors of a role have no effect outside of this module: every operation has a timeout and ends in exactly one
-answer, and all background tasks of an instance end with it.
+A role's errors never escape this module. Every operation has a timeout and produces exactly one result, and the
+background tasks of an instance end with the instance.
 """
 
 from collections import deque
@@ -26,7 +26,7 @@ Queued = events.Start | events.Apply | events.Stop | events.Tell | events.Rememb
 
 
 class Hooks(msgspec.Struct, frozen=True):
-    """The part of a role's context that the node's host provides."""
+    """The part of a role's context that the host provides."""
 
     view: Callable[[], role.View]
     changed: Callable[[], None]
@@ -35,7 +35,7 @@ class Hooks(msgspec.Struct, frozen=True):
 
 
 class Surroundings(msgspec.Struct, frozen=True):
-    """Shared by all roles of a node."""
+    """What all roles of a worker process share."""
 
     catalogue: role.Catalogue
     contexts: Callable[[events.WantedRole, Hooks], role.Context]
@@ -59,7 +59,7 @@ class Life:
 
 
 class Lane:
-    """The operations of one role, in order."""
+    """The queue of operations of one role."""
 
     def __init__(self, name: names.RoleName, around: Surroundings) -> None:
         self.name = name
@@ -72,7 +72,9 @@ class Lane:
         self._last_report: role.Report | None = None
 
     def put(self, operation: events.RoleOutput) -> None:
-        """Queue an operation; of several consecutive views the role receives only the newest."""
+        """Queue an operation, or cancel the current one. Of several consecutive configurations, the role receives
+        only the newest.
+        """
         if isinstance(operation, events.Cancel):
             self._operation.cancel()
             return
@@ -125,11 +127,13 @@ class Lane:
             self.look()
 
     def _longest_s(self, wanted: events.WantedRole) -> float:
-        """The timeout of an operation."""
+        """Return the timeout of a start or a change."""
         return max(START_TIMEOUT_S, self._patience_s(wanted))
 
     def _patience_s(self, wanted: events.WantedRole) -> float:
-        """The longest time until the role must be healthy; invalid parameters are reported by the operation itself."""
+        """Return how long the role may take to become healthy. Invalid parameters are reported by the operation
+        itself.
+        """
         known = self._around.catalogue.get(wanted.type)
         if known is None:
             return limits.READY_TIMEOUT_S
@@ -152,14 +156,16 @@ class Lane:
             with anyio.fail_after(within_s):
                 return await operation
         except TimeoutError:
-            return events.RoleFailed(self.name, "timed_out", f"took longer than {within_s:g} s")
+            return events.RoleFailed(
+                self.name, "timed_out", f"the start or change timed out after {within_s:g} s"
+            )
         except role.RoleRefusedError as error:
             passes = error.code in machine_errors.TRIED_AGAIN
             return events.RoleRefused(self.name, error.code, error.detail, passes)
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
             if (refused := machine_errors.refusal(error)) is not None:
                 return events.RoleRefused(self.name, *refused, passes=True)
-            log.crashed("role raised", role=self.name)
+            log.crashed("a role raised an exception", role=self.name)
             return events.RoleFailed(self.name, "exception", _described(error))
 
     async def _start(self, wanted: events.WantedRole) -> events.RoleInput:
@@ -203,7 +209,7 @@ class Lane:
             with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S) as scope:
                 await self._end(life)
             if scope.cancelled_caught:
-                detail = f"took longer than {limits.NODE_STOP_TIMEOUT_S:g} s to stop"
+                detail = f"the role did not stop within {limits.NODE_STOP_TIMEOUT_S:g} s"
                 return events.RoleFailed(self.name, "stop_timeout", detail)
         return events.RoleStopped(self.name)
 
@@ -212,7 +218,7 @@ class Lane:
         try:
             await life.instance.stop()
         except Exception:  # noqa: BLE001 a role may raise anything; its neighbours live on
-            log.crashed("role raised while it stopped", role=self.name)
+            log.crashed("a role raised an exception while stopping", role=self.name)
         finally:
             for scope in tuple(life.scopes):
                 scope.cancel()
@@ -226,7 +232,7 @@ class Lane:
             with anyio.fail_after(START_TIMEOUT_S):
                 await self._life.instance.configured(view)
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
-            log.crashed("role raised at a new configuration", role=self.name)
+            log.crashed("a role raised an exception on a new configuration", role=self.name)
             self._around.answer(events.RoleFailed(self.name, "exception", _described(error)))
 
     async def _remember(self, good: events.WantedRole) -> None:
@@ -237,7 +243,7 @@ class Lane:
         try:
             await anyio.to_thread.run_sync(memory.write, name, data)
         except OSError:
-            log.crashed("last good parameters not kept", role=self.name)
+            log.crashed("cannot store the last good parameters", role=self.name)
 
     def _background(self, life: Life, function: Callable[[], Awaitable[None]]) -> None:
         scope = anyio.CancelScope()
@@ -251,7 +257,7 @@ class Lane:
             with scope:
                 await function()
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
-            log.crashed("role raised in the background", role=self.name)
+            log.crashed("a background task of a role raised an exception", role=self.name)
             if not life.over:
                 self._around.answer(events.RoleFailed(self.name, "exception", _described(error)))
         finally:
@@ -260,11 +266,13 @@ class Lane:
                 life.idle.set()
 
     def _params(self, wanted: events.WantedRole) -> role.Params:
-        """Raises RoleRefusedError for an unknown type or invalid parameters."""
+        """Return the parsed parameters. Raises `RoleRefusedError` if the type is unknown or the parameters are
+        invalid.
+        """
         known = self._around.catalogue.get(wanted.type)
         if known is None:
             raise role.RoleRefusedError(
-                "unknown_type", f"nothing here provides the role type {wanted.type!r}"
+                "unknown_type", f"the role type {wanted.type!r} is not installed on this server"
             )
         try:
             return known.read(wanted.params)

@@ -1,12 +1,12 @@
-"""The state machine of one role of a node: a table of phase x event, with separate wanted and running parameters.
-Pure; part of `lifecycle`.
+"""The pure state machine for one role, used by `lifecycle`. It keeps the wanted and the running parameters apart.
 
-Law: at most one operation of the role is in progress; when it ends, the newest wanted parameters are compared with
-the running ones, so that no change is lost and no outdated one is started. Rejected parameters (refused or failed)
-are retried only when they change, on `retry`, or, if the role does not run at all, after the retry time.
+At most one operation is in progress. If a newer revision makes that operation obsolete, the machine asks the host
+to cancel it. When the operation ends, the newest wanted parameters are compared with the running ones, so no
+change is lost and no outdated one is started. Parameters that were rejected or have failed are retried only when
+they change, on `retry`, or after a delay if the role is not running at all.
 
-*Good* parameters are those to fall back to: they were healthy when they were replaced, or healthy for the time in
-which crashes count against new ones.
+The *good* parameters are the ones to fall back to. They were healthy when they were replaced, or they stayed
+healthy for the whole crash window.
 """
 
 import enum
@@ -20,7 +20,7 @@ from coordinator.support import backoff
 from nodeagent.basedrole import events
 
 GOOD_AFTER_S = limits.CRASH_WINDOW_S
-STARTING = role.Report(role.Health.PROGRESSING, "starting", "has not said yet how it is")
+STARTING = role.Report(role.Health.PROGRESSING, "starting", "the role has not reported its health yet")
 GONE = role.Report(role.Health.STOPPED)
 
 
@@ -73,11 +73,13 @@ TABLE: Mapping[Phase, Mapping[type[events.RoleInput], Action]] = {
         events.RoleFailed: Action.GONE,
     },
 }
-"""A missing cell ignores its event: it answers no operation in progress."""
+"""The action for each phase and event. An event without an entry belongs to no operation in progress and is
+ignored.
+"""
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """Why the wanted parameters do not run."""
+    """The reason why the wanted parameters are not running."""
 
     outcome: messages.Outcome
     code: str
@@ -114,13 +116,13 @@ class Slot:
 
     @property
     def gone(self) -> bool:
-        """Neither wanted nor running."""
+        """Whether the role is neither wanted nor running."""
         return self.phase is Phase.DOWN and self.wanted is None
 
     def want(
         self, wanted: events.WantedRole | None, given_up: events.GivenUp | None, now: float
     ) -> tuple[events.RoleOutput, ...]:
-        """Set the wanted parameters; None: the role is to stop."""
+        """Set the wanted parameters. None means that the role must stop."""
         obsolete = self._trying is not None and wanted not in (self.wanted, self._trying)
         if wanted != self.wanted:
             self._rejected, self._verdict = (), None
@@ -161,7 +163,7 @@ class Slot:
         return ()
 
     def handle(self, event: events.RoleInput, now: float) -> tuple[events.RoleOutput, ...]:
-        """Handle an answer or a report."""
+        """Handle the result of an operation or a health report."""
         action = TABLE[self.phase].get(type(event), Action.IGNORE)
         match action:
             case Action.IGNORE:
@@ -187,7 +189,7 @@ class Slot:
         return self._steer(now)
 
     def ack(self) -> messages.RoleAck:
-        """The role's ack for the wanted parameters."""
+        """Return the role's acknowledgement for the wanted parameters."""
         if self._verdict is not None:
             verdict = self._verdict
             detail = f"{verdict.detail}; {self._remains()}"
@@ -218,11 +220,15 @@ class Slot:
 
     def _remains(self) -> str:
         if self.running is None:
-            return "nothing of it runs"
+            return "the role is not running"
         if self.running == self.wanted:
-            return "they are being stopped" if self.phase is Phase.STOPPING else "the wanted parameters run"
-        which = "last good" if self.running == self.good else "former"
-        return f"the {which} parameters {'are being stopped' if self.phase is Phase.STOPPING else 'run'}"
+            return (
+                "the role is being stopped"
+                if self.phase is Phase.STOPPING
+                else "the new parameters are running"
+            )
+        which = "last good" if self.running == self.good else "previous"
+        return f"the {which} parameters are {'being stopped' if self.phase is Phase.STOPPING else 'running'}"
 
     def _steer(self, now: float) -> tuple[events.RoleOutput, ...]:
         """If no operation is in progress, start the next one towards the wanted parameters."""
@@ -282,7 +288,7 @@ class Slot:
         return (events.Stop(self.name, why),)
 
     def _keep(self, event: events.RoleInput, now: float) -> None:
-        """The running parameters stay; if only the machine caused the problem, the new ones are retried."""
+        """Keep the running parameters. If the machine caused the rejection, schedule a retry of the new ones."""
         self._reject_trying(event)
         self.phase = Phase.UP
         if isinstance(event, events.RoleRefused) and event.passes:
@@ -335,7 +341,9 @@ class Slot:
         return (events.Remember(self.name, self.good),)
 
     def _set_timers(self, now: float) -> None:
-        """The timers for readiness and probation run only while the wanted parameters run without an operation."""
+        """Update the timers for readiness and for becoming the good parameters. They run only while the wanted
+        parameters are running and no operation is in progress.
+        """
         if self.phase is not Phase.UP or self.running != self.wanted:
             self._ready_by, self._good_at, self._overdue = None, None, False
         elif self._report.health is role.Health.HEALTHY:

@@ -1,6 +1,6 @@
-"""The role `greeter`: answers every TCP connection with `<greeting> from <role> revision <r>` and closes it.
+"""The role type `greeter`: responds to every TCP connection with `<greeting> from <role> revision <r>`.
 
-A new greeting is applied without a restart, a new port with one. The revision is the one that its server has
+A new greeting is applied in place, and a new port needs a restart. The revision is the one that the server has
 accepted.
 """
 
@@ -25,7 +25,7 @@ class GreeterRole:
         self._report = role.Report(role.Health.STOPPED)
 
     async def start(self, params: greeter_params.GreeterParams, context: role.Context) -> None:
-        """Raises RoleRefusedError: `port_taken`, `address_missing`, `cannot_listen`."""
+        """Start listening. Raises `RoleRefusedError`: `port_taken`, `address_missing`, `cannot_listen`."""
         self._params, self._context = params, context
         try:
             self._listener = await anyio.create_tcp_listener(
@@ -43,14 +43,14 @@ class GreeterRole:
     async def apply(
         self, old: greeter_params.GreeterParams, new: greeter_params.GreeterParams
     ) -> role.Applied:
-        """Apply a greeting without a restart, a port with one."""
+        """Apply a new greeting in place, or ask for a restart if the port has changed."""
         if old.port != new.port:
             return role.RestartNeeded(f"port {old.port} -> {new.port}")
         self._params = new
         return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:
-        """No action needed: the next answer contains the new revision."""
+        """Do nothing: the next response reads the new revision."""
 
     async def stop(self) -> None:
         """Return once the port is free; connections in progress are closed."""

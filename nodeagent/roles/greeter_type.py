@@ -1,4 +1,4 @@
-"""The role type `greeter`: a small example of a role that runs inside its node. Light to import."""
+"""Declares the role type `greeter`, a small example of a role that runs inside its worker process."""
 
 from collections.abc import Callable
 

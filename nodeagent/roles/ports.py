@@ -1,4 +1,4 @@
-"""Explain why a role cannot listen on an address and port, or does not, with the same message for every role."""
+"""Explains why a role cannot listen on a port or cannot be reached there, in the same words for every role type."""
 
 import errno
 import socket
@@ -12,7 +12,7 @@ CODES = {errno.EADDRINUSE: "port_taken", errno.EADDRNOTAVAIL: "address_missing"}
 
 
 def refusal(error: OSError, address: str, port: int) -> role.RoleRefusedError:
-    """Codes `port_taken`, `address_missing` (not on this machine), `cannot_listen`."""
+    """Convert a failure to listen into a rejection: `port_taken`, `address_missing` or `cannot_listen`."""
     code = CODES.get(error.errno or 0, "cannot_listen")
     return role.RoleRefusedError(code, f"cannot listen on {address}:{port}: {redaction.reason(error)}")
 
@@ -22,7 +22,9 @@ _TABLE_BYTES = 2**16  # the kernel lists sockets that listen before all connecti
 
 
 def elsewhere(address: str, port: int) -> str:
-    """The IPv4 address at which a program of this machine listens on this port, if that is another one; else empty."""
+    """Return another local IPv4 address on which a program listens on this port, or an empty string if there is
+    none.
+    """
     try:
         with (procfs.PROC / "self/net/tcp").open("rb") as table:
             lines = table.read(_TABLE_BYTES).decode("ascii").splitlines()[1:]

@@ -1,4 +1,4 @@
-"""Parameters of the probes of a `process` role: when it is ready, and whether it is healthy; light to import."""
+"""The parameters of the readiness and health probes of a `process` role. This module is cheap to import."""
 
 from typing import Annotated, Literal
 
@@ -16,53 +16,53 @@ KINDS = ("tcp", "exec", "after", "http", "notify", "done")
 
 
 class Http(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A GET request to the role's address returns one of `status`."""
+    """An HTTP probe. It succeeds if a GET request to the role's address returns an accepted status."""
 
     port: Port
     path: Annotated[str, msgspec.Meta(pattern=r"^/[!-~]*$(?!\n)", max_length=2000)] = "/"
     host: Annotated[str, msgspec.Meta(pattern=r"^[!-~]*$(?!\n)", max_length=255)] = ""
-    """The header `Host`; default: the role's address."""
+    """The `Host` header. The default is the role's address and the port."""
     status: tuple[Annotated[int, msgspec.Meta(ge=100, le=599)], ...] = ()
-    """Default: any from 200 to 399."""
+    """The accepted status codes. The default is any code from 200 to 399."""
 
 
 class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """When the program is ready; exactly one of `tcp`, `exec`, `after`, `http`, `notify`, `done`."""
+    """A probe. Set exactly one of `tcp`, `exec`, `after`, `http`, `notify` and `done`."""
 
     tcp: Port | None = None
     """The role's address accepts connections on this port."""
     exec: tuple[Text, ...] | None = None
     """This command exits with status 0."""
     after: Duration | None = None
-    """The program still runs after this time."""
+    """The program is still running after this time."""
     http: Http | None = None
     notify: Literal[True] | None = None
     """The program sends `READY=1` to `NOTIFY_SOCKET`, as in sd_notify(3)."""
     done: Literal[True] | None = None
     """The program has exited with status 0. Use this for a one-off program such as a schema migration."""
     interval: Duration = "2s"
-    """Time between two probes, once it is ready."""
+    """The time between two probes once the program is ready."""
     timeout: Duration = "5s"
-    """Timeout of one probe."""
+    """The time after which a single probe fails."""
     failures: Count = 1
-    """The number of consecutive failures after which it is `degraded`."""
+    """The number of consecutive failures after which the role is `degraded`."""
     restart_after: Count | None = None
-    """The number of consecutive failures after which it is restarted; default: never."""
+    """The number of consecutive failures after which the program is restarted. By default it is never restarted."""
 
     def __post_init__(self) -> None:
-        """Raises ValueError."""
+        """Raise `ValueError` if the probe is invalid."""
         given = [name for name in KINDS if getattr(self, name) is not None]
         if len(given) != 1:
             raise ValueError(
-                f"ready takes exactly one of {', '.join(KINDS)} (got {', '.join(given) or 'none'})"
+                f"a probe must have exactly one of {', '.join(KINDS)}, but this one has {' and '.join(given) or 'none'}"
             )
         if self.exec is not None and not self.exec:
-            raise ValueError("ready.exec is empty")
+            raise ValueError("exec must not be empty")
         for name in ("interval", "timeout"):
             if durations.seconds(getattr(self, name)) < INTERVAL_MIN_S:
-                raise ValueError(f"{name} is too short (got {getattr(self, name)}, have {INTERVAL_MIN_S:g}s)")
+                raise ValueError(f"{name} is too short: {getattr(self, name)} (minimum {INTERVAL_MIN_S:g}s)")
         if self.restart_after is not None and not self.repeats:
-            raise ValueError("restart_after wants a probe that is asked again: tcp, exec or http")
+            raise ValueError("restart_after requires a probe that can be repeated: tcp, exec or http")
 
     @property
     def repeats(self) -> bool:

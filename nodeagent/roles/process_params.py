@@ -1,4 +1,6 @@
-"""Parameters of the role type `process`, and the checks that need only them; light to import."""
+"""The parameters of the role type `process`, and the checks that need nothing else. This module is cheap to
+import.
+"""
 
 import re
 import signal
@@ -68,8 +70,8 @@ SINCE: Final[Mapping[int, tuple[str, ...]]] = {
     ),
     4: ("ready.done",),
 }
-"""The parameters that programs support only from this protocol version of the hop on; all others are supported since
-1 (rule D13).
+"""The parameters that each protocol version introduced. Parameters that are not listed exist since version 1.
+Rule D13 uses this table to warn about older servers.
 """
 
 
@@ -79,41 +81,43 @@ def size_bytes(text: str | None) -> int | None:
 
 
 def signal_number(name: str) -> int:
-    """Raises ValueError for a name that the system does not know."""
+    """Return the number of a signal. Raises `ValueError` if the system does not know the name."""
     try:
         return int(signal.Signals[name])
     except KeyError:
         full = f"SIG{name.strip().upper().removeprefix('SIG')}"
         near = f"; did you mean {full!r}?" if full in signal.Signals.__members__ else ""
-        raise ValueError(f"no such signal (got {name!r}){near}") from None
+        raise ValueError(f"unknown signal {name!r}{near}") from None
 
 
 class Stop(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """How the program is stopped; after the timeout it is killed with all its processes."""
+    """How the program is stopped. After the timeout, the program and all of its child processes are killed."""
 
     signal: str = "SIGTERM"
     timeout: Duration = f"{limits.STOP_TIMEOUT_S:g}s"
 
     def __post_init__(self) -> None:
-        """Raises ValueError."""
+        """Raise `ValueError` if the parameters are invalid."""
         signal_number(self.signal)
         if durations.seconds(self.timeout) > STOP_TIMEOUT_MAX_S:
-            raise ValueError(f"stop.timeout is too long (got {self.timeout}, have {STOP_TIMEOUT_MAX_S:g}s)")
+            raise ValueError(f"stop.timeout is too long: {self.timeout} (limit {STOP_TIMEOUT_MAX_S:g}s)")
 
 
 class File(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A file with attributes besides its text."""
+    """A file with its text and further attributes."""
 
     text: str
     mode: Mode = "0600"
     owner: Account | None = None
-    """Default: the program's user."""
+    """The user who owns the file. The default is the program's user."""
     placeholders: bool = True
-    """False: words in braces stay unchanged."""
+    """If false, placeholders in the text are not replaced."""
 
 
 class Limits(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Limits for the program with all its processes; `open_files` applies to each process."""
+    """Resource limits. `memory` and `cpu` apply to the program with all of its processes, `open_files` to each
+    process.
+    """
 
     open_files: Annotated[int, msgspec.Meta(ge=16, le=2**20)] | None = None
     memory: Size | None = None
@@ -126,80 +130,118 @@ def _described(text: str) -> msgspec.Meta:
 
 
 class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Any program; `{files} {state} {server} {address} {role} {site}` are replaced in commands, environment and
-    files.
+    """Runs any program. The placeholders `{files}`, `{state}`, `{server}`, `{address}`, `{role}` and `{site}` are
+    replaced in commands, environment variables and files.
     """
 
     command: Annotated[
-        tuple[str, ...], msgspec.Meta(min_length=1, description="The program and its arguments; no shell.")
+        tuple[str, ...],
+        msgspec.Meta(
+            min_length=1, description="The program and its arguments. The command does not run in a shell."
+        ),
     ]
-    environment: Annotated[dict[str, str], _described("Variables besides those of Tiercast.")] = (
-        msgspec.field(default_factory=dict)
-    )
+    environment: Annotated[
+        dict[str, str], _described("Environment variables in addition to those that Tiercast sets.")
+    ] = msgspec.field(default_factory=dict)
     directory: Annotated[
-        str, _described("Absolute working directory; default: the role's own folder, `{state}`.")
+        str,
+        _described(
+            "The working directory, as an absolute path. The default is the role's state directory, `{state}`."
+        ),
     ] = ""
     files: Annotated[
-        dict[str, str | File], _described("Files by name, written into the folder that `{files}` names.")
+        dict[str, str | File],
+        _described("The program's files by name. They are written to the directory `{files}`."),
     ] = msgspec.field(default_factory=dict)
     reload: Annotated[
         str | None,
-        _described("Signal on which it reloads its files: a change of `files` needs no restart then."),
+        _described(
+            "The signal that makes the program reload its files. If set, a change of `files` needs no restart."
+        ),
     ] = None
-    ready: Annotated[Ready, _described("When the program is ready.")] = Ready(after="1s")
+    ready: Annotated[Ready, _described("The probe that determines when the program is ready.")] = Ready(
+        after="1s"
+    )
     stop: Annotated[Stop, _described("How the program is stopped.")] = Stop()
-    stateful: Annotated[bool, _described("A move to another server is refused (rules D4, D10).")] = False
-    check: Annotated[Words | None, _described("Command that checks new files before they are used.")] = None
-    applied: Annotated[Words | None, _described("Command that exits with 0 once a reload is complete.")] = (
+    stateful: Annotated[
+        bool,
+        _described("If true, a change that moves the role to another server is rejected (rules D4 and D10)."),
+    ] = False
+    check: Annotated[Words | None, _described("A command that validates new files before they are used.")] = (
         None
     )
-    health: Annotated[Ready | None, _described("Probe once it is ready; default: `ready`.")] = None
-    start_timeout: Annotated[Duration, _described("From a start or reload until it is ready.")] = "5m"
+    applied: Annotated[
+        Words | None, _described("A command that exits with status 0 once a reload is complete.")
+    ] = None
+    health: Annotated[
+        Ready | None,
+        _described("The probe that runs once the program is ready. The default is the `ready` probe."),
+    ] = None
+    start_timeout: Annotated[
+        Duration, _described("How long the program may take to become ready after a start or a reload.")
+    ] = "5m"
     restart: Annotated[
         Literal["always", "on-failure", "never"],
-        _described("Whether to restart it after an exit that was not requested."),
+        _described("Whether the program is restarted after it exits without being asked to."),
     ] = "always"
-    pre_start: Annotated[Words | None, _described("Command before each start.")] = None
-    post_stop: Annotated[Words | None, _described("Command after each end.")] = None
-    start_after: Annotated[Words, _described("Roles of the same server that must be ready first.")] = ()
+    pre_start: Annotated[Words | None, _described("A command that runs before each start.")] = None
+    post_stop: Annotated[Words | None, _described("A command that runs after each exit.")] = None
+    start_after: Annotated[
+        Words,
+        _described(
+            "Roles on the same server that must be ready before this program starts. They are stopped after it."
+        ),
+    ] = ()
     user: Annotated[
-        Account | None, _described("User that runs the program; the server must run as root.")
+        Account | None, _described("The user that runs the program. The server agent must run as root.")
     ] = None
     group: Annotated[
-        Account | None, _described("Group of the program; default: the primary group of `user`.")
+        Account | None,
+        _described("The group that runs the program. The default is the primary group of `user`."),
     ] = None
-    umask: Annotated[Mode, _described("Permissions that its new files do not get.")] = "0077"
-    nice: Annotated[int, msgspec.Meta(ge=-20, le=19, description="Its priority; 19 is the lowest.")] = 0
+    umask: Annotated[Mode, _described("The file mode creation mask of the program.")] = "0077"
+    nice: Annotated[
+        int,
+        msgspec.Meta(
+            ge=-20, le=19, description="The CPU scheduling priority, from -20 (highest) to 19 (lowest)."
+        ),
+    ] = 0
     io_priority: Annotated[
-        Literal["idle", "low", "normal", "high"], _described("I/O priority, as in ionice(1).")
+        Literal["idle", "low", "normal", "high"], _described("The disk I/O priority, as in ionice(1).")
     ] = "normal"
-    limits: Annotated[Limits, _described("What it may use.")] = Limits()
+    limits: Annotated[Limits, _described("Limits on the program's memory, CPU time and open files.")] = (
+        Limits()
+    )
     drift: Annotated[
-        Literal["report", "repair"], _described("What to do with `files` that were modified on the server.")
+        Literal["report", "repair"],
+        _described("Whether `files` that were modified on the server are reported or restored."),
     ] = "report"
 
     standby: Annotated[
         Words | None,
         _described(
-            "Command that runs in place of `command` while another instance is active; `{active}` is the address of that one."
+            "The command that runs instead of `command` while another instance is active. `{active}` is the address of the active instance."
         ),
     ] = None
     synced: Annotated[
-        Words | None, _described("Command that exits with 0 while a standby has all that the active one has.")
+        Words | None,
+        _described(
+            "A command that exits with status 0 while the standby has all the data of the active instance."
+        ),
     ] = None
     promote: Annotated[
         Words | None,
         _described(
-            "Command that makes a running standby active; without it, the program starts anew with `command`."
+            "A command that makes a running standby active. Without it, the program is restarted with `command`."
         ),
     ] = None
-    standby_on: Annotated[Text | None, _described("A second server, on which the role runs as standby.")] = (
-        None
-    )
+    standby_on: Annotated[
+        Text | None, _described("A second server, on which the role runs as a standby.")
+    ] = None
     lease: Annotated[
         Duration | None,
         _described(
-            "How long the active one of a `group` goes on without `mic`, before another takes over; `0s`: for ever. Default: 30s."
+            "How long the active instance of a `group` keeps running without the coordinator before another instance takes over. `0s` means indefinitely. The default is 30s."
         ),
     ] = None
 
@@ -214,50 +256,54 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         return self.health or self.ready
 
     def __post_init__(self) -> None:
-        """Raises ValueError."""
+        """Raise `ValueError` if the parameters are invalid."""
         if not self.command[0]:
-            raise ValueError("the first word of command is empty")
+            raise ValueError("the first word of command must not be empty")
         texts = (
             self.directory,
             *self.environment.values(),
             *(word for one in commands(self) for word in one),
         )
         if any("\0" in text for text in texts):
-            raise ValueError("no program can be given the character NUL")
+            raise ValueError(
+                "commands, environment variables and directory must not contain the NUL character"
+            )
         if self.directory and not self.directory.startswith("/"):
             raise ValueError(
-                f"directory is not absolute: write its whole path, such as /srv/web (got {self.directory!r})"
+                f"directory must be an absolute path such as /srv/web, but it is {self.directory!r}"
             )
         if self.reload is not None:
             signal_number(self.reload)
         for name in self.files:
             if FILE_NAME.fullmatch(name) is None:
                 raise ValueError(
-                    f"file name is not a plain name of letters, digits, '.', '_' and '-' (got {name!r})"
+                    f"invalid file name {name!r}: use at most 100 letters, digits, '.', '_' and '-', and do not begin with '.' or '-'"
                 )
         for name in self.environment:
             if not name or "=" in name or "\0" in name:
-                raise ValueError(f"not a name for an environment variable (got {name!r})")
+                raise ValueError(
+                    f"invalid environment variable name {name!r}: it must not be empty or contain '='"
+                )
         self._check_newer()
 
     def _check_newer(self) -> None:
-        """Stricter checks, for parameters that the first release did not have."""
+        """Apply the stricter checks for parameters that the first release did not have."""
         for name in ("check", "applied", "pre_start", "post_stop", *WITH_ACTIVE):
             words = getattr(self, name)
             if words is None:
                 continue
             if not words:
-                raise ValueError(f"{name} is empty")
+                raise ValueError(f"{name} must not be empty")
             known = (*placeholders.NAMES, "active") if name in WITH_ACTIVE else placeholders.NAMES
             for wrong in placeholders.unknown(words):
                 if wrong not in known:
                     raise ValueError(
-                        f"{name} has {{{wrong}}}, and known are {', '.join(f'{{{n}}}' for n in known)}"
+                        f"{name} contains the unknown placeholder {{{wrong}}}; the placeholders are {', '.join(f'{{{n}}}' for n in known)}"
                     )
         if self.health is not None and not self.health.repeats:
-            raise ValueError("health takes tcp, exec or http")
+            raise ValueError("health must be a tcp, exec or http probe")
         if durations.seconds(self.start_timeout) > START_TIMEOUT_MAX_S:
-            raise ValueError(f"start_timeout is too long (got {self.start_timeout}, have 24h)")
+            raise ValueError(f"start_timeout is too long: {self.start_timeout} (limit 24h)")
         if self.ready.done and (self.health is not None or self.standby is not None):
             raise ValueError("a program with ready.done exits, so it must not have health or standby")
         self._check_standby()
@@ -265,11 +311,13 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     def _check_standby(self) -> None:
         for name in ("synced", "promote", "standby_on", "lease"):
             if self.standby is None and getattr(self, name) is not None:
-                raise ValueError(f"{name} needs standby, the command of an instance that is not active")
+                raise ValueError(
+                    f"{name} requires standby, the command that an instance runs while it is not active"
+                )
         least_s = durations.seconds(self.stop.timeout) + LEASE_ABOVE_STOP_S
         if self.lease is not None and 0 < durations.seconds(self.lease) < least_s:
             raise ValueError(
-                f"lease is too short (got {self.lease}, have at least {least_s:g}s: stop.timeout and {LEASE_ABOVE_STOP_S:g}s)"
+                f"lease is too short: {self.lease} (minimum {least_s:g}s, which is stop.timeout plus {LEASE_ABOVE_STOP_S:g}s)"
             )
 
 
@@ -281,8 +329,8 @@ QUIET = (
 
 
 def hot(old: role.Params, new: role.Params) -> bool:
-    """Whether only `files` changed, and the program reloads them on a signal; or only parameters that it does not
-    see.
+    """Return whether a change needs no restart. That is the case if it affects only parameters that the program
+    does not see, or only `files` of a program with `reload`.
     """
     assert isinstance(old, ProcessParams)
     assert isinstance(new, ProcessParams)
@@ -291,12 +339,12 @@ def hot(old: role.Params, new: role.Params) -> bool:
 
 
 def changed(old: ProcessParams, new: ProcessParams) -> tuple[str, ...]:
-    """Names of the parameters that differ."""
+    """Return the names of the parameters that differ."""
     return tuple(name for name in old.__struct_fields__ if getattr(old, name) != getattr(new, name))
 
 
 def ports(params: role.Params) -> tuple[int, ...]:
-    """The program listens on the port that is probed."""
+    """Return the probed ports, on which the program is assumed to listen."""
     assert isinstance(params, ProcessParams)
     probes = (params.ready, params.health)
     return tuple(
@@ -305,19 +353,19 @@ def ports(params: role.Params) -> tuple[int, ...]:
 
 
 def stateful(params: role.Params) -> bool:
-    """Only the document says whether a program keeps data; one with a standby does."""
+    """Return whether the program keeps data: it is declared `stateful`, or it has a standby."""
     assert isinstance(params, ProcessParams)
     return params.stateful or params.standby is not None
 
 
 def patience_s(params: role.Params) -> float:
-    """The longest time until it must be ready."""
+    """Return how long the program may take to become ready."""
     assert isinstance(params, ProcessParams)
     return durations.seconds(params.start_timeout)
 
 
 def commands(params: ProcessParams) -> Iterator[tuple[str, ...]]:
-    """All commands that are started for it."""
+    """Yield every command that may be run for the program."""
     probes = [ready.exec for ready in (params.ready, params.health) if ready is not None]
     result = (params.command, *probes, params.check, params.applied, params.pre_start, params.post_stop)
     result += (params.standby, params.synced, params.promote)
@@ -325,7 +373,7 @@ def commands(params: ProcessParams) -> Iterator[tuple[str, ...]]:
 
 
 def doubts(params: role.Params) -> tuple[role.Doubt, ...]:
-    """Probable mistakes in commands, in the environment and in placeholders."""
+    """Return the probable mistakes in commands, environment variables and placeholders."""
     assert isinstance(params, ProcessParams)
     known = (
         params.directory or (params.pre_start and "{state}") or ""
@@ -337,7 +385,7 @@ def doubts(params: role.Params) -> tuple[role.Doubt, ...]:
 
 
 def _misspelled(params: ProcessParams) -> tuple[role.Doubt, ...]:
-    """Words in braces that may be misspelled placeholders."""
+    """Return warnings for words in braces that look like misspelled placeholders."""
     if not placeholders.unknown(text for _path, text in (*_words(params), *_templates(params))):
         return ()
     found = [
@@ -350,14 +398,16 @@ def _misspelled(params: ProcessParams) -> tuple[role.Doubt, ...]:
             path,
             wrong,
             placeholders.mistyped(wrong),
-            "; `placeholders: false` for a file with braces of its own",
+            " If the braces belong to the file, set `placeholders: false`",
         )
         for path, text in _templates(params)
         for wrong in placeholders.unknown((text,))
     ]
     return tuple(
         role.Doubt(
-            path, f"{{{wrong}}} is no placeholder and stays as it is", f"did you mean {{{meant}}}?{more}"
+            path,
+            f"{{{wrong}}} is not a placeholder and is left unchanged",
+            f"did you mean {{{meant}}}?{more}",
         )
         for path, wrong, meant, more in found
         if meant
@@ -365,7 +415,9 @@ def _misspelled(params: ProcessParams) -> tuple[role.Doubt, ...]:
 
 
 def _words(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]:
-    """Those of commands and of the environment, each with its place; `check` and others are held to it by `ProcessParams`."""
+    """Yield the words of commands and the environment values, each with its path. `ProcessParams` itself
+    validates the placeholders of `check` and the other hooks.
+    """
     yield from ((("command", index), word) for index, word in enumerate(params.command))
     yield from ((("environment", name), text) for name, text in params.environment.items())
     for name, probe in (("ready", params.ready), ("health", params.health)):
@@ -374,7 +426,7 @@ def _words(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]
 
 
 def _templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]:
-    """Files in which placeholders are replaced."""
+    """Yield the texts of the files in which placeholders are replaced, each with its path."""
     for name, file in params.files.items():
         if isinstance(file, str):
             yield ("files", name), file
@@ -383,7 +435,7 @@ def _templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], s
 
 
 def newer(params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Those of the given parameters that a program with this protocol version refuses."""
+    """Return the parameters that a server of this protocol version would reject."""
     given = set()
     for name, value in params.items():
         given.add(name)

@@ -1,6 +1,6 @@
-"""The role type `process`: runs any program, so that an existing service becomes a role without code.
+"""Declares the role type `process`, which turns any existing program into a role without code.
 
-Light to import: has only what validation, placement and planning need.
+This module is cheap to import: it loads only what validation, placement and planning need.
 """
 
 from collections.abc import Callable

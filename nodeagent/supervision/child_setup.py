@@ -1,4 +1,6 @@
-"""Set up a new process between fork and exec: reset the signals inherited from its starter, and set its limits."""
+"""Sets up a new process between fork and exec: resets its inherited signals, and sets its user, cgroup and
+limits.
+"""
 
 import ctypes
 import os
@@ -20,15 +22,17 @@ _RESET = sorted(signals.valid_signals() - {signals.SIGKILL, signals.SIGSTOP})
 
 
 def heed_signals() -> None:
-    """Do not pass on the signals that this process was started to ignore, as by `nohup`."""
+    """Stop passing on ignored signals to child processes. A process started by `nohup`, for example, ignores
+    SIGHUP.
+    """
     for number in _RESET:
         if number not in {signals.SIGPIPE, signals.SIGXFSZ} and signals.getsignal(number) is signals.SIG_IGN:
             signals.signal(number, lambda _number, _frame: None)  # an exec resets a handler, but not SIG_IGN
 
 
 def prepare(bounds: effects.Bounds, starter: int | None) -> Callable[[], None] | None:
-    """The function to call in the child, or None if there is nothing to do; when the process `starter` ends, the
-    child is signalled.
+    """Return the function to call in the child, or None if there is nothing to set up. If `starter` is given, the
+    child receives SIGTERM when that process exits.
     """
     if starter is None and bounds == effects.Bounds():
         return None

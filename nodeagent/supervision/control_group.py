@@ -113,7 +113,9 @@ def _delegated(group: pathlib.Path) -> bool:
 
 
 def place(directory: pathlib.Path, role: str) -> pathlib.Path | None:
-    """The group of a role of this directory's node, created if it is missing; None if that is impossible."""
+    """Return the cgroup of a role of the worker process in `directory`, creating it if necessary, or None if that
+    fails.
+    """
     above = root()
     if above is None or not directory.is_dir():  # its record could not be stored
         return None
@@ -131,7 +133,7 @@ def place(directory: pathlib.Path, role: str) -> pathlib.Path | None:
 
 
 def _groups(directory: pathlib.Path, role: str | None) -> Iterator[pathlib.Path]:
-    """The deepest first."""
+    """Yield the cgroups of a worker process or of one of its roles, the deepest first."""
     try:
         group = pathlib.Path((directory / FILE).read_text(encoding="utf-8"))
     except (OSError, ValueError):
@@ -144,7 +146,7 @@ def _groups(directory: pathlib.Path, role: str | None) -> Iterator[pathlib.Path]
 
 
 def members(directory: pathlib.Path, role: str | None) -> frozenset[int]:
-    """Pids of all processes in the groups of that node, or of one of its roles."""
+    """Return the ids of all processes in the cgroups of a worker process or of one of its roles."""
     result: set[int] = set()
     for group in _groups(directory, role):
         with contextlib.suppress(OSError, ValueError):
@@ -153,7 +155,7 @@ def members(directory: pathlib.Path, role: str | None) -> frozenset[int]:
 
 
 def remove(directory: pathlib.Path, role: str | None) -> None:
-    """Delete the groups once they are empty."""
+    """Delete the cgroups that are empty."""
     groups = list(_groups(directory, role))
     for group in (*groups, *(path.parent for path in groups[-1:] if role is not None)):
         with contextlib.suppress(OSError):
@@ -161,9 +163,7 @@ def remove(directory: pathlib.Path, role: str | None) -> None:
 
 
 def limit(group: pathlib.Path, memory_bytes: int | None, cpu_percent: int | None) -> str:
-    """Limit all processes of the group; returns a message that names the limits that this machine does not support,
-    or an empty text.
-    """
+    """Set the limits of a cgroup. Return a description of the first limit that cannot be set, or an empty string."""
     wanted = {
         "memory": None if memory_bytes is None else ("memory.max", str(memory_bytes)),
         "cpu": None if cpu_percent is None else ("cpu.max", f"{cpu_percent * PERIOD_US // 100} {PERIOD_US}"),

@@ -1,7 +1,7 @@
-"""The restarts and last exits of a role's program, in `<log>.exits` beside its log.
+"""Stores the restart counts and latest exits of a program in `<log>.exits`, next to its log.
 
-Law: an exit is recorded before the next start; an exit that was not observed, because the node or the machine was
-down, is recorded as such at the next start.
+An exit is recorded before the next start. If an exit was not observed because the worker process or the machine
+was down, the next start records it as lost.
 """
 
 import contextlib
@@ -23,8 +23,8 @@ CRASH, CHANGE, PROBE, REQUEST, STOP, DONE, LOST = (
     "done",
     "lost",
 )
-"""Why it ended: by itself; for other parameters; after a failed probe; for a requested restart; because the role
-stopped; its work is complete; unknown.
+"""The reasons for an exit, in this order: it was not requested, the parameters changed, a probe failed, a user
+asked for a restart, the role was stopped, the program's work was complete, the exit was not observed.
 """
 ASKED = frozenset({CHANGE, PROBE, REQUEST, STOP})
 NO_RESTART = frozenset({STOP, DONE})
@@ -37,11 +37,11 @@ class Exit(msgspec.Struct, frozen=True):
     """Seconds since 1970."""
     why: str
     status: int | None = None
-    """None if a signal ended it, or if unknown."""
+    """The exit status, or None if the program was killed by a signal or the status is unknown."""
     signal: str = ""
     ran_s: float = 0.0
     said: tuple[str, ...] = ()
-    """Its last lines of output."""
+    """The last lines that the run printed."""
 
 
 class History(msgspec.Struct, frozen=True):
@@ -50,9 +50,9 @@ class History(msgspec.Struct, frozen=True):
     began: float = 0.0
     """When the current run began; 0 if none is known."""
     restarts: Mapping[str, int] = {}
-    """Counted by the reason of the exit before the restart."""
+    """The number of restarts by the reason of the preceding exit."""
     exits: tuple[Exit, ...] = ()
-    """The newest last."""
+    """The latest exits, the oldest first."""
 
 
 def place(log: str) -> pathlib.Path:
@@ -60,14 +60,14 @@ def place(log: str) -> pathlib.Path:
 
 
 def read(log: str) -> History:
-    """Returns an empty history if the file cannot be read."""
+    """Return the stored history, or an empty history if the file cannot be read."""
     with contextlib.suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
         return msgspec.json.decode(place(log).read_bytes(), type=History)
     return History()
 
 
 def begun(known: History, now: float) -> History:
-    """Add the start of a run."""
+    """Return the history with the start of a run added."""
     if known.began:
         known = ended(known, Exit(now, LOST))
     restarts = dict(known.restarts)
@@ -77,14 +77,14 @@ def begun(known: History, now: float) -> History:
 
 
 def ended(known: History, last: Exit) -> History:
-    """Add the end of the run."""
+    """Return the history with the end of the current run added."""
     ran_s = max(0.0, last.at - known.began) if known.began and last.why != LOST else 0.0
     last = msgspec.structs.replace(last, ran_s=ran_s)
     return History(0.0, known.restarts, (*known.exits, last)[-KEPT:])
 
 
 def of_status(status: int | None) -> tuple[int | None, str]:
-    """The exit status or the name of the signal, from the single number of `effects.Exit`."""
+    """Split the status of an `effects.Exit` into an exit status and the name of a signal."""
     if status is None or status >= 0:
         return status, ""
     try:
@@ -94,7 +94,7 @@ def of_status(status: int | None) -> tuple[int | None, str]:
 
 
 def write(log: str, history: History) -> None:
-    """On a full disk the history is not stored."""
+    """Store the history. If the disk is full, nothing is stored."""
     path = place(log)
     fresh = path.with_name(f"{path.name}.new")
     with contextlib.suppress(OSError):

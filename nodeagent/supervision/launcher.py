@@ -1,13 +1,13 @@
-"""The real `effects.Launcher`: starts programs in their own sessions, signals them, and waits for their exit.
+"""The real `effects.Launcher`: starts programs in their own sessions, signals them and waits for them to exit.
 
-Law: a process is identified by pid, start ticks and boot id, and a signal is sent through a pidfd after all three
-were compared, so that a reused pid is never signalled. Waiting uses the same descriptor, without threads and without
-SIGCHLD, and so works for adopted processes too; only our own children are reaped, so that other users of subprocesses
-in the same interpreter keep theirs.
+A process is identified by its pid, start time and boot id. Signals are sent through a pidfd after all three have
+been compared, so a reused pid is never signalled. Waiting uses a pidfd too, needs neither threads nor SIGCHLD,
+and therefore also works for adopted processes. The launcher reaps only its own children, so it does not disturb
+other users of subprocesses in the same interpreter.
 
-Worker nodes continue after the end of a ServerShell (the next one adopts them), so its launcher binds nothing.
-Programs must not continue after the end of their node: its launcher is `bound`, and the kernel kills the child when
-its starter ends (PR_SET_PDEATHSIG); `orphans` finds and ends deeper descendants.
+Worker processes outlive the server agent, whose successor adopts them. Programs must not outlive their worker
+process, so that launcher is `bound`: the kernel signals each child when its parent exits (PR_SET_PDEATHSIG), and
+`orphans` finds the deeper descendants.
 """
 
 import os
@@ -29,8 +29,8 @@ class LinuxLauncher:
     """Starts, signals and awaits processes of this machine."""
 
     def __init__(self, *, bound: bool = False) -> None:
-        """`bound`: the kernel kills each child when the thread that started it ends; call `spawn` from the main
-        thread.
+        """If `bound` is true, the kernel signals each child when the thread that started it exits, so `spawn`
+        must be called from the main thread.
         """
         self._bound = bound
         self._children: set[effects.ProcessId] = set()
@@ -38,7 +38,7 @@ class LinuxLauncher:
         self._logs: dict[effects.ProcessId, str] = {}
 
     def spawn(self, command: effects.Command) -> effects.ProcessId:
-        """Raises OSError (no such command, not executable, no such directory)."""
+        """Start a command. Raises `OSError` if the command or its directory is missing, or if it may not be run."""
         try:
             child = self._fork(command)
         except subprocess.SubprocessError as error:  # a system call of `child_setup` has failed
@@ -70,12 +70,12 @@ class LinuxLauncher:
             )
 
     def alive(self, process: effects.ProcessId) -> bool:
-        """Whether this process still runs; a reused pid does not count."""
+        """Return whether this process is still running. A later process with the same pid does not count."""
         stat = process_tree.find(process)
         return stat is not None and stat.running
 
     def kill(self, process: effects.ProcessId, signal: int, *, group: bool) -> None:
-        """Signal the process, or its whole session; no effect if it has ended."""
+        """Signal the process or its whole session. Nothing happens if the process has exited."""
         if process.boot_id != procfs.boot_id():
             return
         if not group:
@@ -89,7 +89,7 @@ class LinuxLauncher:
                 return
 
     async def wait(self, process: effects.ProcessId) -> effects.Exit:
-        """Return once it has ended; its status is known only for our own children."""
+        """Wait until the process has exited. The exit status is known only for children of this launcher."""
         with process_tree.pidfd(process) as descriptor:
             if descriptor is not None and process not in self._ended:
                 await anyio.wait_readable(descriptor)

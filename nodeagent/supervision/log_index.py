@@ -1,7 +1,8 @@
-"""The index beside a program's log: the time of each piece, and where each run of the program begins.
+"""The index next to a program's log. It records when each piece of output arrived and where each run begins.
 
-The log itself has only the program's output. `<log>.times` holds entries of 16 bytes: first (position, birth) of the
-log, then one for each piece written. Law: bytes without an entry, such as those of another writer, have no time.
+The log itself contains only the program's output. `<log>.times` consists of 16-byte entries: first the log's
+position and birth, then one entry for each piece. Bytes without an entry, such as those of another writer, have
+no time.
 """
 
 import bisect
@@ -46,8 +47,8 @@ class Index(Sequence[Piece]):
         self._descriptor = descriptor
         head = os.pread(descriptor, HEAD.size, 0)
         self.position, self.birth = HEAD.unpack(head) if len(head) == HEAD.size else (0, 0)
-        """Position of the first byte in the whole output, and the value that distinguishes this log from another of
-        the same name.
+        """The position of the file's first byte in the program's whole output, and the value that distinguishes
+        this log from an earlier one with the same name.
         """
         self._near = 0
         self._count = max(0, os.fstat(descriptor).st_size - HEAD.size) // ENTRY.size
@@ -68,7 +69,7 @@ class Index(Sequence[Piece]):
         return Piece(*ENTRY.unpack(data)) if len(data) == ENTRY.size else Piece(0, 0, 0)
 
     def when(self, offset: int) -> int | None:
-        """Milliseconds since 1970 at which the byte at this offset arrived; None if unknown."""
+        """Return when the byte at this offset arrived, in milliseconds since 1970, or None if that is unknown."""
         for number in range(
             self._near, min(self._near + 2, self._count)
         ):  # usually called for consecutive lines
@@ -80,12 +81,12 @@ class Index(Sequence[Piece]):
         return piece.wall_ms if piece.covers(offset) else None
 
     def since(self, wall_ms: int) -> int | None:
-        """The offset of the first piece of that time or later; None if there is none."""
+        """Return the offset of the first piece that arrived at or after this time, or None if there is none."""
         after = bisect.bisect_left(self, wall_ms, key=lambda piece: piece.wall_ms)
         return self[after].start if after < self._count else None
 
     def beginnings(self) -> Iterator[int]:
-        """Offsets at which runs begin, the last one first."""
+        """Yield the offsets at which runs begin, the latest first."""
         end = self._count * ENTRY.size
         while end > 0:
             start = max(0, end - _AT_ONCE)

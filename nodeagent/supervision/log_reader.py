@@ -1,7 +1,7 @@
-"""Read the log of a program in pages: from a time, from its last lines, or the run before the last start.
+"""Reads a program's log in pages, starting from a time, from the last lines or from the previous run.
 
-Law: the size of a page is limited, whatever the program wrote; a reader that follows `next` gets each line once, and
-`lost` is set if lines in between were deleted. Tokens and join lines are redacted.
+The size of a page is limited, whatever the program wrote. A reader that follows `next` gets each line once, and
+`lost` is set if lines were deleted in between. API tokens and join tokens are redacted.
 """
 
 import contextlib
@@ -26,9 +26,9 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
     """The part to read. `after` is the `next` of a page; the other fields select the beginning of the first one."""
 
     tail: int = -1
-    """The number of last lines; -1: all."""
+    """How many of the last lines to read, or -1 for all lines."""
     since: float = 0.0
-    """No older lines; seconds since 1970."""
+    """Skip lines that are older than this time, in seconds since 1970."""
     previous: bool = False
     after: str = ""
     follow: bool = False
@@ -47,11 +47,11 @@ class Page(msgspec.Struct, frozen=True):
     more: bool = False
     """Another page is available."""
     lost: bool = False
-    """Lines before these were deleted."""
+    """Whether lines before this page were deleted."""
 
 
 class _Part:
-    """One of the two files, at its position in the whole output."""
+    """The current or the rotated log file, with its position in the program's whole output."""
 
     def __init__(self, path: pathlib.Path, held: contextlib.ExitStack) -> None:
         self.text: int = _opened(path, held)
@@ -73,10 +73,10 @@ def _opened(path: pathlib.Path, held: contextlib.ExitStack, missing: str = "") -
 
 
 class _Log:
-    """Both files as one text."""
+    """The rotated and the current log file, read as one text."""
 
     def __init__(self, path: pathlib.Path, held: contextlib.ExitStack) -> None:
-        """Raises `FileNotFoundError` if there is none."""
+        """Open the log. Raises `FileNotFoundError` if it does not exist."""
         self.parts = _parts(path, held)
         self.begin = self.parts[0].position
         self.end = self.parts[-1].position + self.parts[-1].size
@@ -95,7 +95,7 @@ class _Log:
         return part.index.when(position - part.position)
 
     def since(self, wall_ms: int) -> int:
-        """The position at which to start the search for that time."""
+        """Return the position at which the search for this time should start."""
         for part in self.parts:
             if not len(part.index):
                 return part.position
@@ -104,12 +104,12 @@ class _Log:
         return self.end
 
     def beginnings(self) -> Iterator[int]:
-        """Positions at which runs begin, the last one first."""
+        """Yield the positions at which runs begin, the latest first."""
         for part in reversed(self.parts):
             yield from (part.position + start for start in part.index.beginnings())
 
     def last_lines(self, count: int, end: int) -> int:
-        """The position of the last `count` lines before `end`."""
+        """Return the position of the last `count` lines before `end`."""
         position, left = end, count + (self.read(end - 1, 1) == b"\n")
         while position > self.begin and left > 0:
             start = max(self.begin, position - BLOCK_BYTES)
@@ -124,7 +124,7 @@ class _Log:
 
 
 def _parts(path: pathlib.Path, held: contextlib.ExitStack) -> tuple[_Part, ...]:
-    """The older file is left out if the newer one does not continue it."""
+    """Open the log files. The rotated file is left out if the current file does not continue it."""
     newer = None
     for _ in range(_TRIES):
         try:
@@ -143,7 +143,9 @@ def _parts(path: pathlib.Path, held: contextlib.ExitStack) -> tuple[_Part, ...]:
 
 
 def read(path: pathlib.Path, wanted: Wanted) -> Page:
-    """One page. Raises `FileNotFoundError` if there is no such log, `LookupError` if there is no earlier run."""
+    """Return one page. Raises `FileNotFoundError` if the log does not exist, or `LookupError` if there is no
+    previous run.
+    """
     with contextlib.ExitStack() as held:
         log = _Log(path, held)
         start, end, lost = _span(log, wanted)
@@ -151,7 +153,7 @@ def read(path: pathlib.Path, wanted: Wanted) -> Page:
 
 
 def _span(log: _Log, wanted: Wanted) -> tuple[int, int | None, bool]:
-    """The start, the end (None: the end of the log), and whether earlier lines were deleted."""
+    """Return the start, the end (None for the end of the log), and whether earlier lines were deleted."""
     if wanted.after:
         return _resumed(log, wanted.after)
     start, end, lost = log.begin, None, False
@@ -197,7 +199,9 @@ def _page(log: _Log, wanted: Wanted, span: tuple[int, int | None, bool]) -> Page
 
 
 def _cut(data: bytes, *, full: bool) -> int:
-    """The end of the last complete line; if a line fills the page, a place that splits no text to be redacted."""
+    """Return the end of the last complete line. If one line fills the page, return a position that does not split
+    a secret.
+    """
     ended = data.rfind(b"\n") + 1
     if ended or not full:
         return ended
@@ -211,7 +215,7 @@ def _line(wall_ms: int | None, raw: bytes) -> Line:
 
 
 def _own_time(text: str) -> float | None:
-    """The time in a line of our own logs."""
+    """Return the timestamp of a line of Tiercast's own logs."""
     if text.startswith('{"time":"'):
         with contextlib.suppress(ValueError):
             return dt.datetime.fromisoformat(text[9:33]).timestamp()

@@ -1,7 +1,7 @@
-"""Append to the log of a program, with the time of each piece and a size limit.
+"""Appends to a program's log, records when each piece arrived, and rotates the log at its size limit.
 
-Law: the log and its index never exceed `limit_bytes`, nor does the previous log (`.1`); output that the disk cannot
-store is dropped and counted, and the program does not wait for it.
+Neither the log with its index nor the rotated log (`.1`) ever exceeds `limit_bytes`. Output that the disk cannot
+store is dropped and counted, so the program never waits for free space.
 """
 
 import contextlib
@@ -22,7 +22,7 @@ class Writer:
     """The only writer of the log."""
 
     def __init__(self, path: pathlib.Path, limit_bytes: int) -> None:
-        """Opens no file yet."""
+        """Create the writer. The files are opened on the first write."""
         self._path = path
         self._limit = limit_bytes
         self._text = self._times = -1
@@ -31,7 +31,7 @@ class Writer:
         self._looked_ms = 0
         self._lost = 0
         self.said_bytes = 0
-        """Since the last run began."""
+        """The number of bytes written since the latest run began."""
 
     def write(self, data: bytes, wall_ms: int) -> None:
         """Write as much as the disk can store."""
@@ -42,7 +42,7 @@ class Writer:
             self.close()
             return
         if self._lost:
-            report = f"[{self._lost} bytes of output are lost: the disk did not take them]\n".encode()
+            report = f"[{self._lost} bytes of output are lost: they could not be written to disk]\n".encode()
             if not self._append(report, wall_ms):
                 self._lost = 0
         self._lost += self._append(data, wall_ms)
@@ -58,14 +58,14 @@ class Writer:
             self._note(log_index.ENTRY.pack(self._end, 0, wall_ms))
 
     def close(self) -> None:
-        """Close until the next `write`."""
+        """Close the files until the next `write`."""
         for descriptor in (self._text, self._times):
             if descriptor != -1:
                 os.close(descriptor)
         self._text = self._times = -1
 
     def _append(self, data: bytes, wall_ms: int) -> int:
-        """Returns the number of bytes that the disk did not store."""
+        """Append the data, and return the number of bytes that could not be stored."""
         rest = memoryview(data)
         with contextlib.suppress(OSError):
             while rest:

@@ -1,12 +1,11 @@
-"""The state machine for the supervision of ONE process: a table of state x event, with separate wanted and observed
-states.
+"""The pure state machine that supervises one process. It keeps the wanted and the observed state apart.
 
-Pure: no I/O, no clock, no processes; the caller performs the outputs in order and reports the results: exactly one
-`Started` or `SpawnFailed` for each `Spawn`, and one `Exited` when a process ends.
+The caller performs the outputs in order and reports the results: exactly one `Started` or `SpawnFailed` for each
+`Spawn`, and one `Exited` when a process has exited.
 
-Law: at most one process runs at a time; a spawned process is not yet ready (the caller decides that); a process that
-does not stop in time is killed with its whole group; the group never outlives its leader; a crash is any exit that
-was not requested, and the third within a minute is reported once per episode.
+At most one process runs at a time, and the caller decides when it is ready. A process that does not stop in time
+is killed with its whole group, and the group never outlives its leader. Any exit that was not requested is a
+crash. The third crash within a minute is reported as a crash loop, once per episode.
 """
 
 import enum
@@ -30,7 +29,7 @@ class Wanted(enum.StrEnum):
 
 
 class State(enum.StrEnum):
-    """The state observed."""
+    """The observed state of the process."""
 
     STOPPED = "stopped"
     STARTING = "starting"
@@ -39,7 +38,7 @@ class State(enum.StrEnum):
     KILLING = "killing"
     BACKOFF = "backoff"
     DONE = "done"
-    """It has ended by itself and is not restarted."""
+    """The process has exited on its own and is not restarted."""
 
 
 class Restart(enum.StrEnum):
@@ -113,43 +112,41 @@ class Want(msgspec.Struct, frozen=True):
 
 
 class Started(msgspec.Struct, frozen=True):
-    """Answers `Spawn`: the process runs."""
+    """The result of a `Spawn`: the process is running."""
 
     process: effects.ProcessId
 
 
 class SpawnFailed(msgspec.Struct, frozen=True):
-    """Answers `Spawn`: the process could not be started."""
+    """The result of a `Spawn`: the process could not be started."""
 
     detail: str
 
 
 class Exited(msgspec.Struct, frozen=True):
-    """A process has ended."""
+    """A process has exited."""
 
     exit: effects.Exit
 
 
 class Adopted(msgspec.Struct, frozen=True):
-    """A process that an earlier instance of the caller started still runs; it is wanted until a `Want` says
-    otherwise.
+    """A process that an earlier instance of the caller started is still running. It counts as wanted until the
+    next `Want`.
     """
 
     process: effects.ProcessId
 
 
 class Renewed(msgspec.Struct, frozen=True):
-    """Its parameters have changed: crashes under the old ones do not count any more, and a delayed restart happens at
-    once.
-    """
+    """The parameters have changed. Earlier crashes no longer count, and a delayed restart happens immediately."""
 
 
 class Frozen(msgspec.Struct, frozen=True):
-    """The process runs without doing its work: kill it, and count its end as a crash."""
+    """The process is running but unresponsive. It is killed, and its exit counts as a crash."""
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """Time has passed; needed from `deadline` on."""
+    """Time has passed. The caller sends this once the machine's `deadline` is reached."""
 
 
 Input = Want | Started | SpawnFailed | Exited | Adopted | Renewed | Frozen | Tick
@@ -168,16 +165,16 @@ class Signal(msgspec.Struct, frozen=True):
 
 
 class ReportUp(msgspec.Struct, frozen=True):
-    """The process runs; whether it works is checked elsewhere."""
+    """The process is running. Whether it is ready is determined elsewhere."""
 
     process: effects.ProcessId
 
 
 class ReportDown(msgspec.Struct, frozen=True):
-    """The process has ended or could not be started."""
+    """The process has exited or could not be started."""
 
     wanted: bool
-    """True: the exit was requested."""
+    """Whether the exit was requested."""
     detail: str
     retry_in_s: float | None = None
 
@@ -190,7 +187,7 @@ class CrashLooping(msgspec.Struct, frozen=True):
 
 
 class Finished(msgspec.Struct, frozen=True):
-    """It has ended by itself, and its policy does not restart it."""
+    """The process has exited on its own, and the policy does not restart it."""
 
     status: int | None
     detail: str
@@ -212,10 +209,10 @@ class Policy(msgspec.Struct, frozen=True):
 
 
 def describe(status: int | None) -> str:
-    """How a process ended, for people; a negative status is the signal that ended it."""
+    """Describe how a process ended. A negative status is the signal that killed it."""
     if status is None:
-        return "ended (status not ours to read)"
-    return f"exited with status {status}" if status >= 0 else f"ended by signal {-status}"
+        return "exited with an unknown status"
+    return f"exited with status {status}" if status >= 0 else f"was killed by signal {-status}"
 
 
 class Machine:
@@ -290,14 +287,18 @@ class Machine:
         return (Signal(self.process, self.policy.stop_signal, group=False),)
 
     def _kill(self, action: Action, now: float) -> tuple[Output, ...]:
-        """If its end was not requested, the state stays `running` until the exit, which counts as a crash."""
+        """Kill the process group. For a frozen process the state stays `running`, so that the exit counts as a
+        crash.
+        """
         assert self.process is not None
         if action is Action.KILL:
             self._enter(State.KILLING, now + KILL_AGAIN_S)
         return (Signal(self.process, SIGKILL, group=True),)
 
     def _crash(self, event: Input, now: float) -> tuple[Output, ...]:
-        """It has crashed; its group is killed, and it is restarted later if it is still wanted."""
+        """Handle an exit that was not requested: kill the group, and schedule a restart if the process is still
+        wanted.
+        """
         detail = event.detail if isinstance(event, SpawnFailed) else _end_of(event)
         rest = self._bury()
         if self.wanted is Wanted.STOPPED:

@@ -1,6 +1,7 @@
-"""Recognize errors caused by the machine instead of a role: a full disk, no descriptors, no memory, a failing disk.
+"""Recognizes errors that the machine causes rather than a role, such as a full or failing disk or a lack of
+memory or file descriptors.
 
-They refuse a change and end no running program; the refused change is retried automatically.
+Such an error rejects a change without stopping the running program, and the change is retried automatically.
 """
 
 import errno
@@ -17,9 +18,9 @@ TRIED_AGAIN = frozenset(CODES.values())
 
 
 def refusal(problem: BaseException) -> tuple[str, str] | None:
-    """Code and message; None for any other error."""
+    """Return the code and message of an error that the machine has caused, or None for any other error."""
     if isinstance(problem, MemoryError):
-        return "no_memory", "there is no memory left"
+        return "no_memory", "the server is out of memory"
     if not isinstance(problem, OSError) or problem.errno not in CODES:
         return None
     where = f" ({problem.filename})" if isinstance(problem.filename, str) else ""

@@ -1,14 +1,13 @@
-"""Find and end the processes that a node started and left behind when it ended.
+"""Finds and stops the processes that a worker process or one of its programs has left behind.
 
-Several traces are used, because each has a gap: the record (pid, start ticks, boot id in a file below the node's
-directory) identifies the whole session of a program, even of one that overwrites its environment; the mark in the
-environment identifies every process that inherited it, even a program that left its session (a daemon). A node's own
-process has the mark of its directory too, without a role's: a node that was not recorded in time is found by it.
+Several traces are combined, because each has a gap. The record on disk (pid, start time and boot id) identifies a
+program's whole session, even if the program overwrites its environment. The mark in the environment identifies
+every process that inherited it, even a daemon that has left its session. The worker process carries the mark too,
+without a role, so it is found even if it was not recorded in time. A process with neither trace is found through
+its cgroup, through its parent, or because the worker process is its subreaper.
 
-A program without both is found by its control group, by its parent, or because the node is its subreaper.
-
-ServerShell calls `end(directory)` after the end of a node and before it starts one; a node calls it before it starts
-its programs. Only processes with a trace of this directory are touched.
+The server agent calls `end` before it starts a worker process and after that process has exited. A worker process
+calls `end` before it starts a program. Only processes with a trace of the given directory are signalled.
 """
 
 import contextlib
@@ -35,7 +34,9 @@ GONE_WITHIN_S = 0.5  # per round; the longest time that the caller waits
 
 
 def mark(directory: pathlib.Path, role: str = "") -> dict[str, str]:
-    """Environment variables for every process that a role of the node starts, and, without a role, for the node."""
+    """Return the environment variables that mark the processes of a role or, without a role, the worker process
+    itself.
+    """
     place = {MARK: str(directory.resolve())}
     return {**place, ROLE_MARK: role} if role else place
 
@@ -50,7 +51,7 @@ def record(directory: pathlib.Path, role: str, process: effects.ProcessId) -> No
 
 
 def recorded(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
-    """The recorded processes of one role, or of all; a record that cannot be read is ignored."""
+    """Return the recorded processes of one role or of all roles. Unreadable records are ignored."""
     result = []
     for path in sorted((directory / RECORDS).glob("*.json")):
         if role is None or path == _record_path(directory, role):
@@ -60,10 +61,10 @@ def recorded(directory: pathlib.Path, role: str | None = None) -> tuple[effects.
 
 
 def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
-    """All running processes of this directory's node (or of one of its roles).
+    """Return all running processes of the worker process in `directory`, or of one of its roles.
 
-    Processes without a role's mark come first: the node starts the others, and must not start more of them while they
-    end.
+    Processes without a role's mark come first, so that the worker process is stopped before it can start more
+    programs.
     """
     result: set[effects.ProcessId] = set()
     starters: set[effects.ProcessId] = set()
@@ -96,8 +97,8 @@ def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proc
 def _escaped(
     directory: pathlib.Path, role: str | None, unmarked: list[procfs.Stat]
 ) -> Iterator[effects.ProcessId]:
-    """Orphans that this node adopted as their subreaper: they belong to its program if it has only one, else to no
-    single program.
+    """Yield the unmarked orphans that this worker process has adopted as their subreaper. They are attributed to
+    a role only if that role is the only one with a program.
     """
     if not reaping.is_subreaper_of(directory) or not unmarked:
         return
@@ -114,8 +115,8 @@ async def ask(
     within_s: float,
     request: set[effects.ProcessId] | None = None,
 ) -> None:
-    """Signal every process once, including those started meanwhile, and return when all have ended or the time is
-    over.
+    """Signal every process once, including those that start in the meantime, and return when all have exited or
+    the time is up.
 
     `request` collects the processes that have received the signal.
     """
@@ -135,7 +136,7 @@ async def ask(
 
 
 def end(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
-    """Kill all of them; returns the processes found. None of them runs afterwards."""
+    """Kill all processes of the worker process or of one of its roles, and return the processes that were found."""
     ended: dict[effects.ProcessId, None] = {}
     for _ in range(launcher.SWEEPS):
         present = find(directory, role)

@@ -1,11 +1,12 @@
-"""Copy the output of programs to their logs: each program writes to a pipe, which a thread of its starter reads.
+"""Copies the output of programs to their logs. Each program writes to a pipe that a thread of its worker process
+reads.
 
-A script may reopen `/dev/stderr`, which would truncate a file and has no effect on a pipe. Law: a program never waits
-for the disk longer than one write takes, and never gets SIGPIPE; its output from before its exit is in its log once
-`catch_up` returns.
+A pipe is used because a script may reopen `/dev/stderr`, which would truncate a file. A program never waits for
+the disk longer than one write takes and never receives SIGPIPE. Everything that it printed before its exit is in
+the log once `catch_up` returns.
 
-Worker nodes continue after the end of their starter, so they write to their file directly; `rotate` copies and
-truncates it.
+Worker processes outlive the server agent, so they write to their log files directly, and `rotate` copies and
+truncates those files.
 """
 
 import contextlib
@@ -39,7 +40,9 @@ class _Log:
         self.pipes: set[int] = set()
 
     def take(self, pipe: int) -> bool | None:
-        """Copy one piece. None: no data at present; False: all writers have closed it. The caller holds the lock."""
+        """Copy one piece of output. Return None if no data is available, and False if all writers have closed the
+        pipe. The caller holds the lock.
+        """
         try:
             data = os.read(pipe, PIPE_BYTES)
         except BlockingIOError:
@@ -48,11 +51,11 @@ class _Log:
             try:
                 self.writer.write(data, _now_ms())
             except Exception:  # noqa: BLE001 if this thread ended, every program of the node would stand still
-                _LOG.crashed("output of a program not kept")
+                _LOG.crashed("cannot write a program's output to its log")
         return bool(data)
 
     def held(self) -> bool:
-        """Take the lock, unless the disk has kept the thread for so long that nothing else may wait for it."""
+        """Take the lock and return True, or return False if a blocked disk keeps the lock held for too long."""
         return self.lock.acquire(timeout=DISK_S)
 
 
@@ -82,7 +85,7 @@ class _Reader:
         self._poll.register(pipe, select.EPOLLIN)
 
     def _run(self, poll: select.epoll) -> None:
-        """The only thread that closes pipes, so that a reused descriptor is never read."""
+        """Copy output forever. Only this thread closes pipes, so a reused descriptor is never read."""
         while True:
             for pipe, _ in poll.poll():
                 log = self._by_pipe[pipe]
@@ -102,7 +105,7 @@ _READER = _Reader()
 
 @contextlib.contextmanager
 def piped(command: effects.Command) -> Iterator[int]:
-    """The descriptor to which the program writes its log. Raises `OSError`."""
+    """Provide the descriptor to which a program writes its output. Raises `OSError`."""
     place = pathlib.Path(command.log_path)
     is_file = place.is_file() or not place.exists()
     yield from _lent(command, _pipe(command.log_path) if is_file else _opened(command.log_path))
@@ -110,7 +113,7 @@ def piped(command: effects.Command) -> Iterator[int]:
 
 @contextlib.contextmanager
 def appended(command: effects.Command) -> Iterator[int]:
-    """The log file itself, for a program that continues after the end of this process. Raises `OSError`."""
+    """Provide the log file itself, for a program that outlives this process. Raises `OSError`."""
     rotate(pathlib.Path(command.log_path), limits.LOG_ROTATE_BYTES)
     yield from _lent(command, _opened(command.log_path))
 
@@ -129,7 +132,9 @@ def _lent(command: effects.Command, descriptor: int) -> Iterator[int]:
 
 
 def _pipe(path: str) -> int:
-    """The program's end can be read too: so a write is no error when there is no other reader."""
+    """Create a pipe to the log, and return the program's end. That end is also readable, so a write never fails
+    for lack of a reader.
+    """
     reading, writing = os.pipe2(os.O_CLOEXEC)
     try:
         both = os.open(f"/proc/self/fd/{writing}", os.O_RDWR | os.O_CLOEXEC)
@@ -158,7 +163,7 @@ def begin(path: str) -> None:
 
 
 def catch_up(path: str) -> None:
-    """Return once the log has all earlier output."""
+    """Return once all earlier output has been written to the log."""
     log = _READER.known(path)
     if log is not None and log.held():
         try:
@@ -190,12 +195,12 @@ def rotate(path: pathlib.Path, limit_bytes: int) -> bool:
 
 
 def last_line(path: pathlib.Path, size_bytes: int) -> str:
-    """The last line of the output, as an explanation of the exit for people."""
+    """Return the last line of a log, which often explains an exit."""
     return next(iter(_lines(_end_of(path, size_bytes))[-1:]), "")
 
 
 def last_words(path: str, size_bytes: int) -> list[str]:
-    """The last complete lines of the latest run."""
+    """Return the last complete lines of the latest run."""
     reported = min(_READER.of(path).writer.said_bytes, size_bytes)
     place = pathlib.Path(path)
     end = _end_of(place, reported)

@@ -1,9 +1,8 @@
-"""Reap orphans: a node adopts the remaining processes of its programs (PR_SET_CHILD_SUBREAPER) and reads their
-status.
+"""Reaps orphans. A worker process adopts the leftover processes of its programs (PR_SET_CHILD_SUBREAPER), and the
+first process of a container adopts all orphans in the container.
 
-The first process of a container adopts all its orphans, and must reap them. Law: a child with a starter in this
-process is never reaped here: its starter does that at once, so an orphan is a child that has stayed unreaped for a
-whole round.
+A child that other code in this process has started is reaped immediately by that code. This module therefore
+reaps only children that have remained zombies for a whole round.
 """
 
 import contextlib
@@ -19,7 +18,7 @@ _own: list[pathlib.Path] = []
 
 
 def become_subreaper(directory: pathlib.Path) -> None:
-    """Adopt all orphans of this node; `directory` is the node's, whose process calls this."""
+    """Adopt all orphans below the calling worker process, whose directory is `directory`."""
     if process_tree.adopt_orphans():
         _own.append(directory.resolve())
 
@@ -37,7 +36,7 @@ async def run() -> None:
 
 
 def reap(waited: frozenset[int]) -> frozenset[int]:
-    """Reap the ended children that were already seen in the previous round; returns those seen in this one."""
+    """Reap the zombies that were already seen in the previous round, and return those that are new in this round."""
     result = process_tree.exited_children()
     for pid in result & waited:
         with contextlib.suppress(ChildProcessError):

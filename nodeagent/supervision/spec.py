@@ -1,4 +1,6 @@
-"""The parameters with which ServerShell starts a worker node: one file in the node's directory, mode 0600."""
+"""The settings with which the server agent starts a worker process. They are passed in a file with mode 0600 in
+the worker process's directory.
+"""
 
 import pathlib
 
@@ -16,23 +18,23 @@ class Spec(msgspec.Struct, frozen=True):
     server: names.ServerName
     node: names.NodeName
     boot: int
-    """Increases with every start of any node of this server."""
+    """Increases with every start of any worker process on this server."""
     trust: bytes
-    """The signed `trust` that the server stores."""
+    """The signed `trust` object that the server stores."""
     socket: str
-    """The ServerShell's socket for the node."""
+    """The socket on which the worker process connects to the server agent."""
     server_directory: str
     node_directory: str
     version: names.Version
-    """The version that was accepted when the node was started."""
+    """The version that the server had accepted when the worker process was started."""
     given_up: str
-    """Why to start with the last good parameters instead of those of `version`; else empty."""
+    """The reason to start with the last good parameters instead of those of `version`, or an empty string."""
     window: str = ""
-    """The socket at which its programs can watch the server's view."""
+    """The socket on which programs can watch the server's configuration."""
 
 
 def write(spec: Spec) -> pathlib.Path:
-    """Replace the file; returns its path."""
+    """Replace the file atomically, and return its path."""
     path = pathlib.Path(spec.node_directory) / FILE
     fresh = path.with_suffix(".new")
     fresh.touch(mode=0o600)
@@ -41,5 +43,5 @@ def write(spec: Spec) -> pathlib.Path:
 
 
 def read(path: str) -> Spec:
-    """Raises `OSError`, `msgspec.DecodeError`."""
+    """Read the file. Raises `OSError` or `msgspec.DecodeError`."""
     return msgspec.json.decode(pathlib.Path(path).read_bytes(), type=Spec)

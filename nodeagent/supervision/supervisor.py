@@ -1,7 +1,7 @@
-"""Run one supervision state machine with a real launcher and clock: used by ServerShell for nodes and by `process`
-roles.
+"""Runs a supervision state machine with a real launcher and clock.
 
-It makes no decisions: inputs enter the state machine one at a time, and outputs are performed in order.
+This module makes no decisions: inputs enter the state machine one at a time, and its outputs are performed in
+order.
 """
 
 from collections import deque
@@ -18,19 +18,21 @@ Notice = machine.ReportUp | machine.ReportDown | machine.CrashLooping | machine.
 
 
 def _nothing() -> None:
-    """Default of `sweep`: no remaining processes to search."""
+    """Do nothing. This is the default for `sweep`."""
 
 
 def _untold(_ended: effects.Exit) -> None:
-    """Default of `ended`: the notices report the exit."""
+    """Do nothing. This is the default for `ended`."""
 
 
 async def _at_once() -> None:
-    """Default of `prepare`: no work before a start."""
+    """Do nothing. This is the default for `prepare`."""
 
 
 class Keeper:
-    """Keeps one process in the wanted state while `run` runs; `want` and `adopt` may be called before it."""
+    """Keeps one process in the wanted state for as long as `run` is running. `want` and `adopt` may be called
+    earlier.
+    """
 
     def __init__(  # noqa: PLR0913 its means and its callbacks, each by name
         self,
@@ -44,8 +46,9 @@ class Keeper:
         prepare: Callable[[], Awaitable[None]] = _at_once,
         ended: Callable[[effects.Exit], None] = _untold,
     ) -> None:
-        """`command` is called at every start, after `prepare`, which may raise `OSError`; after every exit first
-        `ended` is called, then `sweep`.
+        """Before every start, `prepare` (which may raise `OSError`) and then `command` are called. After every
+        exit, `ended` is called immediately, then `sweep`; the state machine learns of the exit only after `sweep`
+        has returned.
         """
         self._launcher = launcher
         self._clock = clock
@@ -59,11 +62,11 @@ class Keeper:
         self._wake: anyio.Event | None = None
         self._moved: anyio.Event | None = None
         self.over = False
-        """`run` has ended or failed, so no state changes any more."""
+        """Whether `run` has ended or failed, after which the state no longer changes."""
 
     @property
     def state(self) -> machine.State:
-        """The state observed."""
+        """The observed state of the process."""
         return self._machine.state
 
     @property
@@ -72,7 +75,7 @@ class Keeper:
         return self._machine.process
 
     def want(self, wanted: machine.Wanted) -> None:
-        """Set the wanted state; returns at once."""
+        """Set the wanted state without waiting for it."""
         self._put(machine.Want(wanted))
 
     def adopt(self, process: effects.ProcessId) -> None:
@@ -80,7 +83,7 @@ class Keeper:
         self._put(machine.Adopted(process))
 
     def signal(self, signal: int) -> None:
-        """Signal the process itself, if it runs."""
+        """Signal the main process if it is running."""
         if self._machine.process is not None:
             self._launcher.kill(self._machine.process, signal, group=False)
 
@@ -93,7 +96,7 @@ class Keeper:
         return self._machine.state
 
     async def run(self) -> None:
-        """Run until cancelled; the process then stays as it is."""
+        """Run until cancelled. Cancelling leaves the process as it is."""
         try:
             async with anyio.create_task_group() as tasks:
                 await self._work(tasks)
@@ -146,7 +149,7 @@ class Keeper:
         try:
             process = self._launcher.spawn(self._command())
         except (OSError, ValueError) as error:  # characters that no argument can have
-            self._put(machine.SpawnFailed(f"cannot be started: {redaction.reason(error)}"))
+            self._put(machine.SpawnFailed(f"could not be started: {redaction.reason(error)}"))
         else:
             tasks.start_soon(self._watch, process)
             self._put(machine.Started(process))

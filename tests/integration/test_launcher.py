@@ -280,7 +280,7 @@ async def test_a_program_that_ignores_the_signal_is_killed_when_its_time_is_over
         kept.keeper.want(machine.Wanted.STOPPED)
         await kept.keeper.until(machine.State.STOPPED)
         tasks.cancel_scope.cancel()
-    assert kept.notices[-1] == machine.ReportDown(wanted=True, detail="ended by signal 9")
+    assert kept.notices[-1] == machine.ReportDown(wanted=True, detail="was killed by signal 9")
 
 
 @asynchronous

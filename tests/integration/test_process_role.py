@@ -124,7 +124,9 @@ async def test_a_crash_loop_goes_back_to_the_last_good_parameters_and_says_so(tm
         ack = await node.reaches("accepted", "failed", "crash_loop")
         assert "exited with status 7" in ack.detail
         assert "fatal: bad word" in ack.detail
-        await processes.eventually(lambda: node.acks[-1].detail.endswith("the last good parameters run"))
+        await processes.eventually(
+            lambda: node.acks[-1].detail.endswith("the last good parameters are running")
+        )
         await processes.eventually(lambda: [config for _, config in shown(node)] == ["good", "good"])
         node.take(service(port, "better"))
         await node.reaches("ready")
@@ -143,7 +145,9 @@ async def test_last_good_parameters_outlive_the_node(tmp_path: pathlib.Path) -> 
     async with node.life():
         node.take(bad)
         await node.reaches("accepted", "refused", "command_missing")
-        await processes.eventually(lambda: node.acks[-1].detail.endswith("the last good parameters run"))
+        await processes.eventually(
+            lambda: node.acks[-1].detail.endswith("the last good parameters are running")
+        )
 
 
 @pytest.mark.parametrize(

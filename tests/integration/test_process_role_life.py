@@ -62,7 +62,7 @@ async def test_new_files_are_judged_beside_the_old_ones_which_stay(tmp_path: pat
         node.take(service(port, "bad {files}", check=check))
         ack = await node.reaches("accepted", "refused", "check_failed")
         files = node.state_of("web1") / "files" / "web1"
-        assert f"sh exited with status 1: bad {files}; the last good parameters run" in ack.detail
+        assert f"sh exited with status 1: bad {files}; the last good parameters are running" in ack.detail
         assert (files / "service.conf").read_text(encoding="utf-8") == "good one"
         assert "bad" not in node.output("web1")
         node.take(service(port, "good two", check=check, environment={"A": "b"}))

@@ -1,7 +1,7 @@
-"""Find the users and groups under which programs run, and give them access to their folders.
+"""Looks up the users and groups that programs run as, and gives them access to their directories.
 
-Law: a folder of ours gets only the right to pass through (`o+x`), and only if a program of another user runs below
-it.
+A directory of the server is only ever made traversable, never listable, and only if another user needs something
+below it.
 """
 
 import grp
@@ -15,7 +15,7 @@ from coordinator import role
 
 
 class Account(msgspec.Struct, frozen=True):
-    """-1: the user or group of the node."""
+    """A user with its groups. An id of -1 stands for the user or group of the worker process."""
 
     user: int = -1
     group: int = -1
@@ -25,7 +25,7 @@ class Account(msgspec.Struct, frozen=True):
 
 
 def find(user: str | None, group: str | None) -> Account:
-    """Raises RoleRefusedError: `user_missing`, `group_missing`, `not_root`."""
+    """Look up a user and a group. Raises `RoleRefusedError`: `user_missing`, `group_missing`, `not_root`."""
     if user is None and group is None:
         return Account()
     named, number = ("", -1) if group is None else (group, _group(group))
@@ -35,7 +35,9 @@ def find(user: str | None, group: str | None) -> Account:
         try:
             entry = pwd.getpwuid(int(user)) if user.isdigit() else pwd.getpwnam(user)
         except KeyError:
-            raise role.RoleRefusedError("user_missing", f"this machine has no user {user!r}") from None
+            raise role.RoleRefusedError(
+                "user_missing", f"the user {user!r} does not exist on this server"
+            ) from None
         first = entry.pw_gid if group is None else number
         groups = tuple(sorted({*os.getgrouplist(entry.pw_name, first)} - {first}))
         account = Account(entry.pw_uid, first, groups, entry.pw_name, entry.pw_dir)
@@ -44,7 +46,7 @@ def find(user: str | None, group: str | None) -> Account:
     ):
         recipient = f"user {user!r}" if user is not None else f"group {named!r}"
         raise role.RoleRefusedError(
-            "not_root", f"only a server that runs as root can start a program as {recipient}"
+            "not_root", f"the server agent must run as root to start a program as {recipient}"
         )
     if os.geteuid() != 0:
         return Account(name=account.name, home=account.home)
@@ -55,13 +57,16 @@ def _group(group: str) -> int:
     try:
         return grp.getgrgid(int(group)).gr_gid if group.isdigit() else grp.getgrnam(group).gr_gid
     except KeyError:
-        raise role.RoleRefusedError("group_missing", f"this machine has no group {group!r}") from None
+        raise role.RoleRefusedError(
+            "group_missing", f"the group {group!r} does not exist on this server"
+        ) from None
 
 
 def hand_over(folder: pathlib.Path, root: pathlib.Path, account: Account) -> None:
-    """Make the program's user the owner of a role's folder, and its parents below the server's `root` passable.
+    """Make the program's user the owner of a role's directory, and make its parents up to the server's `root`
+    traversable.
 
-    Raises `OSError`, and RoleRefusedError `directory_not_reachable`.
+    Raises `OSError`, or `RoleRefusedError` (`directory_not_reachable`) if a directory above `root` is closed.
     """
     if account.user == -1:
         return
@@ -80,7 +85,7 @@ def hand_over(folder: pathlib.Path, root: pathlib.Path, account: Account) -> Non
         if parent == root or root in parent.parents:
             parent.chmod((mode & 0o7777) | 0o011)
         elif not _passes(parent, account):
-            detail = f"{parent} is accessible to its owner only, so {account.name or account.user} cannot reach {folder}"
+            detail = f"the user {account.name or account.user} cannot reach {folder}, because it has no permission to enter {parent}"
             raise role.RoleRefusedError("directory_not_reachable", detail)
 
 

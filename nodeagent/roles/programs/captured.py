@@ -1,6 +1,4 @@
-"""Run a command of a role beside its program (a probe, a check), and return the end of its output separately from the
-log.
-"""
+"""Runs an auxiliary command, such as a probe or a check, and returns the end of its output instead of logging it."""
 
 import contextlib
 import os
@@ -16,7 +14,7 @@ DRAINED_S = 0.2  # for output that is still in the pipe after its end
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """`status` is None after a timeout."""
+    """The result of a command. `status` is None if the command timed out."""
 
     status: int | None
     output: str
@@ -26,15 +24,17 @@ class Outcome(msgspec.Struct, frozen=True):
         return self.status == 0
 
     def describe(self, name: str, within_s: float) -> str:
-        """For people: how it ended, and its output."""
+        """Return a sentence that says how the command ended and what it printed."""
         ended = (
-            f"gave no answer within {within_s:g} s" if self.status is None else machine.describe(self.status)
+            f"did not finish within {within_s:g} s" if self.status is None else machine.describe(self.status)
         )
         return f"{name} {ended}" + (f": {self.output}" if self.output else "")
 
 
 async def run(launcher: effects.Launcher, command: effects.Command, within_s: float) -> Outcome:
-    """All its processes have ended when this returns. Raises `OSError` if it cannot be started."""
+    """Run the command, and return once all of its processes have exited. Raises `OSError` if it cannot be
+    started.
+    """
     reading, writing = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
     with os.fdopen(reading, "rb", buffering=0):
         try:

@@ -1,5 +1,7 @@
-"""Remember finished programs: with `restart: on-failure` or `never`, a program that exited with status 0 is not
-started again with the same parameters, even after a restart of its node or machine.
+"""Remembers which one-off programs have succeeded.
+
+A program that has exited with status 0, and whose restart policy is not `always`, does not run again with the
+same parameters, even after its worker process or its machine has restarted.
 """
 
 import contextlib
@@ -16,41 +18,41 @@ MARKS_SINCE = 3
 """The protocol version of the first release that wrote these marks."""
 
 
-def is_done(now: program.Program) -> bool:
-    """Whether it exited with status 0 under these parameters."""
-    if now.params.restart_policy == "always":
+def is_done(target: program.Program) -> bool:
+    """Return whether the program has already succeeded with these parameters."""
+    if target.params.restart_policy == "always":
         return False
     with contextlib.suppress(OSError):
-        return _place(now).read_bytes() == _mark(now)
+        return _place(target).read_bytes() == _mark(target)
     return False
 
 
-def keep(now: program.Program) -> None:
-    """Record its exit with status 0. On a full disk nothing is recorded, and the program runs once more after a
-    restart of its node.
+def keep(target: program.Program) -> None:
+    """Record that the program has succeeded. If the disk is full, nothing is recorded, and the program runs again
+    when its worker process restarts.
     """
     with contextlib.suppress(OSError):
-        _place(now).write_bytes(_mark(now))
+        _place(target).write_bytes(_mark(target))
 
 
-def forget(now: program.Program) -> None:
-    """Let it run once more."""
+def forget(target: program.Program) -> None:
+    """Delete the record, so that the program runs again."""
     with contextlib.suppress(OSError):
-        _place(now).unlink(missing_ok=True)
+        _place(target).unlink(missing_ok=True)
 
 
-def _place(now: program.Program) -> pathlib.Path:
-    return now.state / "files" / f".{now.context.role}.done"
+def _place(target: program.Program) -> pathlib.Path:
+    return target.state / "files" / f".{target.context.role}.done"
 
 
-def _mark(now: program.Program) -> bytes:
+def _mark(target: program.Program) -> bytes:
     """Return a digest of the parameters that the program sees.
 
     A parameter of a later release counts only if it is set, so that an upgrade does not run the program again.
     """
-    blank = process_params.ProcessParams(command=now.params.command)
+    blank = process_params.ProcessParams(command=target.params.command)
     quiet = {name: getattr(blank, name) for name in process_params.QUIET}
-    values = msgspec.to_builtins(msgspec.structs.replace(now.params, **quiet))
+    values = msgspec.to_builtins(msgspec.structs.replace(target.params, **quiet))
     for since, paths in process_params.SINCE.items():
         for path in paths if since > MARKS_SINCE else ():
             _drop_if_unset(values, path.split("."))

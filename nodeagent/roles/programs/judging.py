@@ -1,4 +1,4 @@
-"""Run a program's own `check` command on new files, in a folder beside those in use."""
+"""Runs a program's `check` command on its new files, in a temporary directory next to the files that are in use."""
 
 from coordinator import role
 from coordinator.support import redaction
@@ -10,10 +10,10 @@ REHEARSED_S = 10.0  # the preparation of a revision waits for it
 
 
 async def judge(wanted: program.Program, within_s: float = CHECK_TIMEOUT_S) -> None:
-    """Raises RoleRefusedError `check_failed`, `OSError`; nothing has changed then.
+    """Run `check` without changing the files in use. Raises `RoleRefusedError` (`check_failed`) or `OSError`.
 
-    If the program's user is going to change, the new user cannot reach the folder yet: the check then runs at the
-    start.
+    If the program's user is about to change, the new user cannot reach the directory yet, so the check is left to
+    the start.
     """
     if wanted.params.check is None or not wanted.owns_state:
         return
@@ -29,7 +29,7 @@ async def judge(wanted: program.Program, within_s: float = CHECK_TIMEOUT_S) -> N
 
 
 async def rehearse(params: process_params.ProcessParams, context: role.Context) -> str:
-    """See `role.RoleType.rehearse`."""
+    """Run the checks of a start for a prepared revision, and return the problem or an empty string."""
     wanted = program.Program(params, context)
     try:
         wanted.state.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -38,5 +38,5 @@ async def rehearse(params: process_params.ProcessParams, context: role.Context) 
     except role.RoleRefusedError as refused:
         return refused.detail
     except OSError as problem:
-        return f"it could not be tried out: {redaction.reason(problem)}"
+        return f"cannot run the checks: {redaction.reason(problem)}"
     return ""

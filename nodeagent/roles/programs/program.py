@@ -48,11 +48,13 @@ class Program:
 
     @functools.cached_property
     def account(self) -> accounts.Account:
-        """Raises RoleRefusedError."""
+        """The user and groups that the program runs as. Raises `RoleRefusedError`."""
         return accounts.find(self.params.user, self.params.group)
 
     def command(self, argv: tuple[str, ...], files: pathlib.Path | None = None) -> effects.Command:
-        """One of its commands, ready to start; `files` replaces the real folder of its files."""
+        """Return a command of the program, ready to start. If `files` is given, `{files}` stands for that
+        directory.
+        """
         return effects.Command(
             argv=tuple(self._filled(word, files) for word in argv),
             environment=self.environment(files),
@@ -62,7 +64,9 @@ class Program:
         )
 
     def environment(self, files: pathlib.Path | None = None) -> dict[str, str]:
-        """Inherits nothing of ours; the marks come last, so that remaining processes can always be found."""
+        """Return the program's environment. Nothing is inherited from the server agent, and the parameters cannot
+        override the marks by which leftover processes are found.
+        """
         context = self.context
         own = {name: self._filled(value, files) for name, value in self.params.environment.items()}
         notify = {"NOTIFY_SOCKET": self.notify_address} if self.notify_address else {}
@@ -99,10 +103,10 @@ class Program:
         resource_limits.check(self.params)
 
     async def check_ports(self, *, taken: frozenset[int] = frozenset()) -> None:
-        """Raises RoleRefusedError: `address_missing`, `port_taken`. The program already uses the ports `taken`
-        itself.
+        """Check that the program could listen on its ports, except those in `taken`, which it already uses.
 
-        A port that another role of this server releases in the same change is free a moment later.
+        A busy port is retried briefly, because another role may release it in the same change. Raises
+        `RoleRefusedError`: `address_missing`, `port_taken`.
         """
         until = anyio.current_time() + PORT_FREE_S
         for port in frozenset(process_params.ports(self.params)) - taken:
@@ -116,7 +120,7 @@ class Program:
                 await anyio.sleep(PORT_PAUSE_S)
 
     def texts(self, files: pathlib.Path | None = None) -> Mapping[str, program_files.Text]:
-        """The content of its files at that place."""
+        """Return the contents of the program's files. If `files` is given, `{files}` stands for that directory."""
         return {name: self._text(given, files) for name, given in self.params.files.items()}
 
     def _text(self, given: str | process_params.File, files: pathlib.Path | None) -> program_files.Text:
@@ -152,11 +156,11 @@ class Program:
 
     @property
     def owns_state(self) -> bool:
-        """Whether its user can already write to its folder."""
+        """Whether the program's user can already write to the state directory."""
         return self.account.user in {-1, 0, self.state.stat().st_uid}
 
     def hand_over(self, folder: pathlib.Path) -> None:
-        """Assign the folder to its user. Raises like `prepare`."""
+        """Make the program's user the owner of a directory. Raises like `accounts.hand_over`."""
         accounts.hand_over(folder, pathlib.Path(self.context.server_directory), self.account)
 
     def _bounds(self) -> effects.Bounds:

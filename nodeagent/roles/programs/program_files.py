@@ -1,9 +1,8 @@
-"""The `files` of a `process` role on disk, in `state/<role>/files/<role>/`: written beside the old ones, then
-swapped.
+"""Manages the `files` of a program in `state/<role>/files/<role>/`. New files are staged next to the old ones and
+then swapped in, so a write error occurs before anything has changed.
 
-Law: only listed files are managed. Files that a program creates beside them stay; a foreign file under a listed name
-is renamed, never lost. Until `swap` nothing changes: a file that cannot be written raises `OSError` before. A record
-has the names of our files with their digests, which reveals manual changes.
+Only the listed files are managed. Files that the program creates next to them are kept, and a foreign file under
+a listed name is moved aside, never deleted. A record of names and digests reveals manual changes.
 """
 
 import contextlib
@@ -20,7 +19,7 @@ _FRESH = ".new~"
 
 
 class Text(msgspec.Struct, frozen=True):
-    """The wanted state of one file; -1: the user and group of the node."""
+    """The wanted state of one file. An id of -1 stands for the user or group of the worker process."""
 
     data: bytes
     mode: int = 0o600
@@ -32,7 +31,7 @@ Wanted = Mapping[str, Text]
 
 
 class Files:
-    """The files of one role; `state` is its folder."""
+    """The files of one role, below its state directory."""
 
     def __init__(self, state: pathlib.Path, role: str) -> None:
         self.directory = state / "files" / role
@@ -40,7 +39,7 @@ class Files:
         self._aside = state / "files" / f"{role}.aside"
 
     def stage(self, wanted: Wanted) -> None:
-        """Write the files that differ beside the old ones. Raises `OSError`; no new file remains then."""
+        """Write the files that differ next to the old ones. Raises `OSError` after removing what it has written."""
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         record = msgspec.json.encode({name: _digest(text.data) for name, text in wanted.items()})
         staged = {self._record: Text(record)} | {self.directory / name: item for name, item in wanted.items()}
@@ -48,7 +47,7 @@ class Files:
         try:
             for path, text in staged.items():
                 if path.is_dir():
-                    raise IsADirectoryError(21, "a folder that the program made is in the way", str(path))
+                    raise IsADirectoryError(21, "a directory with that name is in the way", str(path))
                 if _holds(path, text):
                     _beside(path).unlink(missing_ok=True)  # of a change that was not completed
                 elif not _holds(_beside(path), text):
@@ -74,12 +73,12 @@ class Files:
             path.unlink(missing_ok=True)
 
     def changed(self, wanted: Wanted) -> tuple[str, ...]:
-        """Names of the files that were modified or deleted."""
+        """Return the names of the files that were modified or deleted."""
         return tuple(name for name, text in wanted.items() if not _holds(self.directory / name, text))
 
     @contextlib.contextmanager
     def trial(self) -> Iterator[pathlib.Path]:
-        """A temporary folder beside the real one, for `fill`."""
+        """Provide a temporary directory next to the real one, to be filled with `fill`."""
         self.directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         place = pathlib.Path(
             tempfile.mkdtemp(prefix=f".{self.directory.name}.trial-", dir=self.directory.parent)
@@ -90,7 +89,7 @@ class Files:
             shutil.rmtree(place, ignore_errors=True)
 
     def fill(self, place: pathlib.Path, wanted: Wanted) -> None:
-        """Write the files there, with links to the program's own files. Raises `OSError`."""
+        """Write the files to `place`, with links to the files that the program has created. Raises `OSError`."""
         for name, text in wanted.items():
             _write(place / name, text)
         ours = {*self._recorded(), *wanted}
@@ -100,14 +99,16 @@ class Files:
                     (place / path.name).symlink_to(path)
 
     def _recorded(self) -> dict[str, str]:
-        """Digests of the files written; empty if the record cannot be read."""
+        """Return the digests of the files that were last written, or nothing if the record cannot be read."""
         try:
             return msgspec.json.decode(self._record.read_bytes(), type=dict[str, str])
         except (OSError, msgspec.DecodeError):
             return {}
 
     def _clear(self, path: pathlib.Path, written: str | None, *, leaves: bool) -> None:
-        """Delete our file (or leave it to be replaced); rename a foreign one."""
+        """Make way at `path`. A managed file is deleted or left to be replaced, and a foreign file is moved
+        aside.
+        """
         if not os.path.lexists(path) or (path.is_dir() and not path.is_symlink()):
             return
         try:
@@ -137,7 +138,7 @@ def _beside(path: pathlib.Path) -> pathlib.Path:
 
 
 def _holds(path: pathlib.Path, text: Text) -> bool:
-    """Whether the file has this content, mode and owner."""
+    """Return whether the file has this content, mode and owner."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
     except OSError:

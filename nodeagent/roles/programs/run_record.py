@@ -1,4 +1,4 @@
-"""Record the runs of a role's program: the start in its log, and the last exits in a file beside it (`exits`)."""
+"""Records the runs of a program: each start in its log, and the latest exits in a file next to the log."""
 
 from coordinator import effects
 from coordinator.support import redaction
@@ -18,12 +18,12 @@ class Record:
 
     @property
     def was_killed(self) -> bool:
-        """The last run was asked to end, and did not."""
+        """Whether the previous run ignored its stop signal and was killed."""
         last = self._history.exits[-1:]
         return any(one.signal == "SIGKILL" and one.why in exits.ASKED for one in last)
 
     def begin(self) -> None:
-        """Record a start, before it."""
+        """Record a start. Call this before the process is started."""
         output.begin(self._log)
         self._keep(exits.begun(self._history, self._clock.wall()))
 
@@ -37,7 +37,7 @@ class Record:
             )
 
     def last_lines(self) -> tuple[str, ...]:
-        """The last lines of the last run."""
+        """Return the last lines that the latest run printed."""
         lines = output.last_words(self._log, exits.SAID_BYTES)
         return tuple(redaction.without_secrets(line) for line in lines[-SAID_LINES:])
 
@@ -47,5 +47,5 @@ class Record:
 
 
 def unasked(params: process_params.ProcessParams, status: int | None) -> str:
-    """The reason of an exit that was not requested."""
+    """Return the reason to record for an exit that was not requested."""
     return exits.DONE if status == 0 and params.restart_policy != "always" else exits.CRASH

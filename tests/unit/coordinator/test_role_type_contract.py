@@ -101,7 +101,7 @@ def test_what_is_no_role_type_is_told_of_and_left_out_and_the_others_work(monkey
     monkeypatch.setattr(importlib.metadata, "entry_points", lambda group: points)
     told = {}
     assert role_types.load(tell=told.__setitem__) == {"ticker": TICKER}
-    assert "neither a coordinator.role.Params nor a model of pydantic 2" in told["bad"]
-    assert "no coordinator.role.RoleType" in told["odd"]
+    assert "must be a subclass of coordinator.role.Params" in told["bad"]
+    assert "must be a coordinator.role.RoleType" in told["odd"]
     assert "ImportError" in told["gone"]
     assert schema.json_schema(role_types.load(tell=told.__setitem__))

@@ -86,7 +86,7 @@ def test_refusals_and_faults_are_told_apart_and_leave_what_ran(node: testing.Nod
 
 def test_a_change_that_is_other_than_the_plan_says_is_named(node: testing.Node) -> None:
     node.start({})
-    with pytest.raises(AssertionError, match="the plan says 'hot'"):
+    with pytest.raises(AssertionError, match="predicted 'hot'"):
         node.change({"word": "restart"})
 
 
@@ -103,5 +103,5 @@ def test_what_is_left_after_a_stop_is_named_and_ended(node: testing.Node) -> Non
 def test_a_port_that_does_not_answer_is_named(tmp_path: pathlib.Path) -> None:
     unused = free()
     liar = kind(ports=lambda _params: (unused,))
-    with testing.Node(liar, tmp_path) as node, pytest.raises(AssertionError, match=f"names {unused}"):
+    with testing.Node(liar, tmp_path) as node, pytest.raises(AssertionError, match=f"lists {unused}"):
         node.start({})

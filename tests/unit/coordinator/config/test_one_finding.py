@@ -77,8 +77,8 @@ MISTAKES = [  # what stands there, what is written instead, where the finding is
     ("enabled: true", "enabled: yes", "yes", "must be true or false (got 'yes')", "write it as true"),
     ("timeout: 5s", "timeout: 5", "5}", "must be text (got 5)", "for instance 500ms"),
     ("timeout: 5s", 'timeout: "5"', '"5"', "must be written as 500ms", ""),
-    ("signal: SIGTERM", "signal: TERM", "stop:", "no such signal (got 'TERM')", "did you mean 'SIGTERM'?"),
-    ("reload: SIGHUP", "reload: hup", "params:", "no such signal (got 'hup')", "did you mean 'SIGHUP'?"),
+    ("signal: SIGTERM", "signal: TERM", "stop:", "unknown signal 'TERM'", "did you mean 'SIGTERM'?"),
+    ("reload: SIGHUP", "reload: hup", "params:", "unknown signal 'hup'", "did you mean 'SIGHUP'?"),
     ("{type: mic,", "{type: MIC,", "MIC", "mic runs as 1, 3 or 5", "did you mean 'mic'?"),
     ("icc1: {type: ic}", "icc1: {type: Ic}", "Ic", "the site central has no ic", "did you mean 'ic'?"),
     ("dc1: {type: dc}", "dc1: {type: DC}", "DC", "has no dc", "did you mean 'dc'?"),
@@ -203,7 +203,7 @@ def test_a_key_without_a_value_is_an_empty_map_or_list(there: str, instead: str,
 
 
 WRITE = re.compile(r"(?:quotes|list): (.*)|did you mean '(.*)'|write it as (\w+)$")
-GOT = re.compile(r"(?:got|key|type|called) '?([^')]*)'?")
+GOT = re.compile(r"(?:got|key|type|called|signal) '?([^')]*)'?")
 
 
 def followed(found: findings.Finding, mistake: str) -> str:

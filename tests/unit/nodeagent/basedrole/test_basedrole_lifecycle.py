@@ -141,7 +141,7 @@ def test_a_restart_that_fails_goes_back_to_the_last_good_parameters() -> None:
     node.feed(events.RoleStarted(ONE), events.Reported(ONE, HEALTHY))
     assert node.says() == (2, "accepted", "refused", "port_taken")
     assert node.ack is not None
-    assert node.ack.roles[0].detail == "by another; the last good parameters run"
+    assert node.ack.roles[0].detail == "by another; the last good parameters are running"
 
 
 def test_an_apply_that_breaks_the_role_restarts_it_with_the_last_good_parameters() -> None:
@@ -195,7 +195,7 @@ def test_parameters_that_failed_are_no_good_ones() -> None:
     node.feed(events.Reported(ONE, role.Report(role.Health.FAILED, "crash_loop")))
     node.feed(configured(2, wanted(a=2)), events.RoleRefused(ONE, "params", "no"))
     assert node.ack is not None
-    assert node.ack.roles[0].detail == "no; the former parameters run"
+    assert node.ack.roles[0].detail == "no; the previous parameters are running"
     assert node.machine.slots[ONE].good is None
 
 
@@ -327,7 +327,7 @@ def test_what_is_being_stopped_is_not_said_to_run() -> None:
     node = Node().running(a=1)
     assert node.feed(events.RoleFailed(ONE, "exception", "it broke")) == [events.Stop(ONE, "crash")]
     assert node.ack is not None
-    assert node.ack.roles[0].detail == "it broke; they are being stopped"
+    assert node.ack.roles[0].detail == "it broke; the role is being stopped"
     node = Node().running(a=1)
     node.feed(configured(2, wanted(a=2)), events.RoleFailed(ONE, "exception", "it broke"))
     assert node.ack is not None

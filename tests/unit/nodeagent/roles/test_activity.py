@@ -88,8 +88,8 @@ GOOD, BAD = captured.Outcome(0, ""), captured.Outcome(1, "MASTER aborted")
     ("answer", "detail"),
     [
         (captured.Outcome(255, "\ufffd\x1b[31m" + "x" * 2000), "synced exited with status 255: "),
-        (captured.Outcome(-11, ""), "synced ended by signal 11"),
-        (captured.Outcome(None, ""), "synced gave no answer within 10 s"),
+        (captured.Outcome(-11, ""), "synced was killed by signal 11"),
+        (captured.Outcome(None, ""), "synced did not finish within 10 s"),
     ],
 )
 async def test_a_standby_whose_synced_does_not_say_yes_does_not_count_as_synced(

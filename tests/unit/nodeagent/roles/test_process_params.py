@@ -19,33 +19,33 @@ def params(**given: Any) -> process_params.ProcessParams:
     ("given", "said"),
     [
         ({"command": []}, "`$.command`"),
-        ({"command": [""]}, "first word of command is empty"),
+        ({"command": [""]}, "must not be empty"),
         ({"command": "/bin/true"}, "`$.command`"),
-        ({"command": ["sleep", "9\0"]}, "the character NUL"),
-        ({"environment": {"A": "\0"}}, "the character NUL"),
-        ({"ready": {"exec": ["a\0"]}}, "the character NUL"),
+        ({"command": ["sleep", "9\0"]}, "NUL character"),
+        ({"environment": {"A": "\0"}}, "NUL character"),
+        ({"ready": {"exec": ["a\0"]}}, "NUL character"),
         ({"comand": []}, "unknown field `comand`"),
-        ({"directory": "etc"}, "directory is not absolute"),
-        ({"files": {"../nginx.conf": ""}}, "not a plain name"),
-        ({"files": {"/etc/passwd": ""}}, "not a plain name"),
-        ({"files": {"a/b": ""}}, "not a plain name"),
-        ({"files": {"..": ""}}, "not a plain name"),
-        ({"files": {".hidden": ""}}, "not a plain name"),
-        ({"files": {"a\n": ""}}, "not a plain name"),
-        ({"files": {"": ""}}, "not a plain name"),
-        ({"environment": {"A=B": "c"}}, "not a name for an environment variable"),
-        ({"reload": "SIGNOTHING"}, "no such signal (got 'SIGNOTHING')"),
-        ({"ready": {}}, "exactly one of tcp, exec, after, http, notify, done (got none)"),
+        ({"directory": "etc"}, "must be an absolute path"),
+        ({"files": {"../nginx.conf": ""}}, "invalid file name"),
+        ({"files": {"/etc/passwd": ""}}, "invalid file name"),
+        ({"files": {"a/b": ""}}, "invalid file name"),
+        ({"files": {"..": ""}}, "invalid file name"),
+        ({"files": {".hidden": ""}}, "invalid file name"),
+        ({"files": {"a\n": ""}}, "invalid file name"),
+        ({"files": {"": ""}}, "invalid file name"),
+        ({"environment": {"A=B": "c"}}, "invalid environment variable name"),
+        ({"reload": "SIGNOTHING"}, "unknown signal 'SIGNOTHING'"),
+        ({"ready": {}}, "exactly one of tcp, exec, after, http, notify, done, but this one has none"),
         (
             {"ready": {"tcp": 80, "after": "1s"}},
-            "exactly one of tcp, exec, after, http, notify, done (got tcp, after)",
+            "exactly one of tcp, exec, after, http, notify, done, but this one has tcp and after",
         ),
         ({"ready": {"done": True}, "health": {"tcp": 80}}, "must not have health"),
         ({"ready": {"tcp": 65536}}, "`$.ready.tcp`"),
-        ({"ready": {"exec": []}}, "ready.exec is empty"),
+        ({"ready": {"exec": []}}, "exec must not be empty"),
         ({"ready": {"after": "soon"}}, "`$.ready.after`"),
-        ({"stop": {"signal": "TERM"}}, "no such signal"),
-        ({"stop": {"timeout": "5m"}}, "stop.timeout is too long (got 5m, have 40s)"),
+        ({"stop": {"signal": "TERM"}}, "unknown signal"),
+        ({"stop": {"timeout": "5m"}}, "stop.timeout is too long: 5m (limit 40s)"),
     ],
 )
 def test_parameters_that_do_not_fit_are_refused_with_the_reason(given: dict[str, Any], said: str) -> None:
@@ -185,7 +185,7 @@ def test_a_word_in_braces_that_may_be_meant_as_a_placeholder_is_warned_of() -> N
         ("files", "web.conf"): "did you mean {address}",
         ("files", "other", "text"): "did you mean {state}",
     }
-    with pytest.raises(msgspec.ValidationError, match=r"check has \{flies\}"):
+    with pytest.raises(msgspec.ValidationError, match=r"check contains the unknown placeholder \{flies\}"):
         params(check=["nginx", "-c", "{flies}/nginx.conf"])
 
 

@@ -82,7 +82,7 @@ def test_a_process_that_does_not_stop_is_killed_with_its_group_until_it_has_gone
             machine.Signal(PROCESS, machine.SIGKILL, group=True),
         )
     outputs = one.handle(exited(-9), 20.0)
-    assert outputs[1] == machine.ReportDown(wanted=True, detail="ended by signal 9")
+    assert outputs[1] == machine.ReportDown(wanted=True, detail="was killed by signal 9")
     assert one.state is machine.State.STOPPED
     assert one.deadline is None
 
