@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""A program that follows its server's own view of the configuration. Needs nothing but Python, no network, no parent.
+"""Watches the configuration of the local server. Uses only the standard library, and works while the server is offline.
 
-Under Tiercast the socket's path stands in TIERCAST_SOCKET; elsewhere on the server it is `run/view.sock` below --dir.
+If Tiercast runs this program, TIERCAST_SOCKET holds the path of the socket. Otherwise, pass the path of `run/view.sock`
+in the server's data directory.
 """
 
 import json
@@ -12,34 +13,34 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-AGAIN_S = 0.5  # a ServerShell that restarts is back within seconds; what was seen last stays true meanwhile
+RETRY_S = 0.5  # the server agent restarts within seconds, and the last view stays valid until then
 
 
 def views(path: str, what: str = "view") -> Iterator[dict[str, Any]]:
-    """The view now, and again after every change, for ever. `what="document"`: with the whole configuration."""
-    seen, told = None, False
+    """Yield the current view, then a new one after every change. `what="document"` adds the whole document."""
+    previous, warned = None, False
     while True:
         try:
-            with socket.socket(socket.AF_UNIX) as connected:
-                connected.connect(path)
-                connected.sendall(json.dumps({"watch": what}).encode() + b"\n")
-                for line in connected.makefile("rb"):
+            with socket.socket(socket.AF_UNIX) as connection:
+                connection.connect(path)
+                connection.sendall(json.dumps({"watch": what}).encode() + b"\n")
+                for line in connection.makefile("rb"):
                     view = json.loads(line)
                     if "error" in view:
                         raise SystemExit(view["error"])
-                    if view != seen:  # after a reconnection the same view comes once more
-                        seen = view
+                    if view != previous:  # the server repeats the view after a reconnection
+                        previous = view
                         yield view
         except OSError as problem:
-            if seen is None and not told:
+            if previous is None and not warned:
                 print(f"{path}: {problem.strerror}; trying again", file=sys.stderr)
-            told = True
-        time.sleep(AGAIN_S)
+            warned = True
+        time.sleep(RETRY_S)
 
 
 if __name__ == "__main__":
-    place = sys.argv[1] if len(sys.argv) > 1 else os.environ.get("TIERCAST_SOCKET", "")
-    if not place:
-        raise SystemExit("name the socket: run/view.sock below the server's directory")
-    for view in views(place):
+    socket_path = sys.argv[1] if len(sys.argv) > 1 else os.environ.get("TIERCAST_SOCKET", "")
+    if not socket_path:
+        raise SystemExit("pass the path of the socket, which is run/view.sock in the server's data directory")
+    for view in views(socket_path):
         print(f"revision {view['revision']}: {', '.join(view['roles']) or 'nothing here'}", flush=True)

@@ -1,4 +1,4 @@
-# Prometheus: what to scrape of a system, with a token and the system's CA. docs/how-to/monitoring.md tells how.
+# A Prometheus configuration for Tiercast. It needs a token and the system's CA: see docs/how-to/monitoring.md.
 global:
   scrape_interval: 15s
 
@@ -6,7 +6,7 @@ rule_files:
   - tiercast-alerts.yaml             # tiercast example prometheus-alerts > /etc/prometheus/tiercast-alerts.yaml
 
 scrape_configs:
-  # The whole system, asked of any web role. Name several, and the alerts go on when one is down.
+  # Metrics of the whole system, from any web role. List several web roles so that alerts keep working if one is down.
   - job_name: tiercast
     scheme: https
     authorization: {type: Bearer, credentials_file: /etc/prometheus/tiercast.token}
@@ -14,13 +14,13 @@ scrape_configs:
     static_configs:
       - targets: ["10.1.0.11:8443"]
 
-  # Each server by itself, through the same web role, with its nodes, roles and programs by name. Leave it out if the
-  # metrics of the system are enough.
+  # Metrics of each server and its worker processes, roles and programs, through the same web role. Remove this job
+  # if you only need the system metrics.
   - job_name: tiercast-servers
     scheme: https
     authorization: {type: Bearer, credentials_file: /etc/prometheus/tiercast.token}
     tls_config: {ca_file: /etc/prometheus/tiercast-ca.pem}
-    http_sd_configs:                 # the servers of the active revision, with their sites
+    http_sd_configs:                 # discovers the servers of the active revision and their sites
       - url: https://10.1.0.11:8443/metrics/servers
         authorization: {type: Bearer, credentials_file: /etc/prometheus/tiercast.token}
         tls_config: {ca_file: /etc/prometheus/tiercast-ca.pem}

@@ -1,4 +1,4 @@
-# Alerts for Prometheus, each with the command that looks further. Thresholds are meant to be changed.
+# Prometheus alerting rules. Each `command` annotation shows how to investigate. Adjust the thresholds to your needs.
 groups:
   - name: tiercast
     rules:
@@ -7,8 +7,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Prometheus gets no metrics of the system
-          description: No web role answers, its certificate is of another CA, or the token is refused. The page of targets in Prometheus says which.
+          summary: Prometheus is not receiving metrics from Tiercast
+          description: No web role responds, its certificate is from another CA, or the token was rejected. The Targets page in Prometheus shows the cause.
           command: tiercast status
 
       - alert: TiercastNoCoordinator
@@ -16,23 +16,23 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: No MIC answers the web roles
-          description: Programs run on. Nothing can be changed until a MIC is active again.
+          summary: The web roles cannot reach a coordinator
+          description: Programs keep running, but you cannot make changes until a coordinator is active again.
           command: tiercast store status
 
       - alert: TiercastNeedsRecovery
         expr: max(tiercast_mic_needs_recovery) == 1
         labels: {severity: critical}
         annotations:
-          summary: The store has lost a revision that servers run
-          description: MIC refuses every change until a recovery.
+          summary: The store has lost a revision that servers are running
+          description: The coordinator rejects all changes until you recover the store.
           command: tiercast store status
 
       - alert: TiercastCoordinatorChanges
         expr: max(changes(tiercast_mic_term[30m])) > 3
         labels: {severity: warning}
         annotations:
-          summary: Another MIC became active {{ $value }} times in 30 minutes
+          summary: The coordinator failed over {{ $value }} times in 30 minutes
           command: tiercast store status
 
       - alert: TiercastServersFailed
@@ -40,15 +40,15 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Servers that are {{ $labels.state }}: {{ $value }}"
+          summary: "Servers in the state {{ $labels.state }}: {{ $value }}"
           command: tiercast status --not-converged
 
       - alert: TiercastSiteAway
         expr: min by (site) (tiercast_site_contact_age_seconds) > 300
         labels: {severity: critical}
         annotations:
-          summary: Site {{ $labels.site }} was last heard {{ $value | humanizeDuration }} ago
-          description: Its programs run on with the last revision that it received.
+          summary: Site {{ $labels.site }} has been offline for {{ $value | humanizeDuration }}
+          description: The site's programs keep running with the last revision that the site received.
           command: tiercast status --site {{ $labels.site }}
 
       - alert: TiercastServersAway
@@ -56,7 +56,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "Servers that MIC does not hear, {{ $labels.state }}: {{ $value }}"
+          summary: "Offline servers in the state {{ $labels.state }}: {{ $value }}"
           command: tiercast status --not-converged
 
       - alert: TiercastRolloutFailed
@@ -64,7 +64,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: The active revision does not run everywhere
+          summary: The rollout of the active revision has failed
           command: tiercast rollout status
 
       - alert: TiercastRolloutSlow
@@ -72,7 +72,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The rollout of the active revision has not ended for 15 minutes
+          summary: The rollout of the active revision has been in progress for 15 minutes
           command: tiercast rollout status
 
       - alert: TiercastRolesUnhealthy
@@ -102,8 +102,8 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of the {{ $labels.certificate }} ends in {{ $value | humanizeDuration }}"
-          description: A server renews its certificate after half of a year, unless it is away. That of the authority is replaced by a rotation.
+          summary: "The {{ $labels.certificate }} certificate expires in {{ $value | humanizeDuration }}"
+          description: A server renews its certificate after six months, unless it is offline. To replace the CA certificate, rotate the CA.
           command: tiercast server rotation
 
       - alert: TiercastWebCertificateEnds
@@ -111,7 +111,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The HTTPS certificate ({{ $labels.certificate }}) of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "The HTTPS certificate ({{ $labels.certificate }}) of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           command: tiercast roles --type ws
 
       - alert: TiercastStoreBehind
@@ -119,15 +119,15 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A member of the store lags behind or is silent
-          description: With one more member lost, nothing can be changed.
+          summary: A store member is lagging or not responding
+          description: If another member fails, the store may lose its quorum, and you could not make changes.
           command: tiercast store status
 
       - alert: TiercastStoreAlarms
         expr: max(tiercast_store_alarms) > 0
         labels: {severity: critical}
         annotations:
-          summary: "Problems that the store reports: {{ $value }}"
+          summary: "Active store alarms: {{ $value }}"
           command: tiercast store status
 
       - alert: TiercastKeysFull
@@ -135,7 +135,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Users' keys fill {{ $value | humanizePercentage }} of their quota
+          summary: The key-value store is using {{ $value | humanizePercentage }} of its quota
           command: tiercast kv usage
 
       - alert: TiercastRequestsWait
@@ -143,7 +143,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Requests that wait in MIC, queue {{ $labels.queue }}: {{ $value }}"
+          summary: "Requests waiting in the coordinator's {{ $labels.queue }} queue: {{ $value }}"
           command: tiercast audit --since 10m
 
       - alert: TiercastDiskFull
@@ -151,5 +151,5 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk left"
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space"
           command: tiercast describe {{ $labels.instance }}

@@ -1,4 +1,4 @@
-"""The role type `notice`: what `validate` and `plan` must know of it. It imports the implementation only where a role runs."""
+"""Describes the role type `notice` for `validate` and `plan`. The implementation is imported only to run a role."""
 
 from collections.abc import Callable
 
@@ -8,17 +8,17 @@ from coordinator import role
 
 
 class NoticeParams(pydantic.BaseModel):
-    """What stands in `params`."""
+    """The role's `params` in the document."""
 
-    port: int = pydantic.Field(ge=1024, le=65535, description="Where the page is served.")
-    text: str = pydantic.Field(min_length=1, description="What it says.")
-    page: str = pydantic.Field("{text}\n", description="The page around the text.")
+    port: int = pydantic.Field(ge=1024, le=65535, description="The port on which the page is served.")
+    text: str = pydantic.Field(min_length=1, description="The text of the notice.")
+    page: str = pydantic.Field("{text}\n", description="The page template, which must contain {text}.")
 
     @pydantic.field_validator("page")
     @classmethod
     def has_the_text(cls, page: str) -> str:
         if "{text}" not in page:
-            raise ValueError("the page has no {text}")
+            raise ValueError("the page must contain {text}")
         return page
 
 
@@ -33,7 +33,7 @@ def ports(params: NoticeParams) -> tuple[int, ...]:
 
 
 def hot(old: NoticeParams, new: NoticeParams) -> bool:
-    """Another port needs a restart, another page does not."""
+    """Return whether the change can be applied in place. Only a new port needs a restart."""
     return old.port == new.port
 
 

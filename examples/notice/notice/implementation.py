@@ -27,7 +27,7 @@ class Notice:
 
     async def apply(self, old: NoticeParams, new: NoticeParams) -> role.Applied:
         if old.port != new.port:
-            return role.RestartNeeded("another port")
+            return role.RestartNeeded("the port has changed")
         self._params = new
         return role.AppliedHot()
 
@@ -49,7 +49,7 @@ class Notice:
         head = f"HTTP/1.0 200 OK\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {len(body)}\r\n\r\n"
         async with stream:
             try:
-                await stream.receive()  # the request, whatever it asks for
+                await stream.receive()  # every request gets the same page
                 await stream.send(head.encode() + body)
             except (anyio.EndOfStream, anyio.BrokenResourceError):
-                pass  # it has hung up
+                pass  # the client has disconnected

@@ -1,4 +1,4 @@
-"""The role type as a worker node meets it. No system is needed."""
+"""Tests the role type in a simulated worker process, without a running system."""
 
 import socket
 import urllib.request
@@ -51,9 +51,9 @@ def test_validate_names_every_fault():
     assert testing.findings_of(notice.TYPE, good) == ()
     (fault,) = testing.findings_of(notice.TYPE, {**good, "page": "hello"})
     assert fault.startswith("params.page: ")
-    assert "the page has no {text}" in fault
+    assert "the page must contain {text}" in fault
 
 
 def test_the_schema_describes_the_parameters():
     properties = notice.TYPE.params_schema()["properties"]
-    assert properties["port"]["description"] == "Where the page is served."
+    assert properties["port"]["description"] == "The port on which the page is served."

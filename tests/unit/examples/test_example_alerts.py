@@ -34,40 +34,40 @@ def of(metric: str, value: str, quiet: str) -> tuple[dict[str, str], dict[str, s
 CASES: dict[str, Case] = {
     "TiercastNotMeasured": Case(
         {"tiercast_server_ready": "1x60"}, {"tiercast_system_up": "0x60"}, 6, {"severity": "critical"},
-        "Prometheus gets no metrics of the system", "tiercast status",
+        "Prometheus is not receiving metrics from Tiercast", "tiercast status",
     ),
     "TiercastNoCoordinator": Case(
         *of("tiercast_system_up", "1 0x60", "0 1x60"), 4, {"severity": "critical"},
-        "No MIC answers the web roles", "tiercast store status",
+        "The web roles cannot reach a coordinator", "tiercast store status",
     ),
     "TiercastNeedsRecovery": Case(
         *of("tiercast_mic_needs_recovery", "1x60", "0x60"), 1, {"severity": "critical"},
-        "The store has lost a revision that servers run", "tiercast store status",
+        "The store has lost a revision that servers are running", "tiercast store status",
     ),
     "TiercastCoordinatorChanges": Case(
         *of("tiercast_mic_term", "1+1x4 5x60", "1 2x60"), 10, {"severity": "warning"},
-        "Another MIC became active 4 times in 30 minutes", "tiercast store status",
+        "The coordinator failed over 4 times in 30 minutes", "tiercast store status",
     ),
     "TiercastServersFailed": Case(
         *of('tiercast_servers{state="failed"}', "2x60", "0x60"), 6, {"severity": "critical", "state": "failed"},
-        "Servers that are failed: 2", "tiercast status --not-converged",
+        "Servers in the state failed: 2", "tiercast status --not-converged",
     ),
     "TiercastSiteAway": Case(
         *of('tiercast_site_contact_age_seconds{site="north"}', "0+60x60", "0x60"), 10,
         {"severity": "critical", "site": "north"},
-        "Site north was last heard 10m 0s ago", "tiercast status --site north",
+        "Site north has been offline for 10m 0s", "tiercast status --site north",
     ),
     "TiercastServersAway": Case(
         *of('tiercast_servers{state="pending"}', "3x90", "0x90"), 61, {"severity": "warning", "state": "pending"},
-        "Servers that MIC does not hear, pending: 3", "tiercast status --not-converged",
+        "Offline servers in the state pending: 3", "tiercast status --not-converged",
     ),
     "TiercastRolloutFailed": Case(
         *of('tiercast_rollout_state{state="failed"}', "1x60", "0x60"), 3, {"severity": "critical"},
-        "The active revision does not run everywhere", "tiercast rollout status",
+        "The rollout of the active revision has failed", "tiercast rollout status",
     ),
     "TiercastRolloutSlow": Case(
         *of('tiercast_rollout_state{state="running"}', "1x60", "1x10 0x50"), 16, {"severity": "warning"},
-        "The rollout of the active revision has not ended for 15 minutes", "tiercast rollout status",
+        "The rollout of the active revision has been in progress for 15 minutes", "tiercast rollout status",
     ),
     "TiercastRolesUnhealthy": Case(
         *of('tiercast_roles{type="process",state="failed"}', "1x60", "0x60"), 6,
@@ -87,35 +87,35 @@ CASES: dict[str, Case] = {
     "TiercastCertificateEnds": Case(
         *of('tiercast_certificate_end_timestamp_seconds{certificate="server"}', f"{30 * DAY_S}x90", f"{90 * DAY_S}x90"),
         61, {"severity": "warning", "certificate": "server"},
-        "The certificate of the server ends in 29d 22h 59m 0s", "tiercast server rotation",
+        "The server certificate expires in 29d 22h 59m 0s", "tiercast server rotation",
     ),
     "TiercastWebCertificateEnds": Case(
         *of('tiercast_https_certificate_end_timestamp_seconds{instance="a:1",certificate="own"}', f"{DAY_S}x90",
             f"{30 * DAY_S}x90"),
         61, {"severity": "warning", "certificate": "own", "instance": "a:1"},
-        "The HTTPS certificate (own) of a:1 ends in 22h 59m 0s", "tiercast roles --type ws",
+        "The HTTPS certificate (own) of a:1 expires in 22h 59m 0s", "tiercast roles --type ws",
     ),
     "TiercastStoreBehind": Case(
         *of("tiercast_store_silence_seconds", "0+60x60", "1x60"), 10, {"severity": "warning"},
-        "A member of the store lags behind or is silent", "tiercast store status",
+        "A store member is lagging or not responding", "tiercast store status",
     ),
     "TiercastStoreAlarms": Case(
         *of("tiercast_store_alarms", "1x60", "0x60"), 1, {"severity": "critical"},
-        "Problems that the store reports: 1", "tiercast store status",
+        "Active store alarms: 1", "tiercast store status",
     ),
     "TiercastKeysFull": Case(
         {"tiercast_kv_size_bytes": "95x60", "tiercast_kv_quota_bytes": "100x60"},
         {"tiercast_kv_size_bytes": "50x60", "tiercast_kv_quota_bytes": "100x60"}, 6, {"severity": "warning"},
-        "Users' keys fill 95% of their quota", "tiercast kv usage",
+        "The key-value store is using 95% of its quota", "tiercast kv usage",
     ),
     "TiercastRequestsWait": Case(
         *of('tiercast_queue_length{queue="changes"}', "30x60", "3x60"), 6, {"severity": "warning", "queue": "changes"},
-        "Requests that wait in MIC, queue changes: 30", "tiercast audit --since 10m",
+        "Requests waiting in the coordinator's changes queue: 30", "tiercast audit --since 10m",
     ),
     "TiercastDiskFull": Case(
         *of('tiercast_server_disk_free_bytes{instance="n1"}', "524288000x60", "2e9x60"), 6,
         {"severity": "warning", "instance": "n1"},
-        "n1 has 500MiB of disk left", "tiercast describe n1",
+        "n1 has 500MiB of free disk space", "tiercast describe n1",
     ),
 }  # fmt: skip
 

@@ -26,7 +26,7 @@ def test_the_example_reads_every_page_and_change_as_bytes() -> None:
         def __init__(self) -> None:
             pass
 
-        def ask(self, path: str, **query: str) -> dict[str, Any]:
+        def get(self, path: str, **query: str) -> dict[str, Any]:
             assert base64.b64decode(query["key"]) == b"/kv/"
             if path == "watch":
                 return {"revision": 9, "reset": False, "events": [{"type": "delete", "item": items[1]}]}
