@@ -1,9 +1,11 @@
-"""The latest changes of the store, and the keys as of each of them.
+"""Keeps the store's recent changes, and can rebuild the keys as of any of them. This module does no I/O.
 
-Pure. Changes are stored in blocks; each block has the keys as they were before it, so that an older revision is
-rebuilt by applying a part of one block again. Laws: changes younger than `limits.STORE_HISTORY_S` are kept as far as
-the memory limit permits, and the last `STORE_HISTORY_REVISIONS` changes whatever their age; a read of a revision is
-complete, or refused if the revision is compacted.
+Changes are stored in blocks. Each block has the keys as they were before it, so an older revision is rebuilt by
+replaying part of one block.
+
+Invariants: within the memory limit, all changes younger than `limits.STORE_HISTORY_S` are kept, and so are the
+last `STORE_HISTORY_REVISIONS` changes of any age. A read of a revision is either complete or rejected as
+compacted.
 """
 
 from bisect import bisect_left, bisect_right
@@ -27,7 +29,7 @@ class _Block:
 
     def __init__(self, revision: int, before: tree.Tree[port.KeyValue]) -> None:
         self.revision = revision
-        """The revision before its first change, with the keys `before`."""
+        """The revision just before the block's first change. `before` has the keys at that revision."""
         self.before = before
         self.changes: list[Events] = []
         self.keys: tuple[bytes, ...] = ()
@@ -62,7 +64,9 @@ class History:
         self._compacted = state.compacted
         self._size_bytes = 0
         self._last = (state.revision, state.keys)
-        """The result of the last read: usually the next revision follows."""
+        """The result of the last read, which is cached because the next read usually asks for the following
+        revision.
+        """
 
     @property
     def floor(self) -> int:
@@ -71,7 +75,7 @@ class History:
 
     @property
     def oldest(self) -> int:
-        """The oldest revision from which on every change is known."""
+        """Return the oldest revision from which all changes are known."""
         return max(self._blocks[0].revision + 1, self._compacted)
 
     def add(self, state: mvcc.State, events: Events, now: float) -> None:
@@ -88,7 +92,7 @@ class History:
             self._size_bytes -= self._blocks.pop(0).size_bytes
 
     def keys_at(self, revision: int) -> tree.Tree[port.KeyValue] | None:
-        """The keys as they were at `revision`; None if that is forgotten or still to come."""
+        """Return the keys as of `revision`, or None if that revision is compacted or in the future."""
         if not self.floor <= revision <= self._revision:
             return None
         block = self._blocks[self._place(revision)]
@@ -118,7 +122,7 @@ class History:
                     yield result
 
     def _place(self, revision: int) -> int:
-        """The index of the block with the change after `revision`: every revision is one change."""
+        """Return the index of the block that contains the change after `revision`."""
         return max(bisect_right(self._blocks, revision, key=lambda block: block.revision) - 1, 0)
 
     def _over(self, now: float) -> bool:
@@ -132,5 +136,5 @@ class History:
 
 
 def size(events: Iterable[port.Event]) -> int:
-    """Their size for the memory limit."""
+    """Return the size of these events, as counted against the memory limit."""
     return sum(len(event.item.key) + len(event.item.value) + EVENT_BYTES for event in events)

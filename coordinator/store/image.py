@@ -1,8 +1,7 @@
-"""Encodes a state as chunks of bytes: the content of a snapshot between its header and its end.
+"""Encodes the store's state as the chunks that form the body of a snapshot. This module does no I/O.
 
-Pure. Laws: `decode(encode(s))` equals `s` in everything the log made; equal states give equal chunks, whatever
-commands led to them; a chunk has about CHUNK_BYTES, or one item if that is larger, so that encoding can pause between
-any two.
+Invariants: `decode(encode(s))` equals `s`. Equal states give equal chunks, whichever commands produced them. A
+chunk has about `CHUNK_BYTES`, or a single larger item, so that encoding can pause between chunks.
 """
 
 from collections.abc import Iterable, Iterator
@@ -46,7 +45,7 @@ _DECODER: msgspec.msgpack.Decoder[_Chunk] = msgspec.msgpack.Decoder(_Chunk)
 
 
 def encode(state: mvcc.State) -> Iterator[bytes]:
-    """Chunks in order; the caller may take its time, because the state never changes."""
+    """Yield the state's chunks in order. The caller may pause between them, because the state is immutable."""
     yield _ENCODER.encode(
         _Head(FORMAT, state.revision, state.compacted, state.level, state.sealed, state.counter)
     )
@@ -82,12 +81,12 @@ def decode(chunks: Iterable[bytes]) -> mvcc.State:
                     sessions.extend(opened)
         if head is None or head.format != FORMAT:
             raise errors.DamagedError(
-                f"a snapshot of an unknown format (got {head and head.format}, have {FORMAT})"
+                f"the snapshot has an unknown format: {head and head.format} (expected {FORMAT})"
             )
         commands.check_level(head.level)
         return _state(head, items, leases, sessions)
     except (msgspec.MsgspecError, ValueError) as error:
-        raise errors.DamagedError(f"a snapshot does not decode: {redaction.reason(error)}") from error
+        raise errors.DamagedError(f"the snapshot cannot be decoded: {redaction.reason(error)}") from error
 
 
 def _state(

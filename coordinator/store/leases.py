@@ -1,9 +1,10 @@
-"""Decides when the leader may propose that a lease has expired: after a full time to live of its own monotonic clock
-without a renewal.
+"""Decides when the leader may propose that a lease has expired: after a full time to live without a renewal, on
+the leader's monotonic clock.
 
-Pure; time comes in as `now`. Law: no lease expires earlier than its time to live after the last renewal that this
-leader applied, nor after it became leader: a new leader restarts the time of every lease. The cost does not depend on
-leases that are not due.
+This module does no I/O, and leases that are not due add nothing to its cost.
+
+Invariant: a lease never expires earlier than its time to live after the last renewal that this leader applied, or
+after this member became the leader. A new leader therefore restarts every lease's timer.
 """
 
 import heapq
@@ -61,7 +62,7 @@ class LeaseClock:
         return tuple(result)
 
     def _counts(self, now: float, lease: int) -> bool:
-        """Whether this is still the expiry time of the lease."""
+        """Return whether `now` is still the expiry time of this lease."""
         held = self._ends.get(lease)
         return held is not None and held[0] == now
 

@@ -1,7 +1,9 @@
-"""Ids of the store's members: random, with the server that runs the member and its address.
+"""Defines the ids of store members. An id consists of a random token, the member's server and its address.
 
-Pure. The journal contains the ids, so it alone determines the members and their addresses; only a hand-over changes
-them. Law: `seat(made.member) == made`.
+The journal contains these ids, so it alone determines the members and their addresses. Only a handover changes
+them.
+
+Invariant: `seat(s.member) == s` for every `Seat` `s`.
 """
 
 import ipaddress
@@ -23,22 +25,22 @@ class Seat(msgspec.Struct, frozen=True):
 
     @property
     def member(self) -> str:
-        """The id."""
+        """Return the member's id."""
         return f"{self.token}/{self.server}/{self.address}"
 
 
 def seat(member: str) -> Seat | None:
-    """Decode an id; None for that of a store that was never handed over, whose server is the local one."""
+    """Parse a member id. Return None for the id of a store that was never handed over, which has no server part."""
     parts = member.split("/")
     return Seat(parts[0], names.ServerId(parts[1]), parts[2]) if len(parts) == 3 else None
 
 
 def seats(members: Iterable[str]) -> tuple[Seat, ...]:
-    """The members of a group of several. Raises `DamagedError` where an id has no address."""
+    """Parse the ids of a group's members. Raises `DamagedError` if an id has no server and address."""
     result = {member: seat(member) for member in members}
     dumb = [member for member, seat in result.items() if seat is None]
     if dumb:
-        raise errors.DamagedError(f"a member of the store has an id that says no server (got {dumb[0]})")
+        raise errors.DamagedError(f"the id of the store member {dumb[0]} does not include a server")
     return tuple(seat for seat in result.values() if seat is not None)
 
 
@@ -48,11 +50,15 @@ def wanted(text: str) -> dict[names.ServerName, str]:
     for word in text.split(","):
         name, equals, address = word.strip().partition("=")
         if not name or not equals or names.ServerName(name) in result:
-            raise errors.UsageError(f"members are NAME=ADDRESS, each once (got {word.strip()[:100]!r})")
+            raise errors.UsageError(
+                f"each member must be listed once, as NAME=ADDRESS: {word.strip()[:100]!r}"
+            )
         try:
             result[names.ServerName(name)] = str(ipaddress.ip_address(address))
         except ValueError:
-            raise errors.UsageError(f"the address of {name} is none (got {address[:100]!r})") from None
+            raise errors.UsageError(
+                f"the address of {name} is not an IP address: {address[:100]!r}"
+            ) from None
     if len(result) not in {1, 3, 5}:
-        raise errors.UsageError(f"a store has 1, 3 or 5 members (got {len(result)})")
+        raise errors.UsageError(f"a store must have 1, 3 or 5 members, not {len(result)}")
     return result

@@ -1,9 +1,14 @@
-"""The state machine to which every member applies the log, with etcd's semantics.
+"""The key-value state machine, with etcd's semantics, to which every member applies the log.
 
-Pure and deterministic: no clock, no randomness, no I/O; a `State` never changes, so keeping one is a snapshot. Laws:
-`apply` is total (`Applied` or `Rejected`, never an exception) and a function of (state, command) alone; a rejected
-command changes nothing; the revision rises by one with a command that changes a key and by none otherwise; snapshot +
-tail of the log == the whole log.
+It is deterministic and uses no clock, randomness or I/O. A `State` is immutable, so keeping a reference to one is
+a snapshot.
+
+Invariants:
+
+- `apply` depends only on the state and the command. It returns `Applied` or `Rejected` and never raises.
+- A rejected command changes nothing.
+- The revision increases by one for each command that changes a key, and not otherwise.
+- Applying the tail of the log to a snapshot gives the same state as applying the whole log.
 """
 
 import bisect
@@ -45,12 +50,12 @@ class State(msgspec.Struct, frozen=True):
     level: int = 1
     sealed: tuple[str, ...] = ()
     counter: int = 0
-    """Source of lease and session ids and of the order of their use; only rises."""
+    """An increasing counter that provides lease and session ids, and the order in which sessions were used."""
     size_bytes: int = 0
     keys: tree.Tree[port.KeyValue] = tree.Tree()
     leases: tree.Tree[Lease] = tree.Tree()
     attached: tree.Tree[bytes] = tree.Tree()
-    """Lease id then key -> key."""
+    """An index of the keys that have a lease. It maps the lease id followed by the key to the key."""
     sessions: tree.Tree[Session] = tree.Tree()
 
 
@@ -62,7 +67,7 @@ class Applied(msgspec.Struct, frozen=True):
 
 
 class Rejected(msgspec.Struct, frozen=True):
-    """Nothing was changed; `code` is a constant word, `detail` for people."""
+    """The command changed nothing. `code` is a stable identifier, and `detail` is the message for users."""
 
     code: str
     detail: str = ""
@@ -71,15 +76,15 @@ class Rejected(msgspec.Struct, frozen=True):
 Result = Applied | Rejected
 
 _ID_MASK: Final = 2**63 - 1
-MALFORMED: Final = Rejected("malformed", "the log holds bytes that are no command")
+MALFORMED: Final = Rejected("malformed", "the store's log contains an entry that is not a valid command")
 
 
 def apply(state: State, command: commands.Command | None) -> tuple[State, Result]:
-    """The next state and the result; None is an unreadable command."""
+    """Return the next state and the command's result. None stands for a command that could not be decoded."""
     if command is None:
         return state, MALFORMED
     if state.sealed:
-        return state, Rejected("sealed", "this group has ended")
+        return state, Rejected("sealed", "the store was handed over, and this group accepts no more writes")
     return _STEPS[type(command)](state, command)
 
 
@@ -183,13 +188,13 @@ def _known(state: State, request: commands.RequestId | None) -> Result | None:
         return None
     session = state.sessions.get(id_key(request.session))
     if session is None:
-        return Rejected("session_unknown", "the session was forgotten")
+        return Rejected("session_unknown", "the store no longer remembers this session")
     position = _place(session.outcomes, request.number)
     if position < len(session.outcomes) and session.outcomes[position].number == request.number:
         outcome = session.outcomes[position]
         return Applied(port.TxnResult(outcome.succeeded, outcome.revision, repeated=True))
     if request.number < max(session.settled, request.settled) or _overtaken(session, request.number):
-        return Rejected("request_forgotten", "the outcome of this request was forgotten")
+        return Rejected("request_forgotten", "the store no longer remembers the outcome of this request")
     return None
 
 
@@ -256,27 +261,29 @@ def _number(item: port.KeyValue, target: commands.Target) -> int:
 
 
 def _refusal(state: State, operations: Iterable[commands.Operation]) -> Rejected | None:
-    """Why these operations cannot be combined: as in etcd, a key may change only once."""
+    """Return why these operations are invalid, or None. As in etcd, a key may change only once, and its lease
+    must exist.
+    """
     puts: set[bytes] = set()
     deletes: list[commands.Delete] = []
     for operation in operations:
         if isinstance(operation, commands.Put):
             if operation.key in puts:
-                return Rejected("duplicate_key", "one transaction changes a key twice")
+                return Rejected("duplicate_key", "a transaction must not change the same key twice")
             puts.add(operation.key)
             if operation.lease and state.leases.get(id_key(operation.lease)) is None:
-                return Rejected("lease_gone", "there is no such lease")
+                return Rejected("lease_gone", "the lease does not exist or has expired")
         elif isinstance(operation, commands.Delete):
             deletes.append(operation)
     for delete in deletes:
         if not delete.end and delete.key in puts:
-            return Rejected("duplicate_key", "one transaction changes a key twice")
+            return Rejected("duplicate_key", "a transaction must not change the same key twice")
         if delete.end and any(delete.key <= key < delete.end for key in puts):
-            return Rejected("duplicate_key", "one transaction changes a key twice")
+            return Rejected("duplicate_key", "a transaction must not change the same key twice")
     return None
 
 
-OVERRULED: Final = Rejected("overruled", "the conditions of this command do not hold any more")
+OVERRULED: Final = Rejected("overruled", "the conditions of this command no longer hold")
 
 
 def _overruled(state: State, guard: Iterable[commands.Compare]) -> bool:
@@ -287,7 +294,7 @@ def _grant(state: State, command: commands.LeaseGrant) -> tuple[State, Result]:
     if _overruled(state, command.guard):
         return state, OVERRULED
     if not 0 < command.ttl_s < float("inf"):
-        return state, Rejected("malformed", "a lease needs a time to live")
+        return state, Rejected("malformed", "a lease needs a positive, finite time to live")
     number = state.counter + 1
     leases = state.leases.put(id_key(number), Lease(command.ttl_s))
     return msgspec.structs.replace(state, counter=number, leases=leases), Applied(number)
@@ -299,7 +306,7 @@ def _keep_alive(state: State, command: commands.LeaseKeepalive) -> tuple[State, 
     key = id_key(command.lease)
     lease = state.leases.get(key)
     if lease is None:
-        return state, Rejected("lease_gone", "there is no such lease")
+        return state, Rejected("lease_gone", "the lease does not exist or has expired")
     leases = state.leases.put(key, Lease(lease.ttl_s, lease.keepalives + 1))
     return msgspec.structs.replace(state, leases=leases), Applied()
 
@@ -314,9 +321,9 @@ def _end_lease(state: State, command: commands.LeaseExpire | commands.LeaseRevok
     key = id_key(command.lease)
     lease = state.leases.get(key)
     if lease is None:
-        return state, Rejected("lease_gone", "there is no such lease")
+        return state, Rejected("lease_gone", "the lease does not exist or has expired")
     if isinstance(command, commands.LeaseExpire) and command.keepalives != lease.keepalives:
-        return state, Rejected("lease_alive", "the lease was kept alive meanwhile")
+        return state, Rejected("lease_alive", "the lease was renewed before it could expire")
     draft = _Draft(state)
     for _place, name in state.attached.pairs(key, commands.prefix_end(key)):
         item = state.keys.get(name)
@@ -328,7 +335,10 @@ def _end_lease(state: State, command: commands.LeaseExpire | commands.LeaseRevok
 
 def _compact(state: State, command: commands.Compact) -> tuple[State, Result]:
     if not state.compacted < command.revision <= state.revision:
-        return state, Rejected("compacted", f"compaction goes to ({state.compacted}, {state.revision}]")
+        return state, Rejected(
+            "compacted",
+            f"the revision to compact must be above {state.compacted} and at most {state.revision}",
+        )
     return msgspec.structs.replace(state, compacted=command.revision), Applied()
 
 
@@ -344,13 +354,13 @@ def _open_session(state: State, _command: commands.SessionOpen) -> tuple[State, 
 
 def _raise_level(state: State, command: commands.RaiseLevel) -> tuple[State, Result]:
     if command.level <= state.level:
-        return state, Rejected("level", f"the feature level is {state.level} already")
+        return state, Rejected("level", f"the feature level is already {state.level}")
     return msgspec.structs.replace(state, level=command.level), Applied()
 
 
 def _seal(state: State, command: commands.Seal) -> tuple[State, Result]:
     if not command.members:
-        return state, Rejected("malformed", "a group needs members")
+        return state, Rejected("malformed", "the new group must have at least one member")
     return msgspec.structs.replace(state, sealed=command.members), Applied(state.revision)
 
 

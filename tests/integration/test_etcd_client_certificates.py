@@ -74,10 +74,10 @@ async def test_each_mistake_of_an_address_is_named_with_the_option_that_mends_it
     foreign = strict.directory / "foreign.pem"
     foreign.write_bytes(stranger.private_key_and_cert_chain_pem.bytes())
     cases = {
-        "wants a client certificate": ((strict.http, ca), "--store-cert and --store-key"),
-        "refuses the client certificate": ((strict.http, ca, foreign), "--trusted-ca-file"),
-        "speaks gRPC alone": ((strict.grpc, ca, cert, key), "--listen-client-http-urls"),
-        "speaks TLS alone": ((strict.http,), "--store-ca"),
+        "requires a client certificate": ((strict.http, ca), "--store-cert and --store-key"),
+        "rejected the client certificate": ((strict.http, ca, foreign), "--trusted-ca-file"),
+        "serves only gRPC": ((strict.grpc, ca, cert, key), "--listen-client-http-urls"),
+        "requires TLS": ((strict.http,), "--store-ca"),
     }
     for told, (used, hint) in cases.items():
         found = await refused(strict.opened(*used))

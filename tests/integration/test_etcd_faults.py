@@ -122,7 +122,7 @@ async def test_without_a_majority_it_says_so_in_two_seconds_and_goes_on_when_the
     with frozen(three, *three.names):
         status = await store.status()
         assert (status.members, status.leader, status.shared) == ((), None, True)
-        assert "has not answered" in status.alarms[0]
+        assert "did not respond" in status.alarms[0]
     await until_written(store, b"/k", b"after")
     assert await events(watch, 1) == [b"/k"]
     item = await store.get(b"/k")
@@ -344,7 +344,7 @@ async def test_a_store_in_etcd_rises_when_asked_and_every_new_program_follows(
         monkeypatch.undo()
         kept = snapshot.decode("kept", (tmp_path / f"before-level-{newer}").read_bytes()).state
         assert (kept.level, kept.keys.get(b"/k").value) == (commands.RELEASED, b"1")
-        with pytest.raises(commands.AboveLevelError, match="has risen above this program"):
+        with pytest.raises(commands.AboveLevelError, match="supports only up to level"):
             await three.store("/rise")
 
 
@@ -413,7 +413,7 @@ async def test_a_wrong_authority_is_named_and_nothing_is_sent(tmp_path: pathlib.
         one.ca_pem = stranger.ca_pem
         with (
             time_limits.within(QUORUM_S + SLACK_S),
-            pytest.raises(errors.IdentityError, match="not of the authority"),
+            pytest.raises(errors.IdentityError, match="cannot be verified with the configured CA"),
         ):
             await one.store("/t")
 
@@ -470,9 +470,9 @@ async def test_a_history_takes_the_place_of_another_in_one_moment(three: etcd_cl
         items = [port.KeyValue(b"/%d" % n, bytes(50_000), 1, 1, 1) for n in range(40)]
         assert await new.take_place(items)
         assert (await new.scan(b"")).items[0].key == b"/0"
-        with pytest.raises(errors.RefusedError, match="another history"):
+        with pytest.raises(errors.RefusedError, match="has been replaced"):
             await old.commit(put(b"/k", b"never"))
-        with pytest.raises(errors.RefusedError, match="another history"):
+        with pytest.raises(errors.RefusedError, match="has been replaced"):
             await old.keep_alive(lease)
         assert (await old.status()).sealed
         assert not (await new.status()).sealed

@@ -270,7 +270,7 @@ async def test_an_answer_older_than_one_before_is_the_last(older: Reply) -> None
 async def test_what_is_no_etcd_is_told_so() -> None:
     page: Reply = lambda _: web.Response(text="<html>", status=502)  # noqa: E731
     async with cluster(Member(page)) as through:
-        with pytest.raises(errors.NoQuorumError, match="does not speak etcd"):
+        with pytest.raises(errors.NoQuorumError, match="does not serve etcd's JSON API"):
             await txn(through, gateway.Sending.READ)
     assert json.loads(messages.encode({"key": b"a"})) == {"key": "YQ=="}
 
@@ -328,7 +328,7 @@ async def test_an_authority_for_an_etcd_without_tls_is_told_at_once() -> None:
     async with cluster(Member(good())) as clear:
         used = access.Access(clear.access.address, trustme.CA().cert_pem.bytes().decode())
         through = gateway.Gateway(used, etcd_cluster.CLOCK)
-        with pytest.raises(errors.RefusedError, match="does not speak TLS") as refused:
+        with pytest.raises(errors.RefusedError, match="does not use TLS") as refused:
             await txn(through, gateway.Sending.ONCE)
         await through.close()
     assert "--store-ca" in refused.value.hint

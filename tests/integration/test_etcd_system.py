@@ -161,11 +161,13 @@ def test_a_first_server_is_made_only_where_its_store_can_be(system: System) -> N
     wrong = system.world.root / "wrong"
     wrong.write_text("mic:not-this\n")
     refused = {
-        "in clear": init(system, address.replace("127.0.0.1", "10.255.255.1"), *engine[2:]),
-        "no address of an etcd": init(system, "http://127.0.0.1:2379/x"),
-        "not of the authority": init(system, address, "--store-ca", str(_stranger(system)), *engine[2:]),
+        "sent unencrypted": init(system, address.replace("127.0.0.1", "10.255.255.1"), *engine[2:]),
+        "not a valid etcd address": init(system, "http://127.0.0.1:2379/x"),
+        "cannot be verified with the configured CA": init(
+            system, address, "--store-ca", str(_stranger(system)), *engine[2:]
+        ),
         "invalid user ID or password": init(system, address, *engine[:2], "--store-user-file", str(wrong)),
-        "etcd asks for a user": init(system, address, *engine[:2]),
+        "etcd requires a user": init(system, address, *engine[:2]),
         "permission denied": init(system, address.replace("/mine/", "/others/"), *engine),
     }
     for told, ran in refused.items():

@@ -73,7 +73,7 @@ def test_a_store_is_looked_at_saved_and_put_back(house: House) -> None:
     assert "(this, leader)" in shown.out
     refused = house.store("check")
     assert refused.code == 10, refused
-    assert "another process holds the store" in refused.talk
+    assert "another process is using the store" in refused.talk
     assert "`tiercast server stop" in refused.talk
     saved = house.world.root / "copies" / "saved"  # a folder that is not there yet
     shown = house.store("snapshot", "-o", str(saved))

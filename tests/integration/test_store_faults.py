@@ -147,7 +147,7 @@ def test_damage_to_any_file_of_a_member_is_refused_or_touches_nothing(
         image, problem = looked(damaged)
         if problem is not None:
             refused += 1
-            assert any(word in problem.message for word in ("journal-", "snapshot-", "do not meet"))
+            assert any(word in problem.message for word in ("journal-", "snapshot-", "do not line up"))
             assert problem.hint
         else:
             # Only the last entry stood behind the last sync: a program that was killed there may not have promised it.

@@ -103,7 +103,7 @@ async def test_a_group_rises_to_a_new_level_when_asked_once_all_its_members_are_
     monkeypatch.setattr(commands, "level", lambda _command: level)
     with pytest.raises(errors.RefusedError):
         await group.put("m1", "/new")
-    with pytest.raises(errors.RefusedError, match="all members together an unknown one"):
+    with pytest.raises(errors.RefusedError, match="the level that all members support is unknown"):
         await group.stores["m1"].raise_level()
     monkeypatch.undo()
     monkeypatch.setattr(commands, "LEVEL", level)

@@ -65,12 +65,12 @@ async def test_a_leader_whose_disk_is_full_lets_another_lead_and_where_all_are_f
             try:
                 await group.put(first, "/full")
             except errors.NoSpaceError as full:
-                return "disks of too many members" in full.message
+                return "too many of the store's members have a full disk" in full.message
             return False
 
         await store_group.until(refused)
         assert len((await group.stores[first].scan(b"/")).items) >= written, "it can be read all the same"
-        assert (await group.stores[first].status()).alarms == ("NOSPACE: the disk of the store is full",)
+        assert (await group.stores[first].status()).alarms == ("NOSPACE: the store's disk is full",)
         for store in group.stores.values():
             del store._member.opened.writer._refused  # type: ignore[attr-defined]
             store._member.room._ahead = 0

@@ -1,7 +1,7 @@
-"""One member's copy of the state with its watches: applies committed commands, for every backend.
+"""Holds one member's copy of the state and its watches, and applies committed commands. It never decides what is
+committed.
 
-It never decides what is committed. Law: commands are applied in the order of the log, each once, and only changes of
-its own keys wake a watcher.
+Invariants: commands are applied once each, in log order. A watcher is woken only by changes to its own keys.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ class Replica:
         self._closed = False
 
     def apply(self, command: commands.Command | None, now: float = 0.0) -> mvcc.Result:
-        """Take the next committed command at the monotonic second `now`."""
+        """Apply the next committed command. `now` is the monotonic time."""
         self.state, result = mvcc.apply(self.state, command)
         if isinstance(result, mvcc.Applied):
             for watcher in self.hub.publish(self.state, result.events, now):
@@ -60,8 +60,8 @@ class Replica:
         keys = self.hub.history.keys_at(revision)
         if keys is None:
             raise errors.ConflictError(
-                f"that revision is compacted or still to come (got {revision}, "
-                f"have {self.hub.history.floor} to {self.state.revision})"
+                f"revision {revision} is compacted or in the future (available: "
+                f"{self.hub.history.floor} to {self.state.revision})"
             )
         return watch.scan_keys(keys, revision, wanted)
 
@@ -100,7 +100,7 @@ class LiveWatch:
 
     @property
     def revision(self) -> int:
-        """All changes of the prefix up to it have been returned."""
+        """Return the revision up to which all changes to the prefix have been delivered."""
         return (
             self._watcher.revision
             if self._watcher.waiting

@@ -1,7 +1,7 @@
-"""Ends connections whose peer has stopped acknowledging data.
+"""Makes the kernel close connections whose peer has stopped acknowledging data.
 
-TCP by itself repeats lost packets at intervals of up to two minutes, so after a minute without network a connection
-could stay silent for another one. A connection that the kernel ends is replaced within seconds.
+TCP retransmits at intervals of up to two minutes, so after a one-minute outage a connection could stay silent for
+another minute. A closed connection is replaced within seconds.
 """
 
 import socket

@@ -1,8 +1,10 @@
-"""An etcd cluster as the store, through its JSON gateway (docs/design.md).
+"""Uses an external etcd cluster as the store, through etcd's JSON gateway (see docs/design/store.md).
 
-Reading order: `access` (addresses and credentials), `keys` (layout of the keys), `messages` (the gateway's JSON),
-`transactions` (our transactions in it), `large_values` (values too large for one request), `refusals` (etcd's
-errors); these are pure. Then `members` (endpoints), `gateway` (one call with retries), `reads`, `watcher`, `store`
-(the port), `administration` (creation, export, cleanup), `status`. This module imports nothing, so that reading an
-address does not load the HTTP client.
+Read the pure modules first: `access` (addresses and credentials), `keys` (the key layout), `messages` (the
+gateway's JSON), `transactions` (our transactions in that JSON), `large_values` (values too large for one request)
+and `refusals` (etcd's errors). Then read `members` (endpoints), `gateway` (one call with retries), `reads`,
+`watcher`, `store` (the `port.Store` implementation), `administration` (creation, export and cleanup) and
+`status`.
+
+This module imports nothing, so that parsing an address does not load the HTTP client.
 """

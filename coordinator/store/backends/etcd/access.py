@@ -1,6 +1,7 @@
-"""The address of an etcd cluster, the credentials for it, and the versions of etcd that are safe to use.
+"""Parses the address and credentials of an etcd cluster, and knows which etcd versions are safe to use. This
+module does no I/O.
 
-Pure. Law: a password is never shown, and never sent unencrypted to another machine.
+Invariant: a password is never displayed and never sent unencrypted to another machine.
 """
 
 import ipaddress
@@ -24,9 +25,9 @@ class Address(msgspec.Struct, frozen=True):
     """`etcd://host:port[,host:port]/prefix`."""
 
     endpoints: tuple[str, ...]
-    """host:port each; they are tried in this order."""
+    """The endpoints as `host:port`, in the order in which they are tried."""
     prefix: str
-    """All keys of one system are below it; it begins with a slash and ends without one."""
+    """The prefix of all keys of one Tiercast cluster. It starts with a slash and does not end with one."""
 
     def __str__(self) -> str:
         return f"{SCHEME}://{','.join(self.endpoints)}{self.prefix}"
@@ -41,7 +42,7 @@ class Access(msgspec.Struct, frozen=True):
     user: str = ""
     password: str = ""
     cert_pem: str = ""
-    """The client certificate, for an etcd that requires one; the private key belongs to it."""
+    """The client certificate, if etcd requires one. `key_pem` is its private key."""
     key_pem: str = ""
 
     def __repr__(self) -> str:
@@ -53,32 +54,29 @@ class Access(msgspec.Struct, frozen=True):
 
 
 def parse_address(text: str) -> Address:
-    """Raises `UsageError`."""
+    """Parse an `etcd://` address. Raises `UsageError`."""
     hint = "an address looks like etcd://10.1.0.1:2379,10.1.0.2:2379/tiercast"
     scheme, hosts, path = endpoints.split_url(text)
     if scheme != SCHEME or any(item in text for item in "@?# "):
-        raise errors.UsageError(
-            f"this is no address of an etcd cluster (got {endpoints.shown(text, 200)})", hint=hint
-        )
+        raise errors.UsageError(f"{endpoints.shown(text, 200)} is not a valid etcd address", hint=hint)
     result = tuple(_endpoint(word, hint) for word in hosts.split(","))
     if len(set(result)) != len(result):
-        raise errors.UsageError(f"an endpoint is named twice (got {hosts[:200]!r})", hint=hint)
+        raise errors.UsageError(f"the etcd address lists an endpoint twice: {hosts[:200]!r}", hint=hint)
     prefix = path.removesuffix("/")
     if ".." in prefix or not _PREFIX.fullmatch(prefix):
         raise errors.UsageError(
-            f"the keys need a prefix of plain words (got {path[:200]!r})",
-            hint=f"{hint}; every system has a prefix of its own",
+            "the etcd address must end with a key prefix made of letters, digits, dots, dashes and "
+            f"underscores, not {path[:200]!r}",
+            hint=f"{hint}; each Tiercast cluster needs its own prefix",
         )
     return Address(result, prefix)
 
 
 def parse_user(text: str) -> tuple[str, str]:
-    """Parse user and password from the first line of a file, `user:password`. Raises `UsageError`, which contains
-    neither.
-    """
+    """Parse `user:password` from the first line of a file. Raises `UsageError`, whose message reveals neither."""
     user, colon, password = text.split("\n", 1)[0].rstrip("\r").partition(":")
     if not user or not colon or not password:
-        raise errors.UsageError("the user file holds no `user:password` in its first line")
+        raise errors.UsageError("the first line of the user file must have the form `user:password`")
     return user, password
 
 
@@ -87,12 +85,12 @@ def check(access: Access) -> Access:
     clear = [item for item in access.address.endpoints if not _is_here(item)]
     if access.user and not access.ca_pem and clear:
         raise errors.UsageError(
-            f"the password of {access.user} would be sent in clear to {clear[0]}",
-            hint="let etcd serve TLS and name its authority with --store-ca",
+            f"the password of {access.user} would be sent unencrypted to {clear[0]}",
+            hint="enable TLS in etcd and specify its CA with --store-ca",
         )
     if access.cert_pem and not access.ca_pem:
         raise errors.UsageError(
-            "a certificate is shown over TLS alone", hint="name the authority of etcd with --store-ca"
+            "a client certificate can only be used with TLS", hint="specify etcd's CA with --store-ca"
         )
     return access
 
@@ -104,8 +102,8 @@ def check_version(version: str, endpoint: str) -> None:
     good = parts >= _OLDEST_34 if parts < (3, 5, 0) else parts > _NEWEST_BROKEN
     if not good:
         raise errors.RefusedError(
-            f"etcd at {endpoint} is of a version that is not used (got {version or 'none'}, "
-            f"have 3.4.22 and newer, 3.5.6 and newer)",
+            f"etcd at {endpoint} runs an unsupported version: {version or 'unknown'} (supported: "
+            "3.4.22 or later in 3.4, and 3.5.6 or later)",
             hint="3.5.0 to 3.5.5 can corrupt data after a crash; upgrade etcd first",
         )
 
@@ -113,7 +111,7 @@ def check_version(version: str, endpoint: str) -> None:
 def _endpoint(word: str, hint: str) -> str:
     endpoint = endpoints.parse(word, PORT)
     if endpoint is None:
-        raise errors.UsageError(f"this is no host and port (got {word[:100]!r})", hint=hint)
+        raise errors.UsageError(f"{word[:100]!r} is not a valid host and port", hint=hint)
     return str(endpoint)
 
 

@@ -1,7 +1,11 @@
-"""Operations on the whole store: find or create it, replace its history, remove unused large values, export it.
+"""Operations on a whole store in etcd: find or create it, replace its history, remove unused large values, and
+export it.
 
-Laws: a prefix has one guard, which names one system; a history replaces another by a single put of the guard, and the
-old one stays unchanged; a piece that a key refers to is never removed.
+A history is one complete set of the store's keys, kept under its own root. The guard key points to the current
+one.
+
+Invariants: each prefix has one guard, which belongs to one cluster. A history is replaced by a single put of the
+guard, and the old history stays unchanged. A piece of a large value is never removed while a key refers to it.
 """
 
 import asyncio
@@ -75,20 +79,24 @@ async def opened(
     *,
     create: bool,
 ) -> Opened:
-    """The current history; with `create`, an empty one if there is none. Raises as `find`, and `NotFoundError`."""
+    """Open the current history. With `create`, create an empty one if there is none. Raises `NotFoundError` or
+    the errors of `find`.
+    """
     result = await find(through, prefix, cluster)
     if result is None and create:
         result = await begin(through, prefix, keys.Guard(keys.FORMAT, cluster, random.token(ROOT_BYTES)))
     if result is None:
         raise errors.NotFoundError(
-            f"there is no store below {prefix} in this etcd",
-            hint="is the address right? `tiercast store status`",
+            f"etcd has no store under the prefix {prefix}",
+            hint="check the address that `tiercast store status` shows",
         )
     return Opened.of(through, prefix, result)
 
 
 async def find(through: gateway.Gateway, prefix: str, cluster: names.ClusterId) -> Found | None:
-    """Raises `IdentityError` if the prefix belongs to another system, `InUseError` if it has foreign keys."""
+    """Read the guard, or return None if the prefix is empty. Raises `IdentityError` if the prefix belongs to
+    another cluster, or `InUseError` if it has foreign keys.
+    """
     guard = keys.guard(prefix)
     start, end = keys.everything(prefix)
     all_of_it = {"request_range": {"key": start, "range_end": end, "limit": 1, "keys_only": True}}
@@ -99,32 +107,32 @@ async def find(through: gateway.Gateway, prefix: str, cluster: names.ClusterId) 
         if others.kvs:
             name = others.kvs[0].key.decode(errors="replace")
             raise errors.InUseError(
-                f"other keys stand below {prefix} in this etcd (got {name!r})",
-                hint="choose a prefix of its own",
+                f"etcd has other keys under the prefix {prefix}, for example {name!r}",
+                hint="choose a prefix that nothing else uses",
             )
         return None
     try:
         result = _GUARD.decode(held.kvs[0].value)
     except (msgspec.MsgspecError, UnicodeDecodeError):
         raise errors.InUseError(
-            f"the key {prefix}/guard is not of this program", hint="choose another prefix"
+            f"the etcd key {prefix}/guard was not written by Tiercast", hint="choose another prefix"
         ) from None
     if result.cluster != cluster:
         raise errors.IdentityError(
-            f"the keys below {prefix} belong to another cluster (got {result.cluster}, have {cluster})",
-            hint="choose a prefix of its own",
+            f"the keys under {prefix} belong to another cluster: {result.cluster} (expected {cluster})",
+            hint="choose a prefix that nothing else uses",
         )
     commands.check_level(result.level)
     return Found(result, held.kvs[0].mod_revision)
 
 
 def in_force(result: messages.Range) -> keys.Guard | None:
-    """The guard as it was read; None if there is none."""
+    """Decode the guard from a range response, or return None if it does not exist."""
     return _GUARD.decode(result.kvs[0].value) if result.kvs else None
 
 
 async def begin(through: gateway.Gateway, prefix: str, guard: keys.Guard) -> Found | None:
-    """Create the guard below an empty prefix; if another process was faster, return its guard."""
+    """Create the guard under an empty prefix. If another process did so first, return that guard instead."""
     start, end = keys.everything(prefix)
     empty = transactions.compared(start, commands.Target.CREATE, commands.Relation.EQUAL, 0)
     request = {
@@ -138,14 +146,14 @@ async def begin(through: gateway.Gateway, prefix: str, guard: keys.Guard) -> Fou
 async def put_in_force(
     through: gateway.Gateway, ours: transactions.Ours, cluster: names.ClusterId, level: int
 ) -> None:
-    """Make this root, at this level, the current one. Raises `ConflictError`, `UnknownOutcomeError`."""
+    """Point the guard at this root, with this feature level. Raises `ConflictError` or `UnknownOutcomeError`."""
     guard = keys.guard(ours.prefix)
     made = msgspec.json.encode(keys.Guard(keys.format_of(level), cluster, ours.root))
     same = transactions.compared(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)
     request = {"compare": [same], "success": [transactions.put(guard, made)]}
     answer = await through.call(messages.TXN, request, messages.Txn, gateway.Sending.ONCE)
     if not answer.succeeded:
-        raise errors.ConflictError("another store was begun below this prefix meanwhile")
+        raise errors.ConflictError("another process changed the store under this prefix at the same time")
 
 
 async def copied(store: Whole, items: Iterable[port.KeyValue]) -> None:
@@ -210,8 +218,8 @@ async def trim_sessions(through: gateway.Gateway, ours: transactions.Ours, most:
 
 
 async def tidy(through: gateway.Gateway, ours: transactions.Ours) -> None:
-    """Delete pieces of large values whose keys were deleted or overwritten. Never raises: the next run deletes what
-    remains.
+    """Delete the pieces of large values whose keys were deleted or overwritten. Errors are ignored, because the
+    next run deletes what remains.
     """
     start = ours.keys.holding
     request = {"key": start, "range_end": commands.prefix_end(start)}
@@ -267,7 +275,7 @@ async def export(store: Whole, cluster: names.ClusterId, target: Path, level: in
 
 
 def state(scan: port.Scan, level: int) -> mvcc.State:
-    """The content as a state of our own state machine."""
+    """Convert the result of a scan to an `mvcc.State`, without the keys that have a lease."""
     items = [item for item in scan.items if not item.lease]
     return mvcc.State(
         revision=scan.revision,

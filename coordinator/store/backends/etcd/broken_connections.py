@@ -1,7 +1,8 @@
-"""Find out why etcd closes a connection before it answers: from the TLS error, or by a second connection without a
-request.
+"""Diagnoses why etcd closes a connection without responding, from the TLS error or with a separate probe
+connection.
 
-The error found names the option that solves it; None means that the endpoint is unreachable or was restarted.
+The resulting error names the option that fixes the problem. None means that the endpoint is unreachable or was
+restarted.
 """
 
 import asyncio
@@ -22,28 +23,26 @@ _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST"
 def told_by_tls(
     wrong: BaseException | None, endpoint: str, *, certified: bool
 ) -> errors.TiercastError | None:
-    """The cause that an error of the HTTP client shows, if any; `certified` says whether a client certificate was
-    sent.
-    """
+    """Return the cause that a TLS error reveals, if any. `certified` says whether a client certificate was sent."""
     result = (
         getattr(sslerror, "reason", None) for sslerror in _causes(wrong) if isinstance(sslerror, ssl.SSLError)
     )
     reason = next(filter(None, result), "")
     if any(word in reason for word in _NO_TLS):
         return errors.RefusedError(
-            f"etcd at {endpoint} does not speak TLS", hint="let it serve TLS, or leave --store-ca away"
+            f"etcd at {endpoint} does not use TLS", hint="enable TLS in etcd, or omit --store-ca"
         )
     if "ALERT" not in reason or not any(word in reason for word in _CERTIFICATE):
         return None
     alert = reason.partition("ALERT_")[2].replace("_", " ").lower()
     if certified:
         return errors.UnauthenticatedError(
-            f"etcd at {endpoint} refuses the client certificate ({alert})",
-            hint="--store-cert names one that the authority of `etcd --trusted-ca-file` has signed",
+            f"etcd at {endpoint} rejected the client certificate ({alert})",
+            hint="pass a --store-cert that was signed by the CA in `etcd --trusted-ca-file`",
         )
     return errors.UnauthenticatedError(
-        f"etcd at {endpoint} wants a client certificate ({alert})",
-        hint="name one, and its private key: --store-cert and --store-key",
+        f"etcd at {endpoint} requires a client certificate ({alert})",
+        hint="specify the certificate and its private key with --store-cert and --store-key",
     )
 
 
@@ -57,8 +56,9 @@ def _causes(wrong: BaseException | None) -> Iterator[BaseException]:
 async def cause(
     endpoint: str, tls: ssl.SSLContext | None, limit_s: float, *, certified: bool
 ) -> errors.TiercastError | None:
-    """The cause for an endpoint that has closed a connection during a request; `tls` must offer HTTP/2. Takes at most
-    `limit_s`.
+    """Probe an endpoint that closed a connection during a request, and return the cause if one is found.
+
+    `tls` must offer HTTP/2. The probe takes at most `limit_s`.
     """
     try:
         async with asyncio.timeout(limit_s):
@@ -68,12 +68,12 @@ async def cause(
                 return told_by_tls(wrong, endpoint, certified=certified)
             if head[3:4] == bytes((_SETTINGS,)):
                 return errors.RefusedError(
-                    f"etcd at {endpoint} speaks gRPC alone there",
-                    hint="name the address of `etcd --listen-client-http-urls`",
+                    f"etcd at {endpoint} serves only gRPC on that port",
+                    hint="use the address from `etcd --listen-client-http-urls`",
                 )
             if tls is None and await _serves_tls(endpoint):
                 return errors.RefusedError(
-                    f"etcd at {endpoint} speaks TLS alone", hint="name its authority with --store-ca"
+                    f"etcd at {endpoint} requires TLS", hint="specify its CA with --store-ca"
                 )
     except (OSError, TimeoutError):
         return None
@@ -81,7 +81,7 @@ async def cause(
 
 
 async def _greeting(endpoint: str, tls: ssl.SSLContext | None) -> bytes:
-    """The head of an HTTP/2 server's first frame, or nothing."""
+    """Send the HTTP/2 preface and return the header of the server's first frame, or empty bytes."""
     reader, writer = await asyncio.open_connection(*_place(endpoint), ssl=tls)
     try:
         writer.write(_PREFACE)

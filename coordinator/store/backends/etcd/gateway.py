@@ -1,7 +1,7 @@
-"""One call to the cluster, with failover, authentication, deadlines and safe retries.
+"""Makes one call to an etcd cluster, with failover, authentication, deadlines and safe retries.
 
-Laws: a write is sent again only if it is known that it was not executed, or if it is idempotent; an answer older than
-an earlier one is never returned, and ends the use of the cluster.
+Invariants: a write is resent only if it is idempotent or is known not to have been executed. A response that is
+older than an earlier one is never returned, and the cluster is not used again after it.
 """
 
 import asyncio
@@ -17,13 +17,13 @@ WRITE_S: Final = 0.4  # at least, for the answer to a write; its last try may en
 BYTES_A_SECOND: Final = 1024 * 1024  # a large request gets the time that a slow line and a slow disk need
 PAUSE_S: Final = 0.05
 _LEADER: Final = "Grpc-Metadata-hasleader"
-_NOT_ASKED: Final = errors.NoQuorumError("etcd was not asked")
+_NOT_ASKED: Final = errors.NoQuorumError("no request could be sent to etcd")
 
 A = TypeVar("A")
 
 
 class Sending(enum.Enum):
-    """How a call may be retried after a try without an answer."""
+    """Whether a call may be retried after an attempt that received no response."""
 
     READ = "read"
     REPEATABLE = "repeatable"
@@ -32,11 +32,11 @@ class Sending(enum.Enum):
 
 
 class DoneBeforeError(Exception):
-    """An earlier try of the same call was executed, or another client has done the same."""
+    """An earlier attempt of this call was executed, or another client has already done the same thing."""
 
 
 class Gateway:
-    """Sends calls to whichever member answers."""
+    """Sends each call to whichever etcd member responds."""
 
     def __init__(self, used: access.Access, clock: effects.Clock) -> None:
         self.members = members.Members(used, clock)
@@ -46,15 +46,15 @@ class Gateway:
         self._logging_in = asyncio.Lock()
         self._newest = messages.Header()
         self.over: errors.TiercastError | None = None
-        """Set once the cluster must not be used any more; every call raises it."""
+        """The error that every call raises once the cluster must no longer be used."""
         self.doubtful = False
-        """The last call found no majority; a write first checks that there is one."""
+        """Whether the last call found no quorum. If so, a write first checks that there is one."""
         self.patience_s = 0.0
-        """Added to the time of every call, where nothing depends on an early answer."""
+        """Extra time for every call, for callers that do not need to fail fast."""
 
     @property
     def revision(self) -> int:
-        """The newest revision that any answer contained."""
+        """Return the highest revision seen in any response."""
         return self._newest.revision
 
     async def call(
@@ -65,9 +65,10 @@ class Gateway:
         sending: Sending = Sending.READ,
         done: type[errors.TiercastError] | None = None,
     ) -> A:
-        """Raises `NoQuorumError` (nothing was done), `UnknownOutcomeError`, and etcd's refusals.
+        """Send a request, with retries, and return the response.
 
-        After a try without an answer, a refusal of the type `done` raises `DoneBeforeError`.
+        Raises `NoQuorumError` if nothing was done, `UnknownOutcomeError`, or etcd's own error. If an attempt went
+        unanswered and a retry then fails with the error type `done`, this raises `DoneBeforeError`.
         """
         body = messages.encode(message)
         call = _Call(self, sending, len(body) / BYTES_A_SECOND)
@@ -106,16 +107,16 @@ class Gateway:
         return value
 
     async def _check(self, call: "_Call", member: members.Member) -> None:
-        """Check that the member's version is supported, and that it belongs to the same cluster.
+        """Check that the member runs a supported version and belongs to the same etcd cluster.
 
-        Only answers to an authenticated user name the cluster, so a member of another one may receive the password,
-        over TLS. Raises the errors of `members.look`, `members.ask` and `members.check_cluster`.
+        etcd reveals its cluster id only to an authenticated user, so a member of another cluster may receive the
+        password, over TLS. Raises the errors of `members.look`, `members.ask` and `members.check_cluster`.
         """
         async with member.checking:
             if member.known:
                 return
             if member is not self.members.now:  # it has failed in another call
-                text = f"etcd at {member.endpoint} does not answer"
+                text = f"etcd at {member.endpoint} is not responding"
                 raise members.NotSentError(errors.NoQuorumError(text))
             await self.members.look(member, call.turn_s)
             guard = {"key": keys.guard(self.access.address.prefix), "keys_only": True, "serializable": True}
@@ -132,12 +133,14 @@ class Gateway:
             member.known = True
 
     def _check_age(self, before: messages.Header, header: messages.Header, member: members.Member) -> None:
-        """Raises `NeedsRecoveryError` if an answer is older than one received before the request was sent."""
+        """Raise `NeedsRecoveryError` if a response is older than one that was received before the request was
+        sent.
+        """
         if header.revision < before.revision or header.raft_term < before.raft_term:
             got, have = (f"{item.revision} in term {item.raft_term}" for item in (header, before))
             self.over = errors.NeedsRecoveryError(
-                f"etcd at {member.endpoint} holds older data than it has shown (got revision {got}, have {have})",
-                hint="it was restored from a copy or lost its disk; see `tiercast store recover`",
+                f"etcd at {member.endpoint} has older data than before: revision {got} (previously {have})",
+                hint="etcd was restored from a backup or lost its disk; see `tiercast store recover`",
             )
             raise self.over
         if header.revision > self._newest.revision:
@@ -165,7 +168,9 @@ class Gateway:
     # --- authentication -------------------------------------------------------------------------------------------------
 
     async def headers(self, call: "_Call", member: members.Member) -> dict[str, str]:
-        """With a token if there is a user; a member without a leader must refuse at once."""
+        """Return the request headers: the auth token if there is a user, and a flag that makes a leaderless
+        member fail immediately.
+        """
         sent = {_LEADER: "true"}
         if self.access.user:
             async with self._logging_in:
@@ -191,7 +196,7 @@ class Gateway:
         return login.token
 
     def forget_token(self) -> None:
-        """The next request logs in again."""
+        """Discard the auth token, so that the next request logs in again."""
         self._token = ""
 
     async def close(self) -> None:
@@ -209,7 +214,7 @@ class _Call:
         self.last: errors.TiercastError = _NOT_ASKED
         self.sent = False
         self.doubt = False
-        """One of the members may have executed the request."""
+        """Whether a member may already have executed the request."""
         self.done: type[errors.TiercastError] | None = None
         self._strangers: set[str] = set()
 
@@ -220,7 +225,9 @@ class _Call:
 
     @property
     def _certain(self) -> bool:
-        """Whether this is a write that no member has executed; a try that is cut off would make its outcome unknown."""
+        """Return whether this is a write that no member has executed yet. Cutting its attempt short would make
+        the outcome unknown.
+        """
         return self._sending is not Sending.READ and not self.doubt
 
     @property
@@ -228,12 +235,14 @@ class _Call:
         return self._until - self._gateway.clock.monotonic()
 
     def failed(self, error: errors.TiercastError) -> None:
-        """Note the reason; of a try that the end of the call has cut short, the one before says more."""
+        """Record why an attempt failed. If the call's deadline cut the attempt short, the earlier and more
+        informative error is kept.
+        """
         if self.left_s > 0 or self.last is _NOT_ASKED:
             self.last = error
 
     def turned_away(self, member: members.Member, error: errors.TiercastError) -> None:
-        """Nothing was sent to this member. Raises its error if no member can be used."""
+        """Record that nothing could be sent to this member. Raise its error if no member is usable."""
         if isinstance(error, errors.NoQuorumError):
             self.failed(error)
         else:
@@ -243,7 +252,9 @@ class _Call:
                 raise self._final_error(error)
 
     def refused(self, refused: members.RefusedError) -> None:
-        """Continue if another try can succeed; else raise the refusal."""
+        """Handle an error response from etcd. Return if another attempt can succeed, and otherwise raise the
+        error.
+        """
         self.last = refused.error
         match refused.fate:
             case refusals.Fate.REFUSED:
@@ -260,7 +271,7 @@ class _Call:
                 pass
 
     async def pause(self) -> None:
-        """Wait before the next try. Raises the last error if there is none."""
+        """Wait before the next attempt, or raise the last error if no further attempt is allowed."""
         if self.doubt and self._sending is Sending.ONCE:
             raise self._final_error(self.last)
         if self.left_s <= PAUSE_S + (WRITE_S / 2 if self._certain else 0.0):
@@ -269,7 +280,7 @@ class _Call:
         await asyncio.sleep(PAUSE_S)
 
     def _final_error(self, last: errors.TiercastError) -> errors.TiercastError:
-        """The error of the whole call; after a try without an answer it never says that nothing was done."""
+        """Return the error for the whole call. After an unanswered write, it is always `UnknownOutcomeError`."""
         if not self.doubt or self._sending is Sending.READ:
             return last
-        return errors.UnknownOutcomeError(f"it is not known whether etcd has done it: {last.message}")
+        return errors.UnknownOutcomeError(f"it is unknown whether etcd executed the request: {last.message}")

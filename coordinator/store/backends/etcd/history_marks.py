@@ -1,9 +1,12 @@
-"""A key that numbers what was written to a store in etcd, by which servers tell an older copy of it.
+"""Keeps a write counter (the mark) in etcd, so that servers can detect an etcd that was restored from an older
+copy.
 
-etcd's own revision does not show that: a restored cluster soon passes the revision that it had, `--bump-revision` does so
-at once, and other systems raise it too. MIC writes the next number after its writes, and every server keeps the newest
-that it has seen signed. Laws: a number is written only on top of the mark that was read; a mark names the process that
-wrote each number, so a history that went on from an older copy has other writers for the same numbers.
+etcd's own revision cannot show that. A restored cluster soon passes its earlier revision, `--bump-revision` makes
+it do so immediately, and other applications raise the revision too. The coordinator therefore increments the mark
+after its writes, and every server keeps the newest signed value that it has seen.
+
+Invariants: the mark is only updated by compare-and-swap. It records which process wrote each number, so a history
+that continued from an older copy has different writers for the same numbers.
 """
 
 from collections.abc import Iterable
@@ -18,7 +21,7 @@ from coordinator.store.backends.raft import log
 
 WRITER_BYTES: Final = 6
 WRITERS: Final = 64  # the last ones are kept
-LOST: Final = "servers have seen a newer store than this etcd holds"
+LOST: Final = "servers have seen a newer store than the one in this etcd"
 
 
 class Mark(msgspec.Struct, frozen=True):
@@ -26,23 +29,25 @@ class Mark(msgspec.Struct, frozen=True):
 
     number: int = 0
     writers: tuple[log.Position, ...] = ()
-    """The first number of each writer, which stands in place of a term."""
+    """The first number written by each writer. The writer's id takes the place of a Raft term."""
 
     def after(self, writer: int) -> "Mark":
-        """The next mark, written by this one."""
+        """Return the next mark, as written by `writer`."""
         writers = self.writers
         if not writers or writers[-1].term != writer:
             writers = (*writers, log.Position(self.number + 1, writer))[-WRITERS:]
         return Mark(self.number + 1, writers)
 
     def lacks(self, seen: port.Point) -> bool:
-        """Whether that number is not in this history; False where its writer is not known any more."""
+        """Return whether this history lacks the point `seen`. If its writer is too old to be remembered, only the
+        number is compared.
+        """
         writer = log.term_in(self.writers, seen.index)
         return seen.index > self.number or writer not in {None, seen.term}
 
 
 class Marks:
-    """The mark of the history that one process uses."""
+    """Reads and advances the mark on behalf of one process."""
 
     def __init__(self, through: gateway.Gateway, random: effects.Random) -> None:
         self._gateway = through
@@ -53,12 +58,12 @@ class Marks:
         self.point: port.Point | None = None
         """The newest mark that this process has written."""
         self.due = True
-        """Something was written since."""
+        """Whether anything has been written since the last mark."""
 
     async def lost(self, ours: transactions.Ours, seen: Iterable[port.Point]) -> bool:
-        """Whether this history lacks a point that was seen of it, or written by this process; marks it where it does not.
+        """Return whether this history lacks a point that servers have seen or that this process wrote.
 
-        Raises what etcd refuses.
+        If nothing is missing, the mark is advanced when due. Errors from etcd are propagated.
         """
         if ours.root != self._root:
             self._root, self.point, self.due = ours.root, None, True
@@ -84,11 +89,11 @@ class Marks:
                 self._mark = msgspec.json.decode(held.kvs[0].value, type=Mark)
             except (msgspec.MsgspecError, UnicodeDecodeError) as problem:
                 name = ours.keys.mark.decode(errors="replace")
-                raise errors.DamagedError(f"the key {name} in etcd is not of this program") from problem
+                raise errors.DamagedError(f"the etcd key {name} was not written by Tiercast") from problem
             self._revision = held.kvs[0].mod_revision
 
     async def _write(self, ours: transactions.Ours) -> bool:
-        """Number what was written so far; False where another process has done so since the mark was read."""
+        """Advance the mark. Return False if another process has changed it since it was read."""
         self.due = False  # what is written from here on needs another mark
         made, key, guard = self._mark.after(self._writer), ours.keys.mark, keys.guard(ours.prefix)
         same = [

@@ -1,8 +1,10 @@
-"""The layout of the keys in etcd: one system below one prefix, and each of its histories below its own root.
+"""Defines the key layout in etcd: each Tiercast cluster has one prefix, and each of its histories has its own
+root under that prefix.
 
-Pure. `<prefix>/guard` names the system and the current root; below a root are the keys of the store's users (`data`,
-followed by the key), the sessions of request ids, the results of requests, and large values. Law: `key(data(k)) ==
-k`; only the users' keys begin with `data`.
+`<prefix>/guard` identifies the cluster and the current root. A root contains the store's own keys (`data`
+followed by the key), the sessions for request ids, the results of requests, and large values.
+
+Invariants: `key(data(k)) == k`, and only the store's own keys start with `data`.
 """
 
 from typing import Final
@@ -13,8 +15,8 @@ from coordinator import names
 from coordinator.store import commands
 
 FORMAT: Final = 1
-"""For a store at level `commands.RELEASED` or below; each higher level has the next format, so that older programs
-refuse it.
+"""The guard's format for a store at level `commands.RELEASED` or below. Each higher level increments the format,
+so that older versions reject the store.
 """
 _DATA: Final = b"data"
 
@@ -41,7 +43,7 @@ def guard(prefix: str) -> bytes:
 
 
 def everything(prefix: str) -> tuple[bytes, bytes]:
-    """The range of all keys of a system."""
+    """Return the range of all keys under a cluster's prefix."""
     start = prefix.encode() + b"/"
     return start, commands.prefix_end(start)
 
@@ -61,7 +63,7 @@ class Root:
         return full[len(self._data) :]
 
     def end(self, end: bytes) -> bytes:
-        """The end of a range; if ours covers all keys, etcd's must end behind the last of ours."""
+        """Translate the end of a range to etcd. An open-ended range stops after the store's last key."""
         return self._end if not end or end >= commands.EVERY_KEY_END else self._data + end
 
     def session(self, session: int) -> bytes:
@@ -90,7 +92,7 @@ class Root:
         return self.all + b"large/" + group.hex().encode() + b"/"
 
     def holders(self, group: bytes) -> bytes:
-        """The keys that were put with values in that group."""
+        """Return the etcd key that lists the keys whose values were stored in this group of pieces."""
         return self.holding + group.hex().encode()
 
     @property

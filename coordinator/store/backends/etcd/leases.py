@@ -1,8 +1,10 @@
-"""Leases whose commands depend on conditions: etcd's leases support none, so a transaction checks them first.
+"""Implements conditional lease commands. etcd's leases have no conditions, so a transaction checks them first.
 
-Law: once the conditions fail, no later step has an effect. A delayed renewal can extend a lease, which breaks no
-promise; a lease is revoked by deleting its keys, and when etcd revokes it afterwards, it holds only keys that were
-put in that moment: they end with the lease, as if it had expired.
+A delayed renewal can still extend a lease, which breaks no guarantee. To revoke a lease, its keys are first
+deleted conditionally. When etcd then revokes the lease, it holds only keys that were put in between, and those
+are removed as if it had expired.
+
+Invariant: once the conditions fail, no later step has any effect.
 """
 
 from typing import Final, Protocol
@@ -24,7 +26,7 @@ class Store(Protocol):
 async def check(store: Store, guard: commands.Guard) -> None:
     """Raises `ConflictError` if the guard does not hold."""
     if guard and not (await store.commit(commands.Txn(guard, (commands.read(guard[0].key),)))).succeeded:
-        raise errors.ConflictError("the conditions of this command do not hold any more")
+        raise errors.ConflictError("the conditions of this command no longer hold")
 
 
 async def empty(
@@ -52,6 +54,6 @@ async def empty(
 async def _under(through: gateway.Gateway, root: keys.Root, lease: int) -> list[bytes]:
     leased = await through.call(messages.LEASED, {"ID": lease, "keys": True}, messages.Leased)
     if leased.TTL < 0:
-        raise errors.NotFoundError("there is no such lease")
+        raise errors.NotFoundError("the lease does not exist or has expired")
     data = root.data(b"")
     return [root.key(item) for item in leased.keys if item.startswith(data)]

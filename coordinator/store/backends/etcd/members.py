@@ -1,7 +1,9 @@
-"""The endpoints of one cluster: which one to use next, and the checks of a member before it is used.
+"""Manages the endpoints of one etcd cluster: chooses the next one to use, and checks a member before it is used.
 
-Sends single requests and retries none. Laws: a member of another cluster, or of an unsupported version, receives
-nothing but the requests that identify it; a member that failed is checked again before it is used.
+This module sends single requests and never retries them.
+
+Invariants: a member of another cluster, or with an unsupported version, receives only the requests that identify
+it. A member that failed is checked again before it is used.
 """
 
 import asyncio
@@ -38,7 +40,7 @@ class NotSentError(Exception):
 
 
 class UnansweredError(Exception):
-    """The request was sent, and no answer came."""
+    """The request was sent, but no response arrived."""
 
     def __init__(self, error: errors.TiercastError) -> None:
         super().__init__(error.message)
@@ -64,7 +66,7 @@ class Member:
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
         self.known = False
-        """Its version and its cluster were checked since its last failure."""
+        """Whether the member's version and cluster id have been checked since its last failure."""
         self.checking = asyncio.Lock()
         self.looked: float | None = None
         self.looking = asyncio.Lock()
@@ -81,7 +83,7 @@ class Members:
         self._session: aiohttp.ClientSession | None = None
         self._tls = _context(used) if used.ca_pem else None
         self.cluster = 0
-        """The cluster of the first member that answered; the others must belong to it."""
+        """The cluster id of the first member that responded. All other members must have the same one."""
 
     def __len__(self) -> int:
         return len(self._all)
@@ -92,7 +94,7 @@ class Members:
         return self._all[self._index]
 
     def failed(self, member: Member) -> None:
-        """Check this member again before it is used, and use the next one meanwhile."""
+        """Switch to the next member, and require a new check of this one before it is used again."""
         member.known, member.looked = False, None
         if member is self.now:
             self._index = (self._index + 1) % len(self._all)
@@ -124,7 +126,9 @@ class Members:
             raise UnansweredError(_silent(member, limit_s)) from None
         except aiohttp.ClientError as wrong:
             raise BrokenOffError(
-                errors.NoQuorumError(f"etcd at {member.endpoint} broke off: {redaction.reason(wrong)}")
+                errors.NoQuorumError(
+                    f"etcd at {member.endpoint} closed the connection: {redaction.reason(wrong)}"
+                )
             ) from wrong
         return _decoded(member, path, response.status, data, answer)
 
@@ -147,9 +151,11 @@ class Members:
                 allow_redirects=False,
             )
         except aiohttp.ClientConnectorCertificateError as wrong:
-            text = f"the certificate of etcd at {member.endpoint} is not of the authority that was named"
+            text = f"the certificate of etcd at {member.endpoint} cannot be verified with the configured CA"
             raise NotSentError(
-                errors.IdentityError(f"{text}: {wrong.certificate_error}", hint="see --store-ca")
+                errors.IdentityError(
+                    f"{text}: {wrong.certificate_error}", hint="check the file given to --store-ca"
+                )
             ) from None
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as wrong:
             text = f"etcd at {member.endpoint} cannot be reached"
@@ -157,9 +163,10 @@ class Members:
             raise NotSentError(tiercast_error or errors.NoQuorumError(f"{text}: {_reason(wrong)}")) from None
 
     async def look(self, member: Member, limit_s: float) -> None:
-        """Check that the member answers, in a supported version; the result is at most one second old. Needs no user.
+        """Check that the member responds and runs a supported version. The check needs no login and is cached for
+        one second.
 
-        Raises `RefusedError` of `coordinator.errors`, and the errors of `ask`.
+        Raises `errors.RefusedError` or the errors of `ask`.
         """
         async with member.looking:
             now = self._clock.monotonic()
@@ -193,14 +200,16 @@ class Members:
         return bool(self._access.cert_pem)
 
     def check_cluster(self, member: Member, cluster: int) -> None:
-        """Remember the cluster that its answers name. Raises `IdentityError` if the other members belong to another
-        one.
+        """Record the member's cluster id. Raises `IdentityError` if the other members belong to a different
+        cluster.
         """
         self.cluster = self.cluster or cluster
         if cluster != self.cluster:
             raise errors.IdentityError(
-                f"etcd at {member.endpoint} is of another cluster (got {cluster:x}, have {self.cluster:x})",
-                hint="was it begun anew? the endpoints of one store are members of one cluster",
+                f"etcd at {member.endpoint} belongs to another cluster: {cluster:x} (expected "
+                f"{self.cluster:x})",
+                hint="all endpoints must be members of one etcd cluster; check whether this member was "
+                "recreated",
             )
 
     def _connected(self) -> aiohttp.ClientSession:
@@ -241,30 +250,32 @@ def _decoded(member: Member, path: str, status: int, data: bytearray, answer: ty
             refusal = _REFUSAL.decode(data)
     except msgspec.MsgspecError:
         code = _UNIMPLEMENTED if status == _NO_SUCH_PATH else _UNKNOWN
-        refusal = messages.Refusal(code, f"it does not speak etcd's JSON (HTTP {status})")
+        refusal = messages.Refusal(code, f"the endpoint does not serve etcd's JSON API (HTTP {status})")
     raise RefusedError(refusal, member.endpoint, path)
 
 
 def _context(used: access.Access) -> ssl.SSLContext:
-    """Trust only this root, and verify the host name or address. Raises `UsageError`."""
+    """Build a TLS context that trusts only the configured CA and verifies the host name or address. Raises
+    `UsageError`.
+    """
     made = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     made.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
         made.load_verify_locations(cadata=used.ca_pem)
     except (ssl.SSLError, ValueError) as wrong:
-        raise errors.UsageError("the CA file of the store holds no certificate in PEM") from wrong
+        raise errors.UsageError("the store's CA file contains no PEM certificate") from wrong
     if used.cert_pem:
         try:
             tls.use_certificate(made, used.cert_pem.encode(), used.key_pem.encode())
         except (ssl.SSLError, ValueError) as wrong:
             raise errors.UsageError(
-                "certificate and private key for the store do not fit together"
+                "the store's client certificate does not match its private key"
             ) from wrong
     return made
 
 
 def _silent(member: Member, limit_s: float) -> errors.NoQuorumError:
-    return errors.NoQuorumError(f"etcd at {member.endpoint} has not answered within {limit_s:.1f} s")
+    return errors.NoQuorumError(f"etcd at {member.endpoint} did not respond within {limit_s:.1f} s")
 
 
 def _reason(wrong: Exception) -> str:
@@ -274,5 +285,5 @@ def _reason(wrong: Exception) -> str:
     if isinstance(below, OSError) and below.errno is not None and below.errno > 0:
         return os.strerror(below.errno).lower()  # the exception's own text repeats the address
     if isinstance(wrong, TimeoutError):
-        return "no connection in time"
+        return "connection timed out"
     return str(getattr(below, "strerror", None) or wrong).lower()

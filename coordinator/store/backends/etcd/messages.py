@@ -1,7 +1,8 @@
-"""The messages of etcd's JSON gateway, as far as we use it: bytes in base64, numbers as text, a missing field means
-zero.
+"""Defines the messages of etcd's JSON gateway that the store uses. This module does no I/O.
 
-Pure. Law: unknown fields of an answer are ignored, because a newer etcd may add some.
+In that format, bytes are base64, numbers are strings, and a missing field means zero.
+
+Invariant: unknown fields in a response are ignored, because a newer etcd may add some.
 """
 
 from typing import Any, Final
@@ -44,7 +45,7 @@ class Item(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """Any answer of which only the header is needed."""
+    """A response of which only the header is needed."""
 
     header: Header = Header()
 
@@ -137,7 +138,7 @@ class StreamRefusal(msgspec.Struct, frozen=True):
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """An error answer; for a stream, all of it is in `error`."""
+    """An error response. For a stream, all details are in `error`."""
 
     code: int = 0
     message: str = ""
@@ -157,7 +158,7 @@ class Refusal(msgspec.Struct, frozen=True):
 
 
 class Kept(msgspec.Struct, frozen=True):
-    """A stream with one message."""
+    """The response to a lease keep-alive, which etcd sends as a stream with one message."""
 
     result: Lease = Lease()
     error: StreamRefusal | None = None
@@ -193,5 +194,5 @@ _WATCH_LINE = msgspec.json.Decoder(WatchLine, strict=False)
 
 
 def watch_line(line: bytes) -> WatchLine:
-    """Raises `msgspec.MsgspecError`."""
+    """Decode one line of a watch stream. Raises `msgspec.MsgspecError`."""
     return _WATCH_LINE.decode(line)

@@ -1,7 +1,10 @@
-"""Classify etcd's errors: which of our errors they are, and whether the request may have been executed.
+"""Maps etcd's errors to ours, and decides whether the failed request may have been executed. This module does no
+I/O.
 
-Pure. etcd's messages are its contract (they are constants in its client library); the codes alone are ambiguous. Law:
-`UNKNOWN` unless it is certain that nothing was executed.
+It matches etcd's message texts, which are constants in etcd's client library, because the codes alone are
+ambiguous.
+
+Invariant: the outcome is `UNKNOWN` unless it is certain that nothing was executed.
 """
 
 import enum
@@ -15,7 +18,7 @@ from coordinator.store.backends.etcd import messages
 
 
 class Fate(enum.Enum):
-    """What happened to a request that was refused."""
+    """What happened to a request that etcd responded to with an error."""
 
     REFUSED = "refused"
     """Nothing was executed, and a retry would be refused too."""
@@ -43,7 +46,9 @@ _TEXTS: Final[Mapping[str, Refused]] = {
     "etcdserver: invalid auth token": Refused(_F.LOGIN, errors.UnauthenticatedError),
     "etcdserver: revision of auth store is old": Refused(_F.LOGIN, errors.UnauthenticatedError),
     "etcdserver: user name is empty": Refused(
-        _F.REFUSED, errors.UnauthenticatedError, "etcd asks for a user: name a file with --store-user-file"
+        _F.REFUSED,
+        errors.UnauthenticatedError,
+        "etcd requires a user; pass a file with the credentials to --store-user-file",
     ),
     "etcdserver: user name not found": Refused(
         _F.REFUSED, errors.UnauthenticatedError, "see `etcdctl user list`"
@@ -54,7 +59,7 @@ _TEXTS: Final[Mapping[str, Refused]] = {
     "etcdserver: authentication is not enabled": Refused(
         _F.REFUSED,
         errors.NotAllowedError,
-        "this etcd asks for no password: `etcdctl auth enable`, or leave the user file away",
+        "this etcd does not use passwords; run `etcdctl auth enable`, or omit the user file",
     ),
     "etcdserver: permission denied": Refused(
         _F.REFUSED, errors.NotAllowedError, "the user needs readwrite on the whole prefix"
@@ -63,7 +68,7 @@ _TEXTS: Final[Mapping[str, Refused]] = {
         _F.REFUSED, errors.NoSpaceError, "compact and defragment etcd, then `etcdctl alarm disarm`"
     ),
     "etcdserver: corrupt cluster": Refused(
-        _F.REFUSED, errors.DamagedError, "etcd found its members' data different; see its own log"
+        _F.REFUSED, errors.DamagedError, "etcd found that its members have different data; see etcd's log"
     ),
     "etcdserver: request is too large": Refused(_F.REFUSED, errors.TooLargeError),
     "etcdserver: too many operations in txn request": Refused(_F.REFUSED, errors.TooLargeError),
@@ -78,7 +83,9 @@ _TEXTS: Final[Mapping[str, Refused]] = {
 _CODES: Final[Mapping[int, Refused]] = {
     7: Refused(_F.REFUSED, errors.NotAllowedError),
     12: Refused(
-        _F.REFUSED, errors.RefusedError, "is there a proxy before etcd, or its gateway switched off?"
+        _F.REFUSED,
+        errors.RefusedError,
+        "check whether a proxy is in front of etcd, or whether etcd's gRPC gateway is disabled",
     ),
     16: Refused(_F.LOGIN, errors.UnauthenticatedError),
 }
@@ -86,14 +93,16 @@ _OTHER: Final = Refused(_F.UNKNOWN, errors.NoQuorumError)
 _OWN_CERTIFICATE: Final = Refused(
     _F.NOT_NOW,
     errors.NoQuorumError,
-    "etcd refuses its own gateway: name a certificate for clients with `etcd --client-cert-file`",
+    "etcd rejects the certificate of its own gateway; give it a client certificate with "
+    "`etcd --client-cert-file`",
 )
 
 
 _HINTS: Final[Mapping[str, str]] = {
-    messages.COMPACT: "a user without the role root cannot compact: `etcd --auto-compaction-retention` does it"
+    messages.COMPACT: "only a user with the root role can compact etcd; use `etcd "
+    "--auto-compaction-retention` instead"
 }
-"""For missing permissions that are not about keys."""
+"""The hints for permission errors that do not concern keys, by API path."""
 
 
 def judge(refusal: messages.Refusal) -> Refused:
@@ -109,8 +118,8 @@ def needs_login(reason: str) -> bool:
 
 
 def error(refusal: messages.Refusal, endpoint: str, path: str = "") -> errors.TiercastError:
-    """The error for the caller of the endpoint `path`."""
+    """Convert etcd's error response to our error. `path` is the API path that was called."""
     refused = judge(refusal)
     text = refusal.text.removeprefix("etcdserver: ").removeprefix("mvcc: ")
     hint = _HINTS.get(path, refused.hint) if refused.kind is errors.NotAllowedError else refused.hint
-    return refused.kind(f"etcd at {endpoint} refuses: {text[:300]}", hint=hint)
+    return refused.kind(f"etcd at {endpoint} rejected the request: {text[:300]}", hint=hint)

@@ -1,7 +1,7 @@
-"""The status of the store in etcd, with or without a majority, as far as etcd permits this user to read it.
+"""Reads the status of a store in etcd, with or without a quorum, as far as this user's permissions allow.
 
-Since 3.4.42, 3.5.28 and 3.6 etcd returns its status only to users with the role root; some releases restrict the list
-of members too.
+Since versions 3.4.42, 3.5.28 and 3.6, etcd reports its status only to users with the root role. Some releases
+restrict the member list too.
 """
 
 import asyncio
@@ -12,13 +12,13 @@ from coordinator.store import commands, port
 from coordinator.store.backends.etcd import administration, gateway, keys, members, messages, transactions
 
 LOCAL_S: Final = 1.0
-HIDDEN: Final = "etcd tells size, log and leader to users with the role root alone"
+HIDDEN: Final = "etcd reports its size, log and leader only to users with the root role"
 
 A = TypeVar("A")
 
 
 async def read(through: gateway.Gateway, ours: transactions.Ours, compacted: int) -> port.StoreStatus:
-    """The status from the first member that answers. Raises the errors of `gateway.Gateway.call` if none does."""
+    """Return the status from the first member that responds. If none does, raise the last member's error."""
     member = await _member(through)
     start = ours.keys.data(b"")
     data = {
@@ -57,7 +57,7 @@ async def read(through: gateway.Gateway, ours: transactions.Ours, compacted: int
 
 
 async def _member(through: gateway.Gateway) -> members.Member:
-    last: errors.TiercastError = errors.NoQuorumError("etcd was not asked")
+    last: errors.TiercastError = errors.NoQuorumError("no request could be sent to etcd")
     for _ in range(len(through.members)):
         member = through.members.now
         try:
@@ -73,7 +73,7 @@ async def _member(through: gateway.Gateway) -> members.Member:
 async def _allowed(
     through: gateway.Gateway, member: members.Member, path: str, request: messages.Message, answer: type[A]
 ) -> A | None:
-    """None if this user has no permission for the request."""
+    """Send a request to one member and return the response, or None if this user lacks the permission."""
     try:
         return await through.local(member, path, request, answer)
     except members.RefusedError as refused:
@@ -85,7 +85,7 @@ async def _allowed(
 async def _without_root(
     through: gateway.Gateway, member: members.Member, header: messages.Header
 ) -> messages.Status:
-    """The term of any answer, and the alarms."""
+    """Return the part of the status that a user without the root role can get: the term and the alarms."""
     alarms = await _allowed(through, member, messages.ALARMS, {"action": "GET"}, messages.Alarms)
     raised = () if alarms is None else alarms.alarms
     return messages.Status(
@@ -97,7 +97,7 @@ async def _without_root(
 def _members(
     group: messages.Members | None, request: members.Member, header: messages.Header
 ) -> tuple[port.MemberStatus, ...]:
-    """If the list of members is not available, the member that answered stands for all."""
+    """Return the members. If the list is not available, return only the member that responded."""
     if group is None:
         return (port.MemberStatus(f"{header.member_id:x}", request.endpoint),)
     return tuple(

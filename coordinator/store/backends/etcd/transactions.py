@@ -1,11 +1,13 @@
-"""Encode our transactions for etcd, and decode its answers.
+"""Encodes the store's transactions for etcd and decodes the responses. This module does no I/O.
 
-Pure. Each transaction compares the guard's revision and that the request was not executed before, together with the
-caller's own compares. If one of them fails, the other branch finds out which: it repeats the compares without the
-caller's; if they hold, the caller's failure branch is executed; else the guard has changed, the session is unknown,
-or the request was executed before and its result is returned. Laws: the effects of a request and its record are
-written in one revision; a failed compare does not raise the revision; the first put of every branch is in the
-outermost transaction, because etcd's quota check looks no deeper.
+In addition to the caller's compares, each transaction checks that the guard is unchanged and that the request has
+not been executed before. If any compare fails, the failure branch repeats only our own checks. If those hold, it
+executes the caller's failure branch. If not, the guard has changed, the session is unknown, or the request was
+already executed and its recorded result is returned.
+
+Invariants: a request's effects and its record are written in one revision. A failed compare does not raise the
+revision. The first put of every branch is in the outermost transaction, because etcd's quota check ignores nested
+ones.
 """
 
 from collections.abc import Sequence
@@ -45,11 +47,11 @@ _TARGETS: Final = {
 
 
 class OtherGuardError(errors.RefusedError):
-    """The guard is not the one that was read when the store was opened; nothing was done."""
+    """The guard has changed since the store was opened, so nothing was done."""
 
 
 class Ours(msgspec.Struct, frozen=True):
-    """The conditions of a transaction besides the caller's own compares."""
+    """The prefix, root and guard revision that every transaction checks in addition to the caller's compares."""
 
     prefix: str
     root: str
@@ -64,12 +66,12 @@ class Ours(msgspec.Struct, frozen=True):
 
 
 def encoded(parted: large_values.Parted, ours: Ours) -> messages.Message:
-    """The request. Raises `TooLargeError`."""
+    """Encode a transaction as an etcd request. Raises `TooLargeError`."""
     txn, root = parted.txn, ours.keys
     if len(txn.compare) > COMPARES:
         raise errors.TooLargeError(
-            f"too many compares for etcd (got {len(txn.compare)}, have {COMPARES})",
-            hint="make several transactions of it",
+            f"the transaction has too many compares for etcd: {len(txn.compare)} (limit {COMPARES})",
+            hint="split it into several transactions",
         )
     guard = keys.guard(ours.prefix)
     mine = [compared(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)]
@@ -98,16 +100,18 @@ def encoded(parted: large_values.Parted, ours: Ours) -> messages.Message:
 
 
 def outermost(operations: list[messages.Message], room: int) -> list[messages.Message]:
-    """The same operations in the same order; if there are too many, the first ones, then groups of the others."""
+    """Fit the operations into the outermost transaction. If there are too many, all but the first are nested in
+    groups. The order is kept.
+    """
     if len(operations) <= WIDTH:
         return operations
     return [operations[0], *_grouped(operations[1:], WIDTH - 1, room)]
 
 
 def nested(operations: list[messages.Message], room: int) -> list[messages.Message]:
-    """The same operations in the same order, as nested transactions if there are too many for one.
+    """Fit the operations into `room` slots, using nested transactions if necessary. The order is kept.
 
-    The operations of a level reduce the room of the levels below it. Raises `TooLargeError`.
+    The operations at one level reduce the slots available to the levels below it. Raises `TooLargeError`.
     """
     if len(operations) <= room:
         return operations
@@ -117,7 +121,7 @@ def nested(operations: list[messages.Message], room: int) -> list[messages.Messa
 def _grouped(operations: list[messages.Message], groups: int, room: int) -> list[messages.Message]:
     if groups < 2:
         raise errors.TooLargeError(
-            "too many operations for one transaction of etcd", hint="make several transactions of it"
+            "the transaction has too many operations for etcd", hint="split it into several transactions"
         )
     size = -(-len(operations) // groups)
     return [
@@ -146,7 +150,7 @@ def compared(
 
 
 def settled(number: int) -> bytes:
-    """Sorts like the number."""
+    """Encode a request number so that the bytes sort like the number."""
     return b"%016x" % number
 
 
@@ -156,7 +160,9 @@ def _branch(
     root: keys.Root,
     record: list[messages.Message],
 ) -> list[messages.Message]:
-    """The operations of a branch after its record, and those that detach its pieces from their lease."""
+    """Return a branch's etcd operations: the request record, the caller's operations, and those that detach its
+    pieces from their lease.
+    """
     made = [*record, *(_operation(root, delete) for delete in operations)]
     if not parted.pieces or not any(isinstance(delete, commands.Put) for delete in operations):
         return made
@@ -192,7 +198,7 @@ def _compare(root: keys.Root, compare: commands.Compare) -> messages.Message:
 
 
 def _settling(root: keys.Root, request: commands.RequestId) -> messages.Message:
-    """Delete the results that the client has acknowledged."""
+    """Return the operation that deletes the results that the client has acknowledged."""
     session = root.session(request.session)
     lower = compared(session, commands.Target.VALUE, commands.Relation.LESS, settled(request.settled))
     start = root.requests(request.session)
@@ -206,43 +212,46 @@ def _settling(root: keys.Root, request: commands.RequestId) -> messages.Message:
 def outcome(
     answer: messages.Txn, txn: commands.Txn, ours: Ours
 ) -> tuple[bool, tuple[messages.Done, ...]] | port.TxnResult:
-    """Whether the caller's compares held, and the result of each operation of that branch; or the recorded result of
-    an earlier try.
+    """Return whether the caller's compares held and each operation's result, or the recorded result of an earlier
+    attempt.
 
-    Raises `RefusedError` if the guard has changed, `UnknownOutcomeError`.
+    Raises `RefusedError` if the guard has changed, or `UnknownOutcomeError`.
     """
     if answer.succeeded:
         return True, _operations(answer, txn, len(txn.success))
     inner = answer.responses[-1].response_txn
-    assert inner is not None, "the caller's failure branch stands last"
+    assert inner is not None, "the caller's failure branch comes last"
     if inner.succeeded:
         return False, _operations(inner, txn, len(txn.failure))
     return known(answer, ours)
 
 
 def known(answer: messages.Txn, ours: Ours) -> port.TxnResult:
-    """The recorded result, or the reason why nothing was executed. Raises `RefusedError`, `UnknownOutcomeError`."""
+    """Return the recorded result of an earlier attempt, or raise why nothing was executed (`RefusedError` or
+    `UnknownOutcomeError`).
+    """
     result = [done.response_range.kvs for done in answer.responses if done.response_range is not None]
     check_guard(result[0], ours)
     session, record = result[1], result[2]
     if record:
         return port.TxnResult(record[0].value == DONE, record[0].mod_revision, repeated=True)
     if not session:
-        raise errors.UnknownOutcomeError("the session was forgotten")
-    raise errors.UnknownOutcomeError("the outcome of this request was forgotten")
+        raise errors.UnknownOutcomeError("the store no longer remembers this session")
+    raise errors.UnknownOutcomeError("the store no longer remembers the outcome of this request")
 
 
 def check_guard(guard: Sequence[messages.Item], ours: Ours) -> None:
-    """Raises `RefusedError` if the guard is not the one that was read when the store was opened."""
+    """Raise `RefusedError` if the guard has changed since the store was opened."""
     if not guard or guard[0].mod_revision != ours.guard_revision:
         raise OtherGuardError(
-            f"the keys below {ours.prefix} belong to another history of the store now",
-            hint="it was recovered or begun anew from elsewhere; restart this MIC if it is to follow",
+            f"the store under {ours.prefix} has been replaced since this coordinator opened it",
+            hint="the store was recovered or recreated from another server; restart this coordinator to "
+            "use the new store",
         )
 
 
 def _operations(answer: messages.Txn, txn: commands.Txn, count: int) -> tuple[messages.Done, ...]:
-    """Without our own operations before them (acknowledged results, the record) and after them (the pieces)."""
+    """Return the results of the caller's operations, without the bookkeeping operations before and after them."""
     own = answer.responses if txn.request is None else answer.responses[1:]
     first = 0 if txn.request is None else 1
     return tuple(_flat(own)[first : first + count])

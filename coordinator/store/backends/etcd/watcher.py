@@ -1,8 +1,10 @@
-"""A watch over etcd's stream that resumes after the last change delivered, whenever the stream breaks.
+"""Implements a watch on etcd's stream. If the stream breaks, the watch resumes after the last change that it
+delivered.
 
-It reads only on demand: a watcher that never reads costs a connection and no memory of ours. Laws: it delivers whole
-revisions, each once, in order; if etcd has compacted missing changes, it delivers the current content of the prefix
-instead.
+It reads only on demand, so a watcher that never reads costs one connection and no memory in this process.
+
+Invariants: it delivers whole revisions, once each and in order. If etcd has compacted changes that were not
+delivered, it delivers the current content of the prefix instead.
 """
 
 import asyncio
@@ -34,7 +36,7 @@ _LOST = (
     aiohttp.ClientError, TimeoutError, members.NotSentError, members.UnansweredError, members.RefusedError,
     errors.NoQuorumError, errors.IdentityError, errors.RefusedError, errors.UnauthenticatedError,
 )  # fmt: skip
-"""The stream is lost; the watch opens another one."""
+"""The errors that mean that the stream is lost, after which the watch opens a new one."""
 
 
 class Owner(Protocol):
@@ -54,21 +56,23 @@ class EtcdWatch:
         self._owner = owner
         self._prefix = prefix
         self._whole = from_revision == 0
-        """The next batch is the whole content."""
+        """Whether the next batch must be the whole content of the prefix."""
         self._seen = max(from_revision - 1, 0)
         self._told = self._seen
-        """What `revision` says; a batch that is on its way is not told yet."""
+        """The value of `revision`. A batch counts only once it has been delivered."""
         self._oldest = 0
-        """The value of `revision`; a batch that is not delivered yet does not count."""
+        """After a compaction, the oldest revision that etcd still has. It is reported with the next reset."""
         self._stream: _Stream | None = None
         self._waiting: asyncio.Task[port.Batch] | None = None
         self._kept: port.Batch | None = None
-        """A batch that arrived in the moment in which its reader was cancelled."""
+        """A batch that arrived just as its reader was cancelled. The next call returns it."""
         self._closed = False
 
     @property
     def revision(self) -> int:
-        """Everything of the prefix up to it has been handed out; later ones of other keys raise it every ten minutes."""
+        """Return the revision up to which all changes have been delivered. etcd's progress notifications also
+        advance it, every ten minutes.
+        """
         return self._told
 
     async def next(self) -> port.Batch:
@@ -152,8 +156,8 @@ class EtcdWatch:
         return port.Batch(scan.revision, reset=scan, oldest=oldest)
 
     async def _batched(self, opened: administration.Opened, changes: list[messages.Change]) -> port.Batch:
-        """Resolve the values; if the reader is cancelled meanwhile, the stream restarts behind the last batch
-        delivered.
+        """Build a batch with complete values. If that fails or is cancelled, the stream restarts after the last
+        delivered batch.
         """
         try:
             return await self._batch(opened, changes)
@@ -173,12 +177,12 @@ class EtcdWatch:
         return port.Batch(self._seen, tuple(made))
 
     async def _opened(self, opened: administration.Opened) -> "_Stream":
-        """Open a stream after a read that a majority has answered, so that a cluster that lost data is detected."""
+        """Open a stream. A quorum read comes first, so that a cluster that has lost data is detected."""
         root, through = opened.root, self._owner.gateway
         guard = await through.call(messages.RANGE, {"key": keys.guard(opened.ours.prefix)}, messages.Range)
         now = administration.in_force(guard)
         if now is None or now.root != opened.ours.root:  # its level may have risen
-            raise errors.NeedsRecoveryError("the watched history has ended: another one took its place")
+            raise errors.NeedsRecoveryError("the watch has ended because the store was replaced")
         member = through.members.now
         headers = await through.stream_headers(member)
         request = {
@@ -204,7 +208,7 @@ class EtcdWatch:
 
 
 class _Stream:
-    """The endless answer to one watch request."""
+    """The streamed response to one watch request."""
 
     def __init__(
         self, response: aiohttp.ClientResponse, member: members.Member, through: gateway.Gateway
@@ -216,17 +220,19 @@ class _Stream:
         self._held: list[messages.Change] = []
         """Changes of a revision that a later fragment may continue."""
         self.compacted = 0
-        """The oldest revision that is kept, where an older one was asked for."""
+        """The oldest revision that etcd still has, if the requested one was compacted."""
         self.idle_at = 0
-        """The store's revision at the last notice that there was no change up to it."""
+        """The revision in etcd's last progress notification."""
 
     async def changes(self) -> list[messages.Change] | None:
-        """The next whole revisions, possibly none; None if they were compacted. Raises the errors in `_LOST`."""
+        """Return the changes of the next complete revisions, possibly none, or None if they were compacted.
+        Raises the errors in `_LOST`.
+        """
         line = await self._line()
         try:
             watch_line = messages.watch_line(line)
         except msgspec.MsgspecError as wrong:
-            raise errors.NoQuorumError("a watch's stream cannot be read") from wrong
+            raise errors.NoQuorumError("cannot read the watch stream from etcd") from wrong
         if watch_line.result is None:
             raise self._ended(watch_line.error.message if watch_line.error is not None else "no reason")
         if watch_line.result.compact_revision:
@@ -248,20 +254,22 @@ class _Stream:
     def _ended(self, text: str) -> errors.NoQuorumError:
         if refusals.needs_login(text):
             self._gateway.forget_token()
-        return errors.NoQuorumError(f"a watch was ended by etcd: {text}")
+        return errors.NoQuorumError(f"etcd cancelled the watch: {text}")
 
     async def _line(self) -> bytes:
         while (position := self._buffer.find(b"\n")) < 0:
             data = await self._some()
             if not data or len(self._buffer) > LINE_BYTES:
-                raise errors.NoQuorumError("a watch's stream has ended")
+                raise errors.NoQuorumError("the watch stream from etcd has ended")
             self._buffer += data
         line = bytes(self._buffer[:position])
         del self._buffer[: position + 1]
         return line
 
     async def _some(self) -> bytes:
-        """The next bytes; after a silence the member is checked, and if it does not answer, the stream is lost."""
+        """Read the next bytes. While the stream is silent, check the member regularly and raise if it does not
+        respond.
+        """
         while True:
             try:
                 async with asyncio.timeout(IDLE_S):

@@ -1,9 +1,12 @@
-"""The built-in store engine: Raft, journal and snapshots (docs/design.md).
+"""The built-in store backend: Raft, with a journal and snapshots (see docs/design/store.md).
 
-Reading order: `log`, `messages` (the contract), `leadership`, `core` (pure); `records`, `journal`, `snapshot`,
-`transfer`, `recovery`, `compaction` (disk); `peer_connection`, `transport`, `forwarding`, `feature_levels` (other
-members); `proposal_queue`, `machine` (before the log and behind it), `member` (drives all of it); `client_calls`,
-`store` (the port).
+Read the modules in this order:
+
+1. The pure algorithm: `log`, `messages` (its contract), `leadership` and `core`.
+2. The disk: `records`, `journal`, `snapshot`, `transfer`, `recovery` and `compaction`.
+3. The other members: `peer_connection`, `transport`, `forwarding` and `feature_levels`.
+4. The running member: `proposal_queue` (before the log), `machine` (after it) and `member` (which drives all parts).
+5. The interface: `client_calls` and `store`.
 """
 
 from coordinator.store.backends.raft.disk.journal import Identity

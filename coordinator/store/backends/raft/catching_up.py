@@ -1,7 +1,10 @@
-"""A member whose disk lost entries that it had acknowledged: it follows without a vote until it has everything again.
+"""Keeps a member whose disk lost acknowledged entries from voting until it has caught up.
 
-It may have made up a majority with its old word, so its new one must not count in an election before it holds what that
-majority held. Law: the mark goes only after a leader with a majority has confirmed that nothing committed is missing here.
+The member's earlier acknowledgements may have been part of a majority, so its vote must not count before it has
+those entries again. A marker file records this state.
+
+Invariant: the marker is removed only after a leader with a quorum has confirmed that no committed entry is
+missing here.
 """
 
 import asyncio
@@ -17,7 +20,7 @@ from coordinator.store.backends.raft.disk import files, journal
 MARK: Final = "catching-up"
 RETRY_S: Final = 0.25
 _POSITION = msgspec.msgpack.Decoder(log.Position | None)
-TOLD: Final = "its disk had lost what it had acknowledged: it has no vote until it has caught up"
+TOLD: Final = "this member's disk lost acknowledged entries: it has no vote until it has caught up"
 
 
 def marked(directory: files.Files) -> bool:
@@ -26,7 +29,9 @@ def marked(directory: files.Files) -> bool:
 
 
 def owed(directory: files.Files) -> log.Position | None:
-    """Where the log of a marked member ended at least before its disk lost entries; None where that is not known."""
+    """Return how far the log of a marked member is known to have reached before it lost entries, or None if that
+    is unknown.
+    """
     try:
         return _POSITION.decode(directory.read(MARK)) if marked(directory) else None
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -34,7 +39,7 @@ def owed(directory: files.Files) -> log.Position | None:
 
 
 def mark(directory: files.Files, end: log.Position | None = None) -> None:
-    """Durable when it returns; `end` is what `owed` answers from then on. Raises OSError."""
+    """Durably mark the member as catching up. `owed` returns `end` from then on. Raises `OSError`."""
     made = directory.open(MARK, 0)
     made.cut(0)
     made.write([msgspec.msgpack.encode(end)])
@@ -44,7 +49,7 @@ def mark(directory: files.Files, end: log.Position | None = None) -> None:
 
 
 def unmark(directory: files.Files) -> None:
-    """Durable when it returns. Raises OSError."""
+    """Durably remove the marker. Raises `OSError`."""
     files.forget(directory, MARK)
     directory.sync_directory()
 
@@ -58,7 +63,7 @@ def keep(directory: files.Files, end: log.Position | None, *, over: bool) -> Non
 
 
 async def until_kept(act: Callable[[], Awaitable[None]]) -> None:
-    """Act, again and again while the disk is full or descriptors lack. Raises other errors of the disk."""
+    """Call `act`, and retry while disk space or file descriptors are exhausted. Other disk errors are raised."""
     while True:
         try:
             return await act()
@@ -69,7 +74,7 @@ async def until_kept(act: Callable[[], Awaitable[None]]) -> None:
 
 
 def begin_anew(directory: files.Files, identity: journal.Identity, random: effects.Random) -> None:
-    """Make the same member again, with nothing in it: the others give it everything. Raises OSError."""
+    """Recreate the member empty and marked, so that it catches up from the others. Raises `OSError`."""
     mark(directory)  # first: without it an empty member would vote
     journal.create(directory, identity, random).close()
 

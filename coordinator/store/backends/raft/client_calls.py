@@ -1,7 +1,8 @@
-"""Carries out a caller's commands: directly in a group of one; with retries, and exactly once, in a larger group.
+"""Executes a caller's commands: directly in a single-member group, and with retries and deduplication in a larger
+group.
 
-Law: `carry` applies a transaction once however often it is sent; an error that says "nothing was done" is true, and
-an unknown result is `UnknownOutcomeError`.
+Invariants: `carry` applies a transaction at most once, however often it is resent. An error that says that
+nothing was done is true, and an unknown result raises `UnknownOutcomeError`.
 """
 
 import asyncio
@@ -20,7 +21,9 @@ RETRY_S: Final = 0.05
 
 class Calls(Protocol):
     async def carry(self, command: commands.Command) -> mvcc.Result:
-        """Raises NoQuorumError and NoSpaceError (nothing was done), UnknownOutcomeError."""
+        """Execute a command. Raises `NoQuorumError` or `NoSpaceError` if nothing was done, or
+        `UnknownOutcomeError`.
+        """
         ...
 
     async def barrier(self) -> None:
@@ -29,7 +32,7 @@ class Calls(Protocol):
 
 
 class AloneCalls:
-    """In a group of one: this member is the leader, and applies every command that it accepts."""
+    """Executes commands in a single-member group, where this member is always the leader."""
 
     def __init__(self, running: member.Member) -> None:
         self._member = running
@@ -40,17 +43,21 @@ class AloneCalls:
         try:
             return await proposal.result
         except pending.OvertakenError as error:
-            raise errors.NoQuorumError("the command was overtaken") from error
+            raise errors.NoQuorumError(
+                "the command was replaced by another log entry and was not applied"
+            ) from error
         except pending.InDoubtError as error:
-            raise errors.UnknownOutcomeError("the member stepped down meanwhile") from error
+            raise errors.UnknownOutcomeError(
+                "the store's leader stepped down before the command was confirmed"
+            ) from error
 
     async def barrier(self) -> None:
         if not await self._member.barrier():
-            raise errors.NoQuorumError("the member does not lead")
+            raise errors.NoQuorumError("this store member is not the leader")
 
 
 class GroupCalls:
-    """In a group of several: sends to the leader, also across a change of leader."""
+    """Executes commands in a group of several members by sending them to the leader, even across a leader change."""
 
     def __init__(self, route: forwarding.Forwarding, clock: effects.Clock) -> None:
         self._route = route
@@ -107,7 +114,7 @@ class GroupCalls:
         return self._session
 
     async def _persist(self, command: commands.Command) -> tuple[mvcc.Result, bool]:
-        """Try until there is a result; also returns whether an earlier attempt may have been applied."""
+        """Retry until there is a result. Return it, and whether an earlier attempt may have been applied."""
         data = commands.encode(command)
         started = self._clock.monotonic()
         doubtful = False
@@ -120,8 +127,11 @@ class GroupCalls:
                 doubtful = True
             if self._clock.monotonic() - started > (DOUBT_S if doubtful else QUORUM_S):
                 if doubtful:
-                    raise errors.UnknownOutcomeError("the store lost its leader, and no other came to tell")
-                raise errors.NoQuorumError("no majority of the store's members answers")
+                    raise errors.UnknownOutcomeError(
+                        "the store lost its leader before the change was confirmed, and no new leader "
+                        "responded in time"
+                    )
+                raise errors.NoQuorumError("a majority of the store's members is not responding")
             await asyncio.sleep(RETRY_S)
 
 
@@ -140,11 +150,13 @@ class _Session:
 
 
 def _made_good(command: commands.Command, result: mvcc.Result) -> mvcc.Result:
-    """Turn a refusal that shows the success of the first attempt into that success. Raises UnknownOutcomeError where
-    it is unclear.
+    """Convert a rejection that proves that an earlier attempt succeeded into a success. Raises
+    `UnknownOutcomeError` if that is unclear.
     """
     if result == mvcc.OVERRULED:
-        raise errors.UnknownOutcomeError("the conditions of this command do not hold any more, but may have")
+        raise errors.UnknownOutcomeError(
+            "the conditions of this command no longer hold, but an earlier attempt may have been applied"
+        )
     done = {
         commands.LeaseRevoke: "lease_gone",
         commands.Compact: "compacted",

@@ -1,8 +1,10 @@
-"""When a member writes into its journal up to where entries are committed.
+"""Decides when a member records its commit index in its journal. This module does no I/O.
 
-Pure. The note goes along with the next entries, and by itself soon after the last ones. With it a member that comes back
-knows what was acknowledged, and gives none of it up to members whose disks have lost it.
-Law: at rest nothing is written; a store of one member, which no other member contradicts, writes none.
+The commit note is written with the next entries, or separately soon after the last ones. A restarted member then
+knows which entries were committed, and does not give them up to members whose disks have lost them.
+
+Invariants: an idle store writes nothing. A single-member store writes no notes, because no other member can
+contradict it.
 """
 
 from typing import Final
@@ -14,22 +16,24 @@ NEVER: Final = float("inf")
 
 
 class Notes:
-    """Of one member while its process runs."""
+    """Tracks when one running member must write its next commit note."""
 
     def __init__(self, noted: int, *, alone: bool) -> None:
         self._noted = noted
         self._revision = 0
         self._alone = alone
         self.at = NEVER
-        """When a note is due by itself."""
+        """When a separate commit note is due."""
 
     def plan(self, committed: int, revision: int, now: float) -> None:
-        """Nothing is being written: what the store's `revision` rests on is to be noted soon."""
+        """Schedule a note if the store's `revision` depends on commits that are not noted yet. Call this when
+        nothing is being written.
+        """
         if not self._alone and self.at == NEVER and committed > self._noted and revision > self._revision:
             self.at = now + NOTE_S
 
     def take(self, committed: int, revision: int) -> int:
-        """Something is about to be written: the index to be noted with it, 0 for none."""
+        """Return the commit index to note with the next write, or 0 if no note is needed."""
         self._revision, self.at = revision, NEVER
         if self._alone or committed <= self._noted:
             return 0

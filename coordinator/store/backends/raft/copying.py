@@ -1,9 +1,11 @@
-"""A copy of the store for a server that will be a member of the next group: the state, then the log as it grows.
+"""Copies the store to a server that will be a member of the next group: first the state, and then the log as it
+grows.
 
-Pure: a `Giver` reads one member's log and state, a `Taker` makes the same state of its frames. A copy that was interrupted
-goes on where it was, at any member of the group that still has the entries after it. Laws: a taker that has taken
-everything has the giver's state; the next group begins with what follows from the sealed state alone, so that its
-members begin alike, wherever they have it from.
+This module does no I/O. A `Giver` produces frames from one member's log and state, and a `Taker` rebuilds the
+state from them. An interrupted copy resumes at any member that still has the entries that follow it.
+
+Invariants: a taker that has received every frame has the giver's state. The next group's initial state depends
+only on the sealed state, so all its members start alike, whichever member they copied from.
 """
 
 from collections.abc import Iterator
@@ -22,15 +24,15 @@ _FIRST_TERM: Final = 1
 
 
 class Have(msgspec.Struct, frozen=True, array_like=True):
-    """What a taker has already."""
+    """How much of the store a `Taker` already has."""
 
     members: tuple[str, ...] = ()
-    """Of the group that its copy is of."""
+    """The members of the group that the copy comes from."""
     end: log.Position = log.NOTHING
 
 
 class Begin(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """A state follows; what was taken before does not count."""
+    """Starts the transfer of a full state, which replaces anything received before."""
 
     members: tuple[str, ...]
     end: log.Position
@@ -38,13 +40,13 @@ class Begin(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """A part of the state; an empty one is the end."""
+    """A part of the state. An empty part marks the end."""
 
     data: bytes
 
 
 class Entries(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """The log goes on."""
+    """Further log entries that follow the copy."""
 
     entries: tuple[log.Entry, ...]
     last: int
@@ -55,7 +57,7 @@ Frame = Begin | Part | Entries
 
 
 class Source(msgspec.Struct, frozen=True):
-    """One member at one moment."""
+    """One member's log and state at one moment."""
 
     members: tuple[str, ...]
     held: log.Log
@@ -63,12 +65,12 @@ class Source(msgspec.Struct, frozen=True):
     state: mvcc.State
 
     def holds(self, end: log.Position) -> bool:
-        """Whether the log goes on from there."""
+        """Return whether a copy that ends at `end` can be continued from this member's log."""
         return end.index <= self.applied and self.held.term_at(end.index) == end.term
 
 
 class Giver:
-    """What one taker still needs."""
+    """The sending side of one copy."""
 
     def __init__(self, have: Have) -> None:
         self._have = have
@@ -76,11 +78,11 @@ class Giver:
 
     @property
     def end(self) -> log.Position:
-        """What was given last."""
+        """Return the position of the last entry that was sent."""
         return self._have.end
 
     def next(self, source: Source) -> Frame | None:
-        """The next frame; None where everything was given."""
+        """Return the next frame, or None if the copy is up to date."""
         if self._parts is not None:
             data = next(self._parts, b"")
             if not data:
@@ -97,30 +99,30 @@ class Giver:
 
     def _begin(self, source: Source) -> Begin:
         term = source.held.term_at(source.applied)
-        assert term is not None, "the log holds at least what is applied last"
+        assert term is not None, "the log contains the last applied entry"
         end = log.Position(source.applied, term)
         self._have, self._parts = Have(source.members, end), image.encode(source.state)
         return Begin(source.members, end)
 
 
 class Taker:
-    """The copy as far as it has come."""
+    """The receiving side of one copy."""
 
     def __init__(self) -> None:
         self.state: mvcc.State | None = None
         self.have = Have()
         self.behind = 0
-        """Entries that the giver had applied and this copy lacks."""
+        """The number of entries that the sender had applied and this copy still lacks."""
         self._begun: Begin | None = None
         self._parts: list[bytes] = []
 
     @property
     def next_members(self) -> tuple[str, ...]:
-        """The members of the next group, once the old one has ended and all of it is here."""
+        """Return the members of the next group, once the copy includes the old group's seal."""
         return () if self.state is None else self.state.sealed
 
     def take(self, frame: Frame) -> None:
-        """Raises `DamagedError`, `ProtocolError`, `AboveLevelError`."""
+        """Apply a frame to the copy. Raises `DamagedError`, `ProtocolError` or `AboveLevelError`."""
         match frame:
             case Begin():
                 self._begun, self._parts, self.state, self.have = frame, [], None, Have()
@@ -134,12 +136,14 @@ class Taker:
                 self._apply(self.state, entries)
                 self.behind = max(last - self.have.end.index, 0)
             case _:
-                raise errors.ProtocolError("a part of the store came without its beginning")
+                raise errors.ProtocolError("received part of a store copy without its beginning")
 
     def _apply(self, state: mvcc.State, entries: tuple[log.Entry, ...]) -> None:
         for entry in entries:
             if entry.index != self.have.end.index + 1:
-                raise errors.ProtocolError(f"entry {entry.index} came after {self.have.end.index}")
+                raise errors.ProtocolError(
+                    f"the store copy has a gap: entry {entry.index} followed entry {self.have.end.index}"
+                )
             if entry.kind == log.COMMAND:
                 state, _result = mvcc.apply(state, commands.committed(entry.index, entry.data))
             self.have = Have(self.have.members, entry.position)
@@ -147,10 +151,11 @@ class Taker:
 
 
 def first(cluster: names.ClusterId, sealed: mvcc.State) -> snapshot.Loaded:
-    """What every member of the next group begins with.
+    """Return the snapshot from which every member of the next group starts.
 
-    The old log is no measure for it: entries without effect follow the seal, and not every member has them.
+    Its position does not come from the old log, because no-op entries may follow the seal and not every member
+    has them.
     """
-    assert sealed.sealed, "only a group that has ended is followed by another"
+    assert sealed.sealed, "only a sealed group has a successor"
     end = log.Position(max(sealed.revision, 1), _FIRST_TERM)
     return snapshot.Loaded(snapshot.Header(snapshot.FORMAT, cluster, end, sealed.sealed), sealed, 0)

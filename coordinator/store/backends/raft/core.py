@@ -1,11 +1,17 @@
-"""Raft for one member, as a pure state machine: elections with pre-vote, replication, barriers for reads.
+"""Raft for one member, as a pure state machine: elections with pre-vote, log replication, and read barriers.
 
-No clock, no I/O, no randomness of its own (the caller's generator provides `jitter`). `messages` describes inputs and
-outputs. Laws (checked by simulation): one leader per term; a leader never rewrites its log; two logs that agree on a
-position agree on everything before it; a committed entry is in every later leader's log; no committed entry is cut.
-The member's own journal names the members, and they never change while it runs.
-These laws need disks that keep what they promised. Where one went back in time (an old copy was put back), its member
-neither votes nor stands until it has caught up; and a member never gives up what it knows to be committed, whichever member leads.
+It uses no clock, I/O or randomness; the caller provides `jitter`. `messages` describes its inputs and outputs.
+The member's journal lists the group's members, which never change while it runs.
+
+The simulation checks these invariants:
+
+- There is at most one leader per term, and a leader never rewrites its own log.
+- Two logs that agree at one position agree on everything before it.
+- A committed entry is in the log of every later leader, and is never truncated.
+
+These invariants assume that disks keep what they acknowledged. If a disk was restored to an older state, its
+member neither votes nor stands for election until it has caught up. A member also never gives up an entry that it
+knows to be committed, whichever member is the leader.
 """
 
 import enum
@@ -41,7 +47,7 @@ class Core:
         office: tuple[int, str | None],
         jitter: Callable[[], float],
     ) -> None:
-        """`office` is the durable term and vote; `jitter` gives numbers in [0, 1)."""
+        """Create the member. `office` is its durable (term, vote), and `jitter` returns random numbers in [0, 1)."""
         assert member in members, "a member is one of its group"
         self.member = member
         self._others = tuple(other for other in members if other != member)
@@ -53,17 +59,23 @@ class Core:
         self.leader: str | None = None
         self.commit = held.prev.index
         self.known = held.prev.index
-        """Up to there the disk says that entries are committed; the shell sets it before `start`."""
+        """The commit index recorded on disk. The caller sets it before `start`."""
         self.votes = True
-        """False while it catches up after its disk lost entries; the shell sets it before `start`."""
+        """Whether the member may vote. It is False while it catches up after losing entries. The caller sets it
+        before `start`.
+        """
         self.owed: log.Position | None = None
-        """Where the own log ended at least before its disk lost entries: a candidate that holds as much may be elected."""
+        """How far this member's log reached before it lost entries. While catching up, it may still vote for a
+        candidate whose log reaches that far.
+        """
         self.full = False
-        """Whether the own disk takes no more entries: this member leads only while no other can."""
+        """Whether this member's disk is full. If so, it is the leader only while no other member can be."""
         self.greeted: set[str] = set()
-        """Members that have made a claim."""
+        """The members that have sent a `Claim`."""
         self.apart: dict[str, log.Position] = {}
-        """Members whose history contradicts what is committed here, and where: nothing that they say is heeded."""
+        """The members whose log contradicts an entry committed here, each with the conflicting position. Their
+        messages are ignored.
+        """
         self.lead: leadership.Leading | None = None
         self._granted: dict[str, bool] = {}
         self._heard = float("-inf")
@@ -102,16 +114,16 @@ class Core:
         return self._make_way(now)
 
     def _make_way(self, now: float) -> list[messages.Output]:
-        """A leader whose disk is full lets a member with room lead."""
+        """Hand leadership to a member with free space if this leader's disk is full."""
         heir = self.heir(now)
         return [] if heir is None else [messages.Send(heir, messages.Succeed(self.term))]
 
     def heir(self, now: float) -> str | None:
-        """The member to which a leader with a full disk hands over."""
+        """Return the member to which this leader should hand over because its disk is full, if any."""
         return self.lead.roomier(now - QUORUM_S) if self.lead is not None and self.full else None
 
     def without_room(self, now: float) -> bool:
-        """Whether this leader can have nothing committed because disks are full."""
+        """Return whether this leader cannot commit anything because too many disks are full."""
         return self.lead is not None and self.lead.without_room(now - QUORUM_S, own=self.full)
 
     # Elections.
@@ -262,7 +274,9 @@ class Core:
         return messages.Send(sender, messages.Appended(self.term, success, index, asked, self.full))
 
     def _contradicts(self, sender: str, prev: log.Position, entries: Sequence[log.Entry]) -> bool:
-        """Whether a leader's log differs from this one where this one is committed; the leader is not heeded then."""
+        """Return whether the leader's log conflicts with an entry committed here. If so, that leader is ignored
+        from now on.
+        """
         shown = (prev, *(entry.position for entry in entries[: max(self._floor - prev.index, 0)]))
         differs = next((one for one in shown if self._differs(one)), None)
         if differs is not None:
@@ -271,7 +285,7 @@ class Core:
 
     @property
     def _floor(self) -> int:
-        """Up to there this member knows that entries are committed."""
+        """Return the highest index that this member knows to be committed."""
         return min(max(self.commit, self.known), self.log.last.index)
 
     def _differs(self, shown: log.Position) -> bool:
@@ -280,20 +294,22 @@ class Core:
 
     @property
     def outvoted(self) -> bool:
-        """Whether this member holds what others have lost, and those who share its history are no majority."""
+        """Return whether this member has committed entries that others lost, and there is no leader that shares
+        its history.
+        """
         return bool(self.apart) and (self.leader is None or self.leader in self.apart)
 
     def lacks(self, committed: log.Position) -> bool:
-        """Whether an entry that was committed is not known here to be so.
+        """Return whether this member does not know the given committed entry as committed.
 
-        Behind a barrier that was asked for afterwards, that is a proof: the group has lost the entry. False also where it
-        is older than the terms that the log remembers.
+        After a read barrier that was requested later, True proves that the group has lost the entry. An entry
+        that is older than the terms that the log remembers gives False.
         """
         held = self.log.past_term(committed.index)
         return committed.index > self.commit or (held is not None and held != committed.term)
 
     def claim(self) -> messages.Claim:
-        """What this member says of its disk."""
+        """Return this member's report on its own log, which it sends when it connects."""
         term = self.log.term_at(self._floor)
         committed = self.log.prev if term is None else log.Position(self._floor, term)
         return messages.Claim(self.term, self.log.last.index, committed)
@@ -311,7 +327,9 @@ class Core:
         return []
 
     def _take(self, entries: Sequence[log.Entry]) -> list[messages.Output]:
-        """Append new entries; cut only where an entry contradicts the log, because an old message may be repeated."""
+        """Append new entries. The log is truncated only at a real conflict, because an old message may arrive
+        again.
+        """
         fresh = next(
             (position for position, e in enumerate(entries) if self.log.term_at(e.index) != e.term),
             len(entries),
@@ -321,7 +339,7 @@ class Core:
             return []
         cut = None
         if added[0].index <= self.log.last.index:
-            assert added[0].index > self.commit, "what is committed is never cut"
+            assert added[0].index > self.commit, "a committed entry is never truncated"
             self.log.cut(added[0].index)
             cut = self.log.last
         self.log.append(added)
@@ -338,13 +356,15 @@ class Core:
         return [*outputs, messages.KeepPiece(sender, piece)]
 
     def gives_up(self, sender: str, end: log.Position, terms: Sequence[log.Position]) -> bool:
-        """Whether a leader's complete snapshot lacks what is committed here: it is not installed, nor that leader heeded."""
+        """Return whether a leader's snapshot lacks an entry committed here. If so, the snapshot and that leader
+        are ignored.
+        """
         place = min(self._floor, end.index)
         term = log.term_in(terms, place)
         return term is not None and self._contradicts(sender, log.Position(place, term), ())
 
     def _replaced(self, given: messages.Replaced, _now: float) -> list[messages.Output]:
-        assert given.end.index > self.commit, "a snapshot is only taken to go forward"
+        assert given.end.index > self.commit, "an installed snapshot is ahead of the commit index"
         self.log.replace(given.end, given.terms)
         self.commit = given.end.index
         if self.leader != given.leader:
@@ -433,7 +453,7 @@ class Core:
         return self.lead.claimed(given.member, given.claim.last, self.commit)
 
     def _snapshotted(self, given: messages.Snapshotted, now: float) -> list[messages.Output]:
-        assert given.keep <= self.commit, "only what is committed can be in a snapshot"
+        assert given.keep <= self.commit, "a snapshot contains only committed entries"
         keep = given.keep if self.lead is None else self.lead.wanted(now - QUORUM_S, given.keep)
         self.log.compact(max(keep, self.log.prev.index))
         return []

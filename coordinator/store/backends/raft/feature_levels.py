@@ -1,10 +1,11 @@
-"""Which feature level a group may rise to, and when.
+"""Decides when a Raft group may be raised to a higher feature level. This module does no I/O.
 
-Pure. A level up to `commands.RELEASED` is understood by every released program, so the group rises to it as soon as all
-members have said so. A newer one shuts older programs out: the group rises to it when an administrator asks, or by itself
-`RISE_AFTER_S` after the first moment at which the programs of all members understood it.
-Laws: a level is proposed only while every member has said, on the link it has now, that it understands it; a member that is
-away holds it back, and one that comes back with an older program begins the wait anew.
+Every released version supports the levels up to `commands.RELEASED`, so the group is raised to such a level as
+soon as all members report support. A newer level locks out older versions. The group is raised to it when an
+administrator requests that, or automatically `RISE_AFTER_S` after all members first supported it.
+
+Invariants: a level is proposed only while every member has reported support for it on its current connection. An
+offline member blocks the upgrade, and one that returns with an older version restarts the wait.
 """
 
 from collections.abc import Iterable
@@ -16,19 +17,19 @@ RISE_AFTER_S: Final = commands.RISE_AFTER_S
 
 
 class Levels:
-    """What the members of one group said."""
+    """The feature levels that the members of one group have reported."""
 
     def __init__(self, others: Iterable[str], now: float) -> None:
         self._others = tuple(others)
         self._linked: dict[str, int] = {}
-        """On links that stand."""
+        """The level that each member reported on its current connection."""
         self._last: dict[str, int] = {}
-        """On their last links."""
+        """The level that each member reported most recently, even if it has disconnected since."""
         self._since = {commands.LEVEL: now} if not self._others else {}
-        """When all members understood each level for the first time."""
+        """Since when all members have supported the common level."""
 
     def understands(self, member: str, level: int | None, now: float) -> None:
-        """Record the level that a member reported; None when its link has ended."""
+        """Record the level that a member reported. None means that the member has disconnected."""
         if level is None:
             self._linked.pop(member, None)
             return
@@ -39,18 +40,20 @@ class Levels:
 
     @property
     def common(self) -> int:
-        """The lowest that the programs of all members understand; 0 while one has not said so."""
+        """Return the highest level that all members support, or 0 if a member has not reported its level."""
         if any(other not in self._linked for other in self._others):
             return 0
         return min((commands.LEVEL, *self._linked.values()))
 
     def rises_at(self, present: int) -> float | None:
-        """When a group at `present` rises by itself to a level that older programs do not understand."""
+        """Return when a group at level `present` is automatically raised to a level that older versions do not
+        support, or None.
+        """
         common = self.common
         return self._since[common] + RISE_AFTER_S if common > max(present, commands.RELEASED) else None
 
     def due(self, present: int, now: float) -> commands.RaiseLevel | None:
-        """What a leader whose group is at `present` is to propose, if anything."""
+        """Return the command that the leader of a group at level `present` should propose now, if any."""
         common, now_s = self.common, self.rises_at(present)
         if now_s is not None and now < now_s:
             common = commands.RELEASED

@@ -1,7 +1,10 @@
-"""Sends commands to the leader, and answers those of other members while this one leads.
+"""Forwards commands and read barriers to the leader, and serves those of the other members while this member is
+the leader.
 
-It makes no decision of Raft and gives no guarantee of its own. Law: every waiting caller is answered, or told that
-the outcome is in doubt, as soon as the leader changes or the link to it ends.
+It makes no Raft decisions and adds no guarantees of its own.
+
+Invariant: when the leader changes or disconnects, every waiting caller immediately gets a result or learns that
+the outcome is unknown.
 """
 
 import asyncio
@@ -27,17 +30,17 @@ SERVED: Final = (
 TICKET_BYTES: Final = 6  # random, and small enough that counting on never exceeds 64 bits
 LEAD_COMMANDS: Final = 200
 LEAD_S: Final = 2.0
-"""Time for which one member must be the only source of commands until it is made leader, which saves a network round
-trip per command. That member has the active MIC.
+"""How long one member must be the only source of commands before it is made the leader. That member hosts the
+active coordinator, and making it the leader saves a round trip per command.
 """
 _NO_SPACE: Final = "no_space"
-_ROOM: Final = "make room; the store goes on by itself"
+_ROOM: Final = "free some disk space; the store will resume automatically"
 
 T = TypeVar("T")
 
 
 class Forwarding:
-    """Connects one member with its links and its callers; it handles the links' `Events`."""
+    """Connects one member with its transport and its callers. It implements `transport.Events`."""
 
     def __init__(self, running: member.Member, random: effects.Random) -> None:
         self._member = running
@@ -56,9 +59,9 @@ class Forwarding:
             self.catch_up()
 
     async def carry(self, data: bytes) -> mvcc.Result:
-        """Have a command applied, here or by the leader.
+        """Apply a command, locally or through the leader.
 
-        Raises NoQuorumError, NoSpaceError and OvertakenError (nothing was done) and InDoubtError.
+        Raises `NoQuorumError`, `NoSpaceError` or `OvertakenError` if nothing was done, or `InDoubtError`.
         """
         if self._member.core.lead is not None:
             self._origin.came("")
@@ -77,17 +80,15 @@ class Forwarding:
             self._proposed.pop(ticket, None)
         if answer.position is None:
             if answer.reason == _NO_SPACE:
-                raise errors.NoSpaceError(
-                    answer.detail or "the disk of the store's leader is full", hint=_ROOM
-                )
-            raise errors.NoQuorumError("the store has no leader now")
+                raise errors.NoSpaceError(answer.detail or "the store leader's disk is full", hint=_ROOM)
+            raise errors.NoQuorumError("the store currently has no leader")
         return await self._member.result_at(answer.position)
 
     async def barrier(self) -> None:
         """Return once the local state contains everything acknowledged before the call; raises NoQuorumError."""
         if self._member.core.lead is not None:
             if not await self._member.barrier():
-                raise errors.NoQuorumError("the leader lost its majority")
+                raise errors.NoQuorumError("the store's leader lost its majority")
             return
         leader, links = self._leader()
         future: asyncio.Future[messages.Answer] = asyncio.get_running_loop().create_future()
@@ -98,16 +99,16 @@ class Forwarding:
         try:
             answer = await future
         except pending.InDoubtError as error:
-            raise errors.NoQuorumError("the leader is gone") from error
+            raise errors.NoQuorumError("lost contact with the store's leader") from error
         finally:
             self._requests.pop(ticket, None)
         if answer.index is None:
-            raise errors.NoQuorumError("the store has no leader now")
+            raise errors.NoQuorumError("the store currently has no leader")
         await self._member.applied_to(answer.index)
 
     @property
     def silence(self) -> errors.NoQuorumError:
-        """Why `barrier` did not return in time."""
+        """Return the error to raise when a read barrier times out."""
         return self._member.room.silence
 
     # From the links.
@@ -143,7 +144,7 @@ class Forwarding:
         self._member.claimed(other, claim)
 
     def catch_up(self) -> None:
-        """The member's disk lacks entries: let it vote again once it has them."""
+        """Start catching up after the member's disk lost entries. The member may vote again once it has them."""
         self._spawn(self._catch_up())
 
     async def _catch_up(self) -> None:
@@ -152,16 +153,16 @@ class Forwarding:
         await self._member.catching_up(over=True)
 
     def led_anew(self) -> None:
-        """The leader has changed: earlier sources of commands do not count any more.
+        """Handle a leader change: reset the record of where commands come from, and fail the pending requests.
 
-        Otherwise a member that keeps losing leadership would get it back with its next command, and all leases
-        restart each time.
+        Without the reset, a member that keeps losing leadership would regain it with its next command, and all
+        leases would restart each time.
         """
         self._origin = _Origin()
         self.doubt()
 
     def doubt(self, other: str | None = None) -> None:
-        """Requests to that member (None: to all) get no answer any more."""
+        """Fail the pending requests to `other`, or to all members if it is None, with an unknown outcome."""
         waiting: list[tuple[str, asyncio.Future[Any]]] = [*self._proposed.values(), *self._requests.values()]
         for leader, future in waiting:
             if other in (None, leader) and not future.done():
@@ -179,7 +180,7 @@ class Forwarding:
             raise lost_commits.refusal()
         leader = self._member.core.leader
         if leader is None or self._links is None or not self._links.reaches(leader):
-            raise errors.NoQuorumError("the store has no leader now")
+            raise errors.NoQuorumError("the store currently has no leader")
         return leader, self._links
 
     # For other members.
@@ -228,7 +229,7 @@ class Forwarding:
 
 
 class _Origin:
-    """The source of a leader's commands."""
+    """Tracks which member the leader's commands come from."""
 
     def __init__(self) -> None:
         self._member = ""
@@ -236,7 +237,9 @@ class _Origin:
         self._since = 0.0
 
     def came(self, member: str) -> bool:
-        """Whether that member was the only source for long enough; empty: this member."""
+        """Count a command from `member` (empty for this one), and return whether that member has been the only
+        source for long enough.
+        """
         now = asyncio.get_running_loop().time()
         if member != self._member:
             self._member, self._count, self._since = member, 0, now
@@ -247,7 +250,7 @@ class _Origin:
 def _resolve(
     waiting: dict[int, tuple[str, "asyncio.Future[T]"]], sender: str, ticket: int, answer: T
 ) -> None:
-    """Only the member to which a request was sent may answer it."""
+    """Complete a pending request, provided that the response comes from the member to which it was sent."""
     request, future = waiting.get(ticket, ("", None))
     if future is not None and request == sender and not future.done():
         future.set_result(answer)

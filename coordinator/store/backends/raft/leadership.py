@@ -1,9 +1,12 @@
-"""A leader's knowledge of the other members, and the messages that it sends them.
+"""Tracks the leader's view of the other members, and builds the messages that it sends to them. This module does
+no I/O.
 
-Pure. Laws: an entry counts as held by a member only after that member's answer in this term; entries of older terms
-are committed only along with one of this term; a barrier is confirmed by a majority that answered a message sent
-after the barrier was requested. Heartbeats have no entries and name a position already agreed on, so that one that
-overtakes a large entry does not look like a loss.
+Heartbeats carry no entries and refer to a position that is already agreed, so one that overtakes a large entry
+does not look like a loss.
+
+Invariants: a member counts as having an entry only after it has confirmed that in this term. Entries from older
+terms are committed only together with one from this term. A read barrier is confirmed only by a majority that
+responded to a message sent after the barrier was requested.
 """
 
 import enum
@@ -18,7 +21,7 @@ APPEND_BYTES: Final = 1088 * 1024  # two of 512 KiB: entries that arrive togethe
 APPEND_ENTRIES: Final = 512
 UNDER_WAY: Final = 8  # appends to one member without an answer; bounds the queue of a slow one
 STALLED_BEATS: Final = 20  # heartbeats without an answer until pending appends count as lost
-FULL: Final = "its disk has no room"
+FULL: Final = "its disk is full"
 
 
 class Mode(enum.Enum):
@@ -36,27 +39,31 @@ class Progress(msgspec.Struct):
     mode: Mode = Mode.PROBE
     under_way: int = 0
     beats: int = 0
-    """Heartbeats since a pending append was answered."""
+    """The number of heartbeats since the member last made progress."""
     round: int = 0
     commit_sent: int = 0
     """The last commit index sent to it."""
     relapsed: int = 0
-    """What it had acknowledged when it came back without it; 0 where its disk kept everything."""
+    """The index that the member had acknowledged before it returned without those entries, or 0 if it lost
+    nothing.
+    """
     denied: int = 0
-    """The round from which on an answer counts that denies what it had acknowledged; 0 where none did."""
+    """If the member seems to lack entries that it acknowledged, the round from which its responses confirm that.
+    Otherwise 0.
+    """
     parted: int = 0
-    """Where its history contradicts this log; 0 where it does not."""
+    """The index at which the member's log conflicts with a committed entry here, or 0."""
     full: bool = False
-    """Whether its disk takes no more entries, by its last answer."""
+    """Whether the member's last response reported a full disk."""
     piece_offset: int = -1
     piece_end: log.Position | None = None
 
     @property
     def note(self) -> str:
-        """What there is to say of its disk."""
+        """Return the problems with the member's disk, for the store's status."""
         said = [FULL] if self.full else []
         if self.relapsed:
-            said.append("came back with an older disk")
+            said.append("returned with an outdated disk")
         if self.match < self.relapsed:
             said.append("has no vote until it has caught up")
         return ", ".join(said)
@@ -68,7 +75,7 @@ class _Barrier(msgspec.Struct, frozen=True):
 
 
 class Leading:
-    """One term of leadership."""
+    """The leader's state during one term."""
 
     def __init__(self, others: Sequence[str], held: log.Log, term: int, now: float) -> None:
         self._log = held
@@ -79,7 +86,7 @@ class Leading:
         self._barriers: list[_Barrier] = []
         self.others = {member: Progress(held.last.index + 1, now) for member in others}
         self.greeted: Collection[str] = ()
-        """Members that know `Outdated`."""
+        """The members that understand the `Outdated` message."""
 
     @property
     def _majority(self) -> int:
@@ -95,12 +102,14 @@ class Leading:
         return index if self._log.term_at(index) == self._term else 0
 
     def has_quorum(self, since: float) -> bool:
-        """Whether a majority, this member included, was heard since."""
+        """Return whether a majority, including this member, has been heard from since the time `since`."""
         return 1 + sum(p.heard >= since for p in self.others.values()) >= self._majority
 
     def heir(self, wanted: str | None) -> str | None:
-        """The follower with the longest log, with room on its disk if there is a choice; the preferred one only if its log
-        is complete and its disk has room. None if none follows closely.
+        """Choose the follower to hand leadership to, or return None if none is suitable.
+
+        `wanted` is chosen only if its log is complete and its disk is not full. Without `wanted`, the streaming
+        follower with the longest log is chosen, and free disk space breaks a tie.
         """
         close = {m: p for m, p in self.others.items() if p.mode is Mode.STREAM}
         if wanted is not None:
@@ -109,8 +118,9 @@ class Leading:
         return max(close, key=lambda m: (close[m].match, not close[m].full, m)) if close else None
 
     def roomier(self, since: float) -> str | None:
-        """A member with a complete log to which a leader with a full disk can hand over: None where a majority would not
-        have room without this one.
+        """Return a follower with a complete log to which a leader with a full disk can hand over.
+
+        Return None unless a majority of the group has free space without this member.
         """
         able = {m: p for m, p in self.others.items() if p.heard >= since and not p.full}
         if len(able) < self._majority:
@@ -118,7 +128,7 @@ class Leading:
         return max((m for m in able if self.heir(m)), default=None)
 
     def without_room(self, since: float, *, own: bool) -> bool:
-        """Whether nothing can be committed because disks are full, `own` being this member's."""
+        """Return whether full disks prevent a commit. `own` says whether this member's disk is full."""
         full = own + sum(p.full for p in self.others.values())
         if not full or not self.others:
             return False
@@ -135,7 +145,7 @@ class Leading:
         return min((index, *ends))
 
     def heartbeat(self, commit: int) -> list[messages.Output]:
-        """Send a heartbeat to every member; restart those without answers."""
+        """Send a heartbeat to every member, and probe again those that have stalled."""
         if self._barriers and self._round == self._confirmed:
             self._round += 1
         outputs: list[messages.Output] = []
@@ -161,7 +171,9 @@ class Leading:
         return outputs
 
     def announce(self, commit: int) -> list[messages.Output]:
-        """Send the commit index to followers that no other message told: callers may wait for it there."""
+        """Send the commit index to the followers that have not received it, because their callers may be waiting
+        for it.
+        """
         return [
             self._beat(member, progress, commit)
             for member, progress in self.others.items()
@@ -169,7 +181,9 @@ class Leading:
         ]
 
     def lost(self, member: str, commit: int) -> list[messages.Output]:
-        """Pending messages to the member may be lost: ask for the end of its log."""
+        """Assume that the messages in flight to the member were lost, and probe its log or resend the snapshot
+        chunk.
+        """
         progress = self.others[member]
         progress.under_way = progress.beats = 0
         if progress.mode is Mode.SNAPSHOT:
@@ -179,7 +193,9 @@ class Leading:
         return [self._beat(member, progress, commit)]
 
     def claimed(self, member: str, last: int, commit: int) -> list[messages.Output]:
-        """It has greeted, with a log that ends at `last`: what it acknowledged beyond that is not on its disk any more."""
+        """Handle a member's report that its log ends at `last`. Anything that it acknowledged beyond that has
+        been lost.
+        """
         progress = self.others[member]
         progress.parted = 0
         if last >= progress.match:
@@ -187,7 +203,9 @@ class Leading:
         return self._relapsed(member, progress, commit)
 
     def _relapsed(self, member: str, progress: Progress, commit: int) -> list[messages.Output]:
-        """Its disk is older than its word: find out what it has, and tell it that it has no vote until it has caught up."""
+        """Handle a member that lost acknowledged entries: probe its log, and tell it not to vote until it has
+        caught up.
+        """
         found, progress.match, progress.mode, progress.denied = progress.match, 0, Mode.PROBE, 0
         if member not in self.greeted:
             return self.lost(member, commit)
@@ -195,7 +213,9 @@ class Leading:
         return [self._outdated(member, progress), *self.lost(member, commit)]
 
     def parted(self, member: str, place: int) -> None:
-        """Show the member the place where its history contradicts this log: its answers, which would find it, are not heeded."""
+        """Probe the member at the index where its log conflicts with this one. It cannot find that index itself,
+        because its responses are ignored.
+        """
         progress = self.others[member]
         progress.match, progress.parted, progress.mode, progress.beats = 0, place, Mode.PROBE, 0
         progress.next = place + 1
@@ -207,7 +227,7 @@ class Leading:
     def appended(
         self, member: str, answer: messages.Appended, now: float, commit: int
     ) -> list[messages.Output]:
-        """Handle a member's answer of this term."""
+        """Handle a member's response to an append in this term."""
         progress = self.others[member]
         progress.heard, progress.full = now, answer.full
         progress.round = max(progress.round, answer.round)
@@ -234,7 +254,7 @@ class Leading:
         return self._disagreed(member, progress, answer.index, commit)
 
     def installed(self, member: str, answer: messages.Installed, now: float) -> list[messages.Output]:
-        """The next chunk; a repeated answer requests nothing new."""
+        """Request the next snapshot chunk for the member. A repeated response requests nothing."""
         progress = self.others[member]
         progress.heard = now
         if progress.mode is not Mode.SNAPSHOT:
@@ -245,15 +265,17 @@ class Leading:
         return [messages.SendPiece(member, self._term, answer.offset, answer.end)]
 
     def ask(self, ticket: int, commit: int) -> list[messages.Output]:
-        """Start a barrier, with its own round of messages unless one is pending: the next round then serves all
-        waiting barriers.
+        """Start a read barrier. It gets its own round of heartbeats unless one is in flight, in which case the
+        next round serves all waiting barriers.
         """
         idle = self._round == self._confirmed
         self._barriers.append(_Barrier(ticket, self._round + 1))
         return self.heartbeat(commit) if idle and self.others else []
 
     def confirmed(self, commit: int) -> list[messages.Output]:
-        """Barriers that a majority has confirmed, and the next round for waiting ones."""
+        """Release the read barriers that a majority has confirmed, and start the next round for those still
+        waiting.
+        """
         if self._log.term_at(commit) != self._term:
             return []  # entries that earlier leaders acknowledged may be after `commit` until an entry of this term is committed
         if self.others:
@@ -269,11 +291,13 @@ class Leading:
         return outputs
 
     def retire(self) -> list[messages.Output]:
-        """Barriers that can no longer be confirmed."""
+        """Decline the pending read barriers, because this member is no longer the leader."""
         return [messages.Declined(barrier.ticket) for barrier in self._barriers]
 
     def _denied(self, member: str, progress: Progress, asked: int, commit: int) -> list[messages.Output]:
-        """It seems to deny what it had acknowledged. That may be an answer to an older message, so it is asked once more."""
+        """Handle a member that seems to lack entries that it acknowledged. The response may be stale, so the
+        member is asked once more.
+        """
         if not progress.denied:
             self._round += 1
             progress.denied = self._round

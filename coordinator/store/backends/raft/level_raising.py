@@ -1,7 +1,8 @@
-"""Raises the feature level of a group while its member runs, and saves a copy that older programs can read.
+"""Raises a running group's feature level, and saves a snapshot that older versions can read. `feature_levels`
+decides when.
 
-`feature_levels` decides when. Law: before a member proposes a level that a released program does not understand, a
-copy of the state is durable on its disk; every other member saves one when it applies that command.
+Invariant: before a member proposes a level that a released version does not support, a copy of the state is
+durable on its disk. Every other member saves a copy when it applies that command.
 """
 
 import asyncio
@@ -15,7 +16,7 @@ from coordinator.store.backends.raft.disk import compaction, snapshot
 
 
 class Raising:
-    """The raising of one member's group."""
+    """Raises the feature level on behalf of one member."""
 
     def __init__(
         self,
@@ -29,15 +30,19 @@ class Raising:
         self._header_at = header_at
         self._propose = propose
         self._proposed = 0
-        """The last proposed level since leader and links changed."""
+        """The level last proposed since the leader or the connections changed."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     def changed(self) -> None:
-        """The leader has changed, or a member has reported its level: an earlier proposal may be lost."""
+        """Allow a new proposal, because an earlier one may have been lost when the leader or a connection
+        changed.
+        """
         self._proposed = 0
 
     def consider(self, *, leads: bool) -> None:
-        """Called after entries were applied, and from time to time."""
+        """Save a pending copy and, on the leader, propose a higher level if one is due. Call this after applying
+        entries and periodically.
+        """
         if self._machine.before_rise is not None:
             before, self._machine.before_rise = self._machine.before_rise, None
             self._begin(self._keep(*before))
@@ -53,15 +58,18 @@ class Raising:
             self._begin(self._rise_quietly())
 
     async def now(self) -> commands.RaiseLevel:
-        """The command that raises the level, once a copy of the state is saved. Raises RefusedError, OSError."""
+        """Save a copy of the state, and return the command that raises the level. Raises `RefusedError` or
+        `OSError`.
+        """
         common, present = self._machine.levels.common, self._machine.replica.state
         if present.level >= commands.LEVEL:
             raise commands.risen(present.level)
         if common <= present.level:
             raise errors.RefusedError(
-                f"the store cannot rise now (it is at level {present.level}, this program understands "
-                f"{commands.LEVEL}, all members together {common or 'an unknown one'})",
-                hint="let all members run the new program at once, then ask again",
+                f"cannot upgrade the store now: it is at level {present.level} and this version "
+                f"supports {commands.LEVEL}, but the level that all members support is "
+                f"{common or 'unknown'}",
+                hint="make sure that all members are online and run the new version, then try again",
             )
         await self._keeper.keep_before(common, self._header_at(self._machine.applied), present)
         return commands.RaiseLevel(common)
@@ -76,11 +84,11 @@ class Raising:
         task.add_done_callback(self._tasks.discard)
 
     async def _rise_quietly(self) -> None:
-        """After a full disk or the loss of a member, it is tried again at the next change."""
+        """Try to raise the level. After a full disk or the loss of a member, it is retried at the next change."""
         with contextlib.suppress(OSError, errors.RefusedError):
             self._propose(commands.encode(await self.now()))
 
     async def _keep(self, level: int, index: int, state: mvcc.State) -> None:
-        """The member that proposed the level has its copy already."""
+        """Save this member's copy of the state from before the upgrade, unless it already has one."""
         with contextlib.suppress(OSError):
             await self._keeper.keep_before(level, self._header_at(index), state)

@@ -1,8 +1,10 @@
-"""Listens for connections of other members: each handshake uses the certificates and roots of that moment.
+"""Listens for connections from the other members. Each handshake uses the current certificate and CAs.
 
-It replaces asyncio's server, whose context cannot change later, and which does not count connections during the
-handshake. Law: at most `ROOM` handshakes are pending, none longer than `HELLO_S`, and any number of unknown peers
-cannot lock out a member whose address has few connections.
+This replaces asyncio's server, whose TLS context cannot be changed and which does not count connections during
+their handshake.
+
+Invariants: at most `ROOM` handshakes are pending, and none lasts longer than `HELLO_S`. No number of unknown
+peers can lock out a member whose address has few connections.
 """
 
 import asyncio
@@ -30,7 +32,9 @@ class Accepting:
         context: Callable[[], ssl.SSLContext],
         make: Callable[[], asyncio.BaseProtocol],
     ) -> None:
-        """`make` creates the protocol after the handshake. Raises OSError where the address is not available."""
+        """Start listening. `make` creates the protocol for each connection. Raises `OSError` if the address is
+        not available.
+        """
         family = socket.AF_INET6 if ":" in place[0] else socket.AF_INET
         self._listener = socket.create_server(place, family=family, backlog=limits.LISTEN_BACKLOG)
         self._context = context

@@ -1,7 +1,7 @@
-"""The replicated log in memory: the entries after the snapshot.
+"""The in-memory part of the replicated log: the entries that follow the snapshot. This module does no I/O.
 
-Pure. Law: indexes rise by one without a gap from `prev`; a caller checks that a position is not committed before it
-cuts there. The terms of removed entries stay known as far back as `TERMS` of them.
+Invariants: indexes increase by one from `prev`, without gaps. The caller must check that an entry is not
+committed before it truncates the log there. The last `TERMS` terms of compacted entries stay known.
 """
 
 import bisect
@@ -27,7 +27,9 @@ NOTHING: Final = Position(0, 0)
 
 
 def term_in(beginnings: Sequence[Position], index: int) -> int | None:
-    """The term of the entry at `index`, where `beginnings` holds the first entry of each term; None before them."""
+    """Return the term of the entry at `index`, given the first entry of each term. Return None if `index`
+    precedes them all.
+    """
     after = bisect.bisect_right(beginnings, index, key=lambda one: one.index)
     return beginnings[after - 1].term if after else None
 
@@ -44,12 +46,12 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Log:
-    """Entries after `prev`, which is the end of the snapshot (or of the part of it that is removed)."""
+    """The entries after `prev`, which is the last entry that has been compacted away."""
 
     def __init__(self, prev: Position, entries: Iterable[Entry] = ()) -> None:
         self.prev = prev
         self.copied = 0
-        """So many of the last entries are kept for copies of the store, whatever else is removed."""
+        """The minimum number of recent entries that compaction keeps for copies of the store."""
         self._entries = list(entries)
         self._removed: tuple[Position, ...] = (prev,)
         """The first entry of each term up to `prev`, as far back as is known."""
@@ -71,7 +73,7 @@ class Log:
         return self._entries[position].term if 0 <= position < len(self._entries) else None
 
     def past_term(self, index: int) -> int | None:
-        """Like `term_at`, also of an entry that is removed; None where its term is not known any more."""
+        """Like `term_at`, but also for compacted entries. Return None if the term is no longer known."""
         return self.term_at(index) if index >= self.prev.index else term_in(self._removed, index)
 
     def terms(self, index: int) -> tuple[Position, ...]:
@@ -86,7 +88,7 @@ class Log:
         return tuple(found[-TERMS:])
 
     def recall(self, terms: Sequence[Position]) -> None:
-        """What a snapshot that ends at `prev` says of the terms before; nothing where an older program wrote it."""
+        """Restore the term history from a snapshot that ends at `prev`. Snapshots from older versions have none."""
         if terms:
             self._removed = tuple(terms)
 
@@ -108,7 +110,9 @@ class Log:
         return tuple(chosen)
 
     def before(self, index: int, count: int, size_bytes: int) -> int:
-        """The position after which there are at most `count` entries up to `index`, of at most about `size_bytes`."""
+        """Return the index up to which to compact, so that at most `count` entries and about `size_bytes` remain
+        up to `index`.
+        """
         first, count = index, max(count, self.copied)
         while first > max(self.prev.index, index - count):
             size_bytes -= len(self._entries[first - self.prev.index - 1].data)
@@ -124,7 +128,7 @@ class Log:
 
     def cut(self, index: int) -> None:
         """Remove the entry at `index` and all after it."""
-        assert index > self.prev.index, "what a snapshot holds is committed"
+        assert index > self.prev.index, "entries in a snapshot are committed and cannot be truncated"
         del self._entries[index - self.prev.index - 1 :]
 
     def compact(self, index: int) -> None:
@@ -136,7 +140,7 @@ class Log:
             self.prev = Position(index, term)
 
     def replace(self, prev: Position, terms: Sequence[Position] = ()) -> None:
-        """Replace the log by a snapshot of the leader that ends at `prev`; `terms` is what the snapshot says of them."""
+        """Replace the log with the leader's snapshot that ends at `prev`. `terms` is the snapshot's term history."""
         if self.term_at(prev.index) == prev.term:
             self.compact(prev.index)
         else:

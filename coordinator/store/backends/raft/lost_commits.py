@@ -1,8 +1,11 @@
-"""What shows that a group has lost entries that it had acknowledged, and what is said of it.
+"""Detects and reports that a Raft group has lost entries that it had acknowledged. This module does no I/O.
 
-Pure. That happens where the disks of a majority went back in time, as when machines were put back from old copies. The
-witnesses are members that come back with what the others lack, and positions that were seen elsewhere.
-Law: a member that is merely behind accuses no other member; only what is still missing behind a barrier is lost.
+That happens if the disks of a majority return to an older state, for example when machines are restored from old
+backups. The evidence is a member that returns with entries that the others lack, or a log position that was seen
+elsewhere.
+
+Invariant: a member that is merely behind never reports a loss. Only an entry that is still missing after a read
+barrier counts as lost.
 """
 
 import hashlib
@@ -17,39 +20,46 @@ GROUP_CHARACTERS = 12
 
 
 def refusal() -> errors.NeedsRecoveryError:
-    """What every request is answered at a member that holds what the others lack."""
+    """Return the error for every request to a member that has committed entries that the others lost."""
     return errors.NeedsRecoveryError(
-        "this member holds acknowledged changes that the others have lost, and gives none of them up",
-        hint="`tiercast store recover` on this server brings them back; `tiercast store rejoin` gives them up",
+        "this member has acknowledged changes that the other members have lost, and will not discard them",
+        hint="on this server, run `tiercast store recover` to restore the changes, or `tiercast "
+        "store rejoin` to discard them",
     )
 
 
 def missing(
     held: core.Core, claims: Mapping[str, messages.Claim], seen: Iterable[port.Point]
 ) -> tuple[str, ...]:
-    """What is not here, by who holds it or has seen it."""
+    """Return a message for each other member, and for the servers, that know of committed entries that are
+    missing here.
+    """
     found = [
-        f"{other} holds acknowledged changes that the other members have lost"
+        f"{other} has acknowledged changes that the other members have lost"
         for other, said in claims.items()
         if held.lacks(said.committed)
     ]
     if any(held.lacks(log.Position(one.index, one.term)) for one in seen):
-        found.append("servers have seen a newer store than this")
+        found.append("servers have seen a newer store than this one")
     return tuple(found)
 
 
 def alarms(held: core.Core, lost: tuple[str, ...]) -> tuple[str, ...]:
-    """What `tiercast store status` says of it on this member's machine; `lost` has been proven."""
+    """Return this member's data-loss alarms for `tiercast store status`. `lost` lists the losses that have been
+    proven.
+    """
     own = ((refusal().message,) if held.outvoted else ()) + (() if held.votes else (catching_up.TOLD,))
     return (*own, *lost)
 
 
 def group(identity: journal.Identity) -> str:
-    """By which points of one group are told from those of another, as after a hand-over or a restored snapshot."""
+    """Return an id for this group, which distinguishes its log positions from those after a handover or a
+    restore.
+    """
     return hashlib.sha256("\n".join(identity.members).encode()).hexdigest()[:GROUP_CHARACTERS]
 
 
 def point(held: core.Core, of: str) -> port.Point:
-    """How far this member's log is committed, to be remembered elsewhere."""
+    """Return this member's commit position, for others to remember."""
     said = held.claim().committed
     return port.Point(of, said.index, said.term)

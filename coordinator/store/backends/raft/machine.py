@@ -1,7 +1,10 @@
-"""Applies the committed log of one member: state, watches, expiry of leases, and results for waiting callers.
+"""Applies one member's committed log: updates the state and watches, expires leases, and returns results to
+waiting callers.
 
-Knows neither disk nor links. Laws: entries are applied in the order of the log, each once; only the leader measures
-leases, from the start of its term.
+It uses neither the disk nor the network.
+
+Invariants: entries are applied once each, in log order. Only the leader times leases, starting from the beginning
+of its term.
 """
 
 import asyncio
@@ -25,7 +28,9 @@ class Machine:
         others = (item for item in identity.members if item != identity.member)
         self.levels = feature_levels.Levels(others, clock.monotonic())
         self.before_rise: tuple[int, int, mvcc.State] | None = None
-        """A level above that of released programs, the last entry before the group rose to it, and the state there."""
+        """After an upgrade beyond `commands.RELEASED`: the new level, and the index and state just before it,
+        until they are saved.
+        """
         self._clock = clock
         self._leases: leases.LeaseClock | None = None
         self._moved = asyncio.Event()
@@ -55,7 +60,7 @@ class Machine:
         self.pending.skipped(end.index)
 
     def took_office(self, output: messages.Office) -> None:
-        """The leader has changed: pending results are in doubt, and a new leader restarts the time of every lease."""
+        """Handle a leader change: pending results become unknown, and a new leader restarts every lease's timer."""
         leading = output.leading
         self._leases = leases.LeaseClock(self.replica.state, self._clock.monotonic()) if leading else None
         self.pending.doubt()
@@ -75,13 +80,13 @@ class Machine:
         return tuple(commands.encode(expire) for expire in self._leases.due(self._clock.monotonic()))
 
     def rise(self) -> commands.RaiseLevel | None:
-        """The command that raises the group's feature level, where that is due."""
+        """Return the command that raises the group's feature level, if that is due."""
         return self.levels.due(self.replica.state.level, self._clock.monotonic())
 
     # Waiting.
 
     async def moved(self) -> None:
-        """Return at the next change."""
+        """Wait until the member's state next changes."""
         await self._moved.wait()
 
     def tell_moved(self) -> None:

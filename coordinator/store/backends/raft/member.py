@@ -1,9 +1,10 @@
-"""One running member: connects the core with disk and links.
+"""Runs one Raft member, by connecting the pure core to the disk and the network.
 
-It makes no decision of Raft; `messages` describes its contract. Laws: outputs after a `Persist` wait until it is
-durable; one sync serves all entries that arrived meanwhile; the outputs of one batch are carried out while the next
-is being written, all in the order of the core; a disk error that could hide a loss ends the process, and is never
-retried.
+It makes no Raft decisions; `messages` describes its contract with the core. One sync covers all entries that
+arrived during the previous one, and one batch's outputs are performed while the next batch is being written.
+
+Invariants: outputs are performed in the core's order, and those after a `Persist` wait until it is durable. A
+disk error that could hide data loss stops the process and is never retried.
 """
 
 import asyncio
@@ -79,7 +80,7 @@ class Member:
         self.core.votes = not catching_up.marked(opened.directory)
         self.core.owed = catching_up.owed(opened.directory)
         self.claims: dict[str, messages.Claim] = {}
-        """What the other members said of their disks when they greeted last."""
+        """What each other member reported about its log when it last connected."""
         self.failure: BaseException | None = None
         self._clock, self._halt = clock, halt
         self._disk = disk_thread.Worker("store-disk")
@@ -116,7 +117,9 @@ class Member:
     # Called by other parts.
 
     def attach(self, links: Links, doubt: Callable[[], None], catch_up: Callable[[], None]) -> None:
-        """Speak over these; `doubt` is called when the leader changes, `catch_up` when the disk turns out to lack entries."""
+        """Send frames through `links`. `doubt` is called when the leader changes, and `catch_up` when this member
+        turns out to have lost entries.
+        """
         self._links, self._doubt, self._catch_up = links, doubt, catch_up
 
     async def propose(self, data: bytes) -> pending.Proposal:
@@ -133,7 +136,9 @@ class Member:
         return await self.machine.pending.result_at(position, self.applied)
 
     async def barrier(self) -> bool:
-        """Return once the state contains everything acknowledged before the call; False without a confirming leader."""
+        """Wait until the state contains everything acknowledged before this call. Return False if this member
+        cannot confirm that as the leader.
+        """
         self._check()
         ticket, confirmed = self.machine.pending.ask()
         try:
@@ -148,7 +153,9 @@ class Member:
         return True
 
     async def barrier_with_leader(self) -> None:
-        """Like `barrier`, once there is a leader; raises the error that stopped the member meanwhile."""
+        """Like `barrier`, but wait until this member is the leader. If the member stops first, its error is
+        raised.
+        """
         while not await self.barrier():
             await self.machine.moved()
 
@@ -159,17 +166,17 @@ class Member:
             self._check()
 
     def give(self, given: messages.Input) -> None:
-        """Queue an input from a link."""
+        """Queue an input for the core."""
         self._inputs.append(given)
         self._wake.set()
 
     def claimed(self, other: str, claim: messages.Claim) -> None:
-        """Another member has greeted, and said this of its disk."""
+        """Record what another member reported about its log when it connected."""
         self.claims[other] = claim
         self.give(messages.Claimed(other, claim))
 
     async def catching_up(self, *, over: bool) -> None:
-        """Remember durably whether this member may vote, then let it."""
+        """Durably record whether this member is catching up. With `over`, it may then vote again."""
         directory, end = self.opened.directory, self.core.owed
         await catching_up.until_kept(
             lambda: self._disk.run(lambda: catching_up.keep(directory, end, over=over))
@@ -187,13 +194,13 @@ class Member:
         self.give(messages.Snapshotted(max(keep, self.core.log.prev.index)))
 
     def understands(self, other: str, level: int | None) -> None:
-        """The feature level of another member's program."""
+        """Record the feature level that another member supports. None means that it has disconnected."""
         self.machine.levels.understands(other, level, self._clock.monotonic())
         self.levels.changed()
         self._consider_level()
 
     def hand_to(self, other: str) -> None:
-        """Make that member the leader, if it can lead at once."""
+        """Hand leadership to that member, if it can take over immediately."""
         self.give(messages.Resign(other))
 
     async def resign(self) -> None:
@@ -259,7 +266,9 @@ class Member:
         return following
 
     async def _begin(self) -> "_Batch | None":
-        """Pass waiting inputs to the core, and start writing its outputs; None where nothing waits."""
+        """Pass the waiting inputs to the core and start writing its outputs. Return None if there is nothing to
+        do.
+        """
         self._wake.clear()
         given = await self._take()
         now = self._clock.monotonic()
@@ -278,7 +287,7 @@ class Member:
         return _Batch(late, last, self._write(written))
 
     async def _written(self, durable: "asyncio.Future[None]") -> None:
-        """Return once the batch is durable; a leader's heartbeats continue meanwhile."""
+        """Wait until the batch is durable. A leader keeps sending heartbeats during the wait."""
         self._writing = True
         self._set_timer()
         await durable
@@ -332,14 +341,14 @@ class Member:
         return [*outputs, *self.core.handle(messages.Propose(items), now)]
 
     async def _make_room(self, size_bytes: int) -> list[messages.Input]:
-        """Reserve disk space, if there is any; returns what the core must know of it."""
+        """Try to reserve disk space. Return an input for the core if the disk has become full or has space again."""
         now = self._clock.monotonic()
         if self.room.asks(size_bytes, now):
             await self._disk.run(lambda: self.room.ask(size_bytes, now))
         return [] if self.room.full == self.core.full else [messages.Space(self.room.full)]
 
     def _write(self, written: list[messages.Persist]) -> "asyncio.Future[None]":
-        """Make these durable, and up to where entries are committed."""
+        """Start making these outputs durable, together with the commit index."""
         committed = self._notes.take(self.core.commit, self.state.revision)
 
         def act() -> None:
@@ -390,7 +399,7 @@ class Member:
         self._to_keep.append((output.sender, output.piece))
 
     def _persisted(self, output: messages.Persist) -> None:
-        """It was written before the outputs after it are carried out."""
+        """Do nothing, because `_write` has already made this output durable."""
 
     # Snapshots.
 
@@ -418,7 +427,7 @@ class Member:
 
     def _header_at(self, index: int) -> snapshot.Header:
         term = self.core.log.term_at(index)
-        assert term is not None, "the log holds at least what is applied last"
+        assert term is not None, "the log contains the last applied entry"
         identity = self.opened.identity
         end = log.Position(index, term)
         terms = self.core.log.terms(index)
@@ -456,7 +465,7 @@ class Member:
         if self.failure is not None:
             raise errors.DamagedError(
                 f"the store has stopped: {redaction.summary(self.failure)}",
-                hint="the process must be started again",
+                hint="restart the server process",
             )
         if self._closing:
             raise errors.NoQuorumError("the store was closed")
@@ -466,7 +475,11 @@ class Member:
     def _fail(self, error: BaseException) -> None:
         if self.failure is None:
             self.failure = error
-            self._end(errors.UnknownOutcomeError(f"the store stopped meanwhile: {redaction.summary(error)}"))
+            self._end(
+                errors.UnknownOutcomeError(
+                    f"the store stopped before the request was confirmed: {redaction.summary(error)}"
+                )
+            )
             self._wake.set()
             self._closing = True
             self._halt(error)
@@ -482,7 +495,7 @@ class Member:
 
 
 def _nothing() -> None:
-    """In a group of one, there are no other members to wait for."""
+    """Do nothing. This is the default callback in a single-member group."""
 
 
 _PERFORM: Final[dict[type[messages.Output], Callable[[Member, Any], None]]] = {

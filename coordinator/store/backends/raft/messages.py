@@ -1,9 +1,10 @@
-"""Messages between the members of one group, and inputs and outputs of the core.
+"""Defines the messages between the members of a group, and the inputs and outputs of the Raft core.
 
-Pure. Messages are msgpack arrays with numbered tags: never renumber, new fields last with a default. The transport
-authenticates the sender; a message does not contain its name. The contract of outputs: a caller carries out the
-outputs of one batch of inputs in order, except that an `early` Send may be sent at once, and that everything after a
-`Persist` waits until it is durable.
+Messages are msgpack arrays with numbered tags. Never renumber a tag, and add new fields last, with a default. A
+message does not name its sender, because the transport authenticates it.
+
+The caller must perform the outputs of a batch of inputs in order, and everything after a `Persist` must wait
+until that is durable. The only exception is a `Send` marked `early`, which may be sent immediately.
 """
 
 import msgspec
@@ -14,9 +15,10 @@ from coordinator.store.backends.raft import log
 
 
 class Vote(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Requests a vote in `term`; `pre`: asks whether it would be granted, without effect on the voter.
+    """Requests a vote in `term`. With `pre`, it only asks whether the vote would be granted and changes nothing.
 
-    `bidden`: the leader itself asked for this election, so that its heartbeats are no reason to refuse.
+    `bidden` means that the leader itself requested this election, so its heartbeats are no reason to deny the
+    vote.
     """
 
     term: int
@@ -26,7 +28,9 @@ class Vote(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Voted(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """`term` is the requested one where granted, else the sender's own."""
+    """The response to `Vote`. `term` is the requested term if the vote is granted, and otherwise the sender's
+    own.
+    """
 
     term: int
     granted: bool
@@ -34,7 +38,9 @@ class Voted(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Append(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Entries that follow `prev`; without entries a heartbeat. `round` numbers read barriers."""
+    """Appends the entries that follow `prev`; without entries, it is a heartbeat. `round` is used to confirm read
+    barriers.
+    """
 
     term: int
     prev: log.Position
@@ -44,14 +50,16 @@ class Append(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class Appended(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Success: the sender's log equals the leader's up to `index`. Otherwise retry from `index`."""
+    """The response to `Append`. On success, the sender's log matches the leader's up to `index`. Otherwise the
+    leader retries from `index`.
+    """
 
     term: int
     success: bool
     index: int
     round: int
     full: bool = False
-    """Whether the sender's disk takes no more entries."""
+    """Whether the sender's disk is full."""
 
 
 class Install(msgspec.Struct, frozen=True, array_like=True, tag=5):
@@ -73,28 +81,29 @@ class Installed(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class Succeed(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """The leader of `term` is about to stop: start an election at once."""
+    """The leader of `term` is handing over, so the receiver should start an election immediately."""
 
     term: int
 
 
 class Outdated(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """The receiver had acknowledged everything up to `index` to the leader of `term`, and came back without it.
+    """Tells a member that it has lost entries: it had acknowledged everything up to `index` to the leader of
+    `term`.
 
-    Only sent to a member that has made a `Claim`: the programs before do not know this message.
+    It is sent only to a member that has sent a `Claim`, because older versions do not know this message.
     """
 
     term: int
     index: int
     held: int = 0
-    """The term of the entry at `index`; 0 where the leader does not say it."""
+    """The term of the entry at `index`, or 0 if the leader does not provide it."""
 
 
 Message = Vote | Voted | Append | Appended | Install | Installed | Succeed | Outdated
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True):
-    """What a member says of its own disk when it greets another."""
+    """A member's report on its own log, which it sends when it connects to another member."""
 
     term: int
     last: int
@@ -114,13 +123,13 @@ class Forward(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 class Forwarded(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """The position of the command in the log; None: it was not accepted, for `reason`."""
+    """The response to `Forward`: the command's position in the log, or None if it was rejected for `reason`."""
 
     ticket: int
     position: log.Position | None
     reason: str = ""
     detail: str = ""
-    """What a person is told of it."""
+    """The message to show to the user."""
 
 
 class Ask(msgspec.Struct, frozen=True, array_like=True, tag=9):
@@ -130,7 +139,7 @@ class Ask(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """The state may be read once this index is applied; None: no barrier was possible."""
+    """The response to `Ask`: the index that must be applied before reading, or None if the barrier failed."""
 
     ticket: int
     index: int | None
@@ -158,7 +167,7 @@ class Propose(msgspec.Struct, frozen=True):
 
 
 class Read(msgspec.Struct, frozen=True):
-    """Request a barrier: from which index does the state contain everything acknowledged before."""
+    """Requests a read barrier: the index from which the state contains everything acknowledged so far."""
 
     ticket: int
 
@@ -170,7 +179,7 @@ class Persisted(msgspec.Struct, frozen=True):
 
 
 class Snapshotted(msgspec.Struct, frozen=True):
-    """A snapshot up to `index` is durable; entries before `keep` may be removed."""
+    """A snapshot is durable, so the entries up to `keep` may be removed."""
 
     keep: int
 
@@ -181,38 +190,38 @@ class Replaced(msgspec.Struct, frozen=True):
     leader: str
     end: log.Position
     terms: tuple[log.Position, ...] = ()
-    """What the snapshot says of the terms up to its end."""
+    """The snapshot's term history."""
 
 
 class Reconnected(msgspec.Struct, frozen=True):
-    """A new link to this member: messages sent over the old one may be lost."""
+    """There is a new connection to this member, so messages sent on the old one may have been lost."""
 
     member: str
 
 
 class Resign(msgspec.Struct, frozen=True):
-    """If this member leads, hand leadership over: to `to`, if its log is complete, else to the member with the
-    longest log.
+    """If this member is the leader, hand over to `to`, provided that its log is complete. Without `to`, choose
+    the member with the longest log.
     """
 
     to: str | None = None
 
 
 class Claimed(msgspec.Struct, frozen=True):
-    """Another member has greeted, and said this of its disk."""
+    """Another member has connected and reported on its log."""
 
     member: str
     claim: Claim
 
 
 class Space(msgspec.Struct, frozen=True):
-    """Whether the own disk has become full, or has room again."""
+    """The local disk has become full, or has free space again."""
 
     full: bool
 
 
 class CaughtUp(msgspec.Struct, frozen=True):
-    """The own log holds everything that the group has acknowledged: the member may vote again."""
+    """The local log has everything that the group acknowledged, so it may vote again."""
 
 
 Input = (
@@ -234,7 +243,7 @@ Input = (
 
 
 class Persist(msgspec.Struct, frozen=True):
-    """Make durable: term and vote, the removal of everything after `cut` (None: nothing is removed), entries."""
+    """Make the term, the vote, the truncation after `cut` (if set) and the entries durable."""
 
     term: int
     vote: str | None
@@ -243,7 +252,9 @@ class Persist(msgspec.Struct, frozen=True):
 
 
 class Send(msgspec.Struct, frozen=True):
-    """`early`: guarantees nothing that is not durable yet."""
+    """Send a message. An `early` message promises nothing that is not durable yet, so it need not wait for the
+    disk.
+    """
 
     to: str
     message: Message
@@ -282,7 +293,7 @@ class Accepted(msgspec.Struct, frozen=True):
 
 
 class Declined(msgspec.Struct, frozen=True):
-    """Not accepted at present, or this member does not lead: nothing was done."""
+    """The request was not accepted, for example because this member is not the leader. Nothing was done."""
 
     ticket: int
 
@@ -303,7 +314,9 @@ class Office(msgspec.Struct, frozen=True):
 
 
 class CatchUp(msgspec.Struct, frozen=True):
-    """The own disk lacks what it had acknowledged: remember that durably, and give `CaughtUp` once it has everything."""
+    """The local disk has lost acknowledged entries. Record that durably, and input `CaughtUp` once it has them
+    again.
+    """
 
 
 Output = Persist | Send | SendPiece | KeepPiece | Commit | Accepted | Declined | Readable | Office | CatchUp

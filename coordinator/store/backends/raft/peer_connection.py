@@ -1,8 +1,11 @@
-"""An incoming connection from another member or an unknown peer; data is only received on it.
+"""Receives data on an incoming connection from another member or an unknown peer. Nothing is sent on such a
+connection.
 
-It makes no decision of Raft. Large messages are decrypted into their final buffer, because a copy costs more than the
-decryption. Laws: a peer must send a greeting that matches its certificate within the handshake time; data in a wrong
-format ends the connection, and has no other effect.
+It makes no Raft decisions. Large messages are decrypted straight into their final buffer, because copying costs
+more than decrypting.
+
+Invariants: a peer must send a greeting that matches its certificate within `limits.HELLO_S`. Malformed data
+closes the connection and has no other effect.
 """
 
 import asyncio
@@ -45,7 +48,7 @@ class Host(Protocol):
     def received(self, sender: str, frame: messages.Frame) -> None: ...
 
     def ended(self, connection: "Incoming", sender: str | None) -> None:
-        """`sender` is set where the peer had sent its greeting."""
+        """Handle a closed connection. `sender` is set if the peer had sent its greeting."""
         ...
 
 
@@ -124,7 +127,7 @@ class Incoming(asyncio.BufferedProtocol):
             size, flags = HEAD.unpack_from(self._stage, position)
             limit = limits.FRAME_BYTES_UNAUTHENTICATED if self._sender is None else FRAGMENT_BYTES
             if size > limit:
-                raise errors.ProtocolError(f"a frame is too large (got {size} bytes, have {limit})")
+                raise errors.ProtocolError(f"the frame is too large: {size} bytes (limit {limit})")
             begin, end = position + HEAD.size, position + HEAD.size + size
             if end <= self._staged:
                 self._fragment(flags, bytes(self._stage[begin:end]))
@@ -149,7 +152,7 @@ class Incoming(asyncio.BufferedProtocol):
         self._parts[lane].append(data)
         self._sizes[lane] += len(data)
         if self._sizes[lane] > MESSAGE_BYTES:
-            raise errors.ProtocolError(f"a message is too large (have {MESSAGE_BYTES})")
+            raise errors.ProtocolError(f"the message is too large (limit {MESSAGE_BYTES} bytes)")
         if flags & LAST:
             parts = self._parts[lane]
             self._parts[lane], self._sizes[lane] = [], 0

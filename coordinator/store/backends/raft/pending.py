@@ -1,7 +1,8 @@
-"""Waiting callers: proposals that are not in the log yet, entries to be applied, and requested barriers.
+"""Tracks the callers that are waiting for a proposal to enter the log, for an entry to be applied, or for a read
+barrier.
 
-No I/O. Law: every caller gets exactly one answer: the result, that another entry took the place (so it was not done),
-that the outcome is in doubt, or why nothing was done.
+Invariant: every caller gets exactly one response. It is the result, the reason why nothing was done (for example,
+another entry took the position), or that the outcome is unknown.
 """
 
 import asyncio
@@ -73,7 +74,7 @@ class Pending:
                 proposal.accepted.set_result(output.position)
 
     def declined(self, output: messages.Declined) -> None:
-        error = errors.NoQuorumError("no member leads the store now")
+        error = errors.NoQuorumError("the store currently has no leader")
         proposal = self._proposed.pop(output.ticket, None)
         if proposal is not None:
             refuse(proposal.accepted, error)
@@ -87,7 +88,9 @@ class Pending:
             barrier.set_result(output.index)
 
     def applied(self, entry: log.Entry, result: mvcc.Result) -> None:
-        """Return the result to the waiting caller; a follower may apply its own entry before it learns its position."""
+        """Pass an entry's result to its waiting caller. Recent results are kept, because a follower may apply its
+        own command before it learns the position.
+        """
         self._recent[entry.index] = (entry.term, result)
         self._recent.pop(entry.index - RECENT, None)
         waiting = self._waiting.pop(entry.index, None)
@@ -112,12 +115,14 @@ class Pending:
         return future
 
     def skipped(self, index: int) -> None:
-        """A snapshot replaced all entries up to there: their single results are unknown here."""
+        """Fail the callers waiting for entries up to `index`, whose results are unknown because a snapshot
+        replaced them.
+        """
         for position in [offset for offset in self._waiting if offset <= index]:
             refuse(self._waiting.pop(position).result, InDoubtError())
 
     def doubt(self) -> None:
-        """The leader has changed: the outcome of accepted commands is unknown."""
+        """Fail the callers of accepted commands, whose outcome is unknown after a leader change."""
         for waiting in self._waiting.values():
             refuse(waiting.result, InDoubtError())
         self._waiting.clear()
@@ -127,7 +132,10 @@ class Pending:
         for proposal in self._proposed.values():
             refuse(proposal.accepted, error)
         for waiting in self._waiting.values():
-            refuse(waiting.result, errors.UnknownOutcomeError("the store stopped before it knew"))
+            refuse(
+                waiting.result,
+                errors.UnknownOutcomeError("the store stopped before the command was confirmed"),
+            )
         for barrier in self._barriers.values():
             refuse(barrier, errors.NoQuorumError("the store has stopped"))
 
@@ -139,7 +147,7 @@ class Pending:
 
 
 def refuse(future: "asyncio.Future[Any]", error: BaseException) -> None:
-    """Set an error on a future, if it still has a waiting task."""
+    """Set an exception on a future unless it is already done."""
     if not future.done():
         future.set_exception(error)
         future.exception()  # marks the exception as retrieved where the caller is gone

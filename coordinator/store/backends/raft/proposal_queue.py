@@ -1,6 +1,6 @@
-"""Queue of commands for the log: bounded, and passed on in batches that one sync can write.
+"""A bounded queue of commands for the log, which hands them on in batches that one sync can write.
 
-No I/O. Law: commands are passed on in the order of their arrival.
+Invariant: commands are handed on in the order in which they arrived.
 """
 
 import asyncio
@@ -54,12 +54,14 @@ class Intake:
 
 
 def entries_bytes(given: messages.Input) -> int:
-    """What the journal needs for the commands in it; the opening entry of a leader has room like its vote."""
+    """Return the journal space that the entries in this input need."""
     if isinstance(given, messages.Received) and isinstance(given.message, messages.Append):
         return sum(map(entry_bytes, given.message.entries))
     return 0
 
 
 def entry_bytes(entry: log.Entry) -> int:
-    """What the journal needs for one entry."""
+    """Return the journal space that an entry needs. A leader's initial no-op counts as 0, because it uses the
+    margin.
+    """
     return 0 if entry.kind == log.NOOP else len(entry.data) + ENTRY_BYTES

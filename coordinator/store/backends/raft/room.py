@@ -1,9 +1,11 @@
-"""What the disk of one member has room for.
+"""Tracks the free space on one member's disk and decides what still fits. It makes no Raft decisions.
 
-Knows the journal, and decides nothing of Raft. Entries need room that is reserved before they are accepted; term,
-votes and the opening entries of leaders take theirs from a margin that is kept for them. Laws: a member says that its
-disk is full while it can still take what the leader has sent by then, and what keeps leases for a while; a member
-whose margin is used up takes part in no election until there is room, and goes on.
+Space for entries is reserved before they are accepted. Terms, votes and each leader's initial no-op use a margin
+that is kept for them.
+
+Invariants: a member reports a full disk early enough to still store what the leader has already sent, and to keep
+renewing leases for a while. A member that has used up its margin keeps running, but takes no part in elections
+until space is free.
 """
 
 from collections.abc import Iterable, Sequence
@@ -20,34 +22,38 @@ AHEAD_BYTES: Final = 256 * 1024  # what a leader may have sent before it hears t
 LOOK_S: Final = 1.0  # how often a full disk is asked again
 VITAL_BYTES: Final = 1024  # of the margin: more than one batch of votes, opening entries and notes needs
 _IN_TERM: Final = (messages.Append, messages.Appended, messages.Install, messages.Installed)
-"""Messages after which a member of the same term has no term and no vote to write."""
+"""The messages that never make a member in the same term write a term or a vote."""
 
 
 class Room:
-    """Of one member while its process runs."""
+    """The disk space of one running member."""
 
     def __init__(self, writer: journal.Journal, *, alone: bool) -> None:
         self._writer = writer
         self._ahead = 0 if alone else AHEAD_BYTES
         self.full = False
-        self._cause = errors.NoSpaceError("the disk of the store is full")
+        self._cause = errors.NoSpaceError("the store's disk is full")
         self.at = float("inf")
-        """When a full disk is to be asked again."""
+        """When to try again to reserve space on a full disk."""
 
     @property
     def alarms(self) -> tuple[str, ...]:
-        """What `tiercast store status` says of it on this member's machine; etcd's clients know the first word."""
+        """Return the disk alarm for `tiercast store status`, if any. It starts with `NOSPACE`, as etcd's alarm
+        does.
+        """
         return (f"NOSPACE: {self._cause.message}",) if self.full else ()
 
     @property
     def silence(self) -> errors.NoQuorumError:
-        """Why no read could be confirmed here in time."""
+        """Return the error to raise when a read barrier times out."""
         if self.full:
-            return errors.NoQuorumError(f"this member cannot follow the others: {self._cause.message}")
-        return errors.NoQuorumError("no majority of the store's members answers")
+            return errors.NoQuorumError(
+                f"this store member cannot replicate from the others: {self._cause.message}"
+            )
+        return errors.NoQuorumError("a majority of the store's members is not responding")
 
     def asks(self, size_bytes: int, now: float) -> bool:
-        """Whether `ask` must be called before so many bytes are written."""
+        """Return whether `ask` must be called before `size_bytes` are written."""
         if size_bytes and not self._writer.room(size_bytes):
             return True
         return now >= self.at if self.full else not self._writer.room(size_bytes + self._ahead)
@@ -62,16 +68,18 @@ class Room:
             self.full, self.at = False, float("inf")
 
     def fitting(self, given: Sequence[messages.Input], size_bytes: int, term: int) -> list[messages.Input]:
-        """The inputs that the disk has room for; the others are dropped as if the network had lost them.
+        """Return the inputs that fit on the disk. The others are dropped as if the network had lost them.
 
-        `size_bytes` is what their entries need, `term` the member's own.
+        `size_bytes` is the space that their entries need, and `term` is this member's term.
         """
         if self.full and not self._writer.spare(VITAL_BYTES):
             given = [one for one in given if not _writes_office(one, term)]
         return list(given) if self._writer.room(size_bytes) or not size_bytes else self._shortened(given)
 
     def _shortened(self, given: Iterable[messages.Input]) -> list[messages.Input]:
-        """As many of the entries as there is room for: with them, a leader may have its own term committed."""
+        """Shorten the appends to the entries that fit. Even those may let a leader commit an entry of its own
+        term.
+        """
         result: list[messages.Input] = []
         size = 0
         for one in given:
@@ -94,7 +102,7 @@ class Room:
     def admitted(
         self, batch: Sequence[pending.Proposal], held: core.Core, now: float
     ) -> list[pending.Proposal]:
-        """The commands that may enter the log; the callers of the others are told why not."""
+        """Return the commands that may enter the log, and fail the others with the reason."""
         size, passed = 0, []
         for one in batch:
             size += len(one.data) + proposal_queue.ENTRY_BYTES
@@ -109,26 +117,32 @@ class Room:
     def refusal(
         self, data: bytes, size_bytes: int, held: core.Core, now: float
     ) -> errors.TiercastError | None:
-        """Why this leader does not accept a command, if so; `size_bytes` is what it needs with those before it."""
+        """Return why the leader cannot accept a command, or None. `size_bytes` includes the commands before it in
+        the batch.
+        """
         if held.without_room(now) and not _keeps(data):
             return errors.NoSpaceError(
-                "the disks of too many members of the store are full",
-                hint="make room; the store goes on by itself",
+                "too many of the store's members have a full disk",
+                hint="free some disk space; the store will resume automatically",
             )
         if held.lead is None or self._writer.room(size_bytes):
             return None
         if held.heir(now) is not None:
-            return errors.NoQuorumError("a member with room on its disk takes the lead of the store")
+            return errors.NoQuorumError(
+                "the store leader's disk is full; leadership is moving to another member"
+            )
         return errors.NoSpaceError(self._cause.message, hint=self._cause.hint)
 
 
 def _keeps(data: bytes) -> bool:
-    """Whether a command only keeps or ends a lease: it is small, and without it the active MIC would lose its office."""
+    """Return whether a command only renews or expires a lease. Such commands are small, and the coordinator needs
+    them to stay the leader.
+    """
     return isinstance(commands.decode(data), commands.LeaseKeepalive | commands.LeaseExpire)
 
 
 def _writes_office(given: messages.Input, term: int) -> bool:
-    """Whether a member of this term may have to write a term or a vote because of it."""
+    """Return whether this input may make a member in `term` write a term or a vote."""
     if not isinstance(given, messages.Received):
         return False
     return given.message.term > term or not isinstance(given.message, _IN_TERM)

@@ -1,10 +1,14 @@
-"""Links between the members of a group: mutual TLS over TCP, msgpack frames, bounded queues on both sides.
+"""Connects the members of a Raft group with mutual TLS, msgpack frames, and bounded queues on both sides.
 
-Each member dials every other and sends over its own connections; accepted ones are only read. It makes no decision of
-Raft and may lose frames, but reports every new link. Laws: the certificate identifies the sender of a frame; an
-unauthenticated peer costs a few KiB and a few seconds, a member one message and one fragment; a small message waits
-at most for one fragment of a large one. A member that is revoked, or whose CA or key is retired, loses its links
-within `LOOK_S`.
+Each member dials every other member and sends only on its own connections; accepted connections are only read.
+The transport makes no Raft decisions. It may lose frames, but it reports every new connection.
+
+Invariants:
+
+- The certificate identifies the sender of every frame.
+- An unauthenticated peer can use only a few KiB for a few seconds, and a member one message and one fragment.
+- A small message waits for at most one fragment of a large one.
+- A member that is revoked, or whose CA or key is retired, is disconnected within `LOOK_S`.
 """
 
 import asyncio
@@ -38,45 +42,49 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     cluster: names.ClusterId
     member: str
     level: int = 1
-    """The newest feature level that its program understands."""
+    """The highest feature level that the sender supports."""
     claim: messages.Claim | None = None
-    """What it says of its disk; None from a program that says nothing."""
+    """The sender's report on its log. Older versions send none."""
 
 
 class Group(msgspec.Struct, frozen=True):
     """The members' addresses, and the functions that authenticate them."""
 
     addresses: Mapping[str, tuple[str, int]]
-    """Of every member; this one listens on its own."""
+    """The address of every member. This member listens on its own address."""
     server_context: Callable[[], ssl.SSLContext]
-    """For the next handshake; must require a certificate of the peer."""
+    """Returns the TLS context for the next incoming handshake. The context must require a client certificate."""
     client_context: Callable[[], ssl.SSLContext]
-    """Likewise; must verify the peer, and leave names to `identify` (`check_hostname` off)."""
+    """Returns the TLS context for the next outgoing handshake. It must verify the peer with `check_hostname` off,
+    because `identify` checks the name.
+    """
     identify: Callable[[bytes], str]
-    """The member to which a certificate (DER) belongs at present; raises IdentityError. Called again while a link is
-    open.
+    """Returns the member that a certificate (DER) currently belongs to, or raises `IdentityError`. It is called
+    repeatedly while a connection is open.
     """
 
 
 class Events(Protocol):
-    """The events of the links for a member; must not block."""
+    """The callbacks through which the transport reports to its member. They must not block."""
 
     def received(self, sender: str, frame: messages.Frame) -> None: ...
 
     def linked(self, member: str) -> None:
-        """A new link to the member is open: earlier messages may be lost."""
+        """Handle a new connection to the member. Messages sent earlier may have been lost."""
 
     def unlinked(self, member: str) -> None: ...
 
     def understands(self, member: str, level: int | None) -> None:
-        """The feature level of a member's program; None: it has disconnected, and may return with another program."""
+        """Record the feature level that a member supports. None means that it has disconnected and may return
+        with another version.
+        """
 
     def claim(self) -> messages.Claim:
-        """What the own member says of its disk, for a greeting."""
+        """Return this member's report on its log, to send in a greeting."""
         ...
 
     def claimed(self, member: str, claim: messages.Claim) -> None:
-        """What another member has said of its own."""
+        """Handle another member's report on its log."""
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -93,7 +101,7 @@ _SMALL: Final = (
 
 
 class Transport:
-    """All links of one member."""
+    """All connections of one member."""
 
     def __init__(
         self, member: str, cluster: names.ClusterId, group: Group, events: Events, random: effects.Random
@@ -122,7 +130,7 @@ class Transport:
             self._spawn(self._dial(other, outgoing))
 
     def send(self, to: str, frame: messages.Frame) -> None:
-        """Queue a frame; it is lost where there is no link."""
+        """Queue a frame. It is dropped if the member is not connected."""
         outgoing = self._outgoing.get(to)
         if outgoing is not None and outgoing.linked:
             bulk = not isinstance(frame, _SMALL) and not (
@@ -138,7 +146,7 @@ class Transport:
         return self._last[1]
 
     def reaches(self, other: str) -> bool:
-        """Whether there is an open link to the member."""
+        """Return whether there is an open connection to the member."""
         outgoing = self._outgoing.get(other)
         return outgoing is not None and outgoing.linked
 
@@ -153,7 +161,7 @@ class Transport:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _keep_looking(self) -> None:
-        """Check regularly that the peers of open links are still members."""
+        """Keep checking that the peers of open connections are still members."""
         while True:
             await asyncio.sleep(LOOK_S)
             for connection in tuple(self._accepted):
@@ -201,7 +209,7 @@ class Transport:
             tls: ssl.SSLObject = writer.get_extra_info("ssl_object")
             outgoing.certificate = tls.getpeercert(binary_form=True)
             if self.identify(outgoing.certificate) != other:
-                raise errors.IdentityError(f"another member answers for {other}")
+                raise errors.IdentityError(f"a different member responds at the address of {other}")
             writer.transport.set_write_buffer_limits(peer_connection.FRAGMENT_BYTES)
             hello = msgspec.structs.replace(self._hello, claim=self._events.claim())
             _write(writer, peer_connection.LAST, _ENCODER.encode(hello))
@@ -226,16 +234,16 @@ class Transport:
 
     def identify(self, certificate: bytes | None) -> str:
         if certificate is None:
-            raise errors.IdentityError("the peer showed no certificate")
+            raise errors.IdentityError("the peer did not present a certificate")
         member = self._group.identify(certificate)
         if member not in self._outgoing:
-            raise errors.IdentityError(f"not a member of this group (got {member})")
+            raise errors.IdentityError(f"{member} is not a member of this group")
         return member
 
     def greeted(self, sender: str, greeting: bytes) -> None:
         hello = _HELLO.decode(greeting)
         if (hello.protocol, hello.cluster, hello.member) != (PROTOCOL, self._hello.cluster, sender):
-            raise errors.IdentityError(f"not a member of this group (got {hello})")
+            raise errors.IdentityError(f"the peer's greeting does not match this group: {hello}")
         self._greetings[sender] += 1
         self._events.understands(sender, hello.level)
         if hello.claim is not None:
@@ -253,7 +261,7 @@ class Transport:
 
 
 class Outgoing:
-    """The send queue of one link: small messages first, large ones in fragments."""
+    """The send queue of one connection. Small messages go first, and large ones are sent in fragments."""
 
     def __init__(self) -> None:
         self._small: deque[bytes] = deque()
@@ -273,12 +281,14 @@ class Outgoing:
         self.linked = True
 
     def cut(self) -> None:
-        """The link has ended; queued messages are lost."""
+        """Mark the connection as closed. The queued messages are lost."""
         self.linked = False
         self._wake.set()
 
     def put(self, data: bytes, *, bulk: bool, again: bool = False) -> None:
-        """`again`: the sender repeats it until it is answered, so it may be dropped."""
+        """Queue a message. `again` means that the sender retries until it gets a response, so the message may be
+        dropped.
+        """
         if again and self._bulk and self._bytes + len(data) > peer_connection.MESSAGE_BYTES:
             return  # otherwise a slow link that keeps breaking would restart a large entry each time
         (self._bulk if bulk else self._small).append(data)
@@ -288,7 +298,7 @@ class Outgoing:
         self._wake.set()
 
     async def write_to(self, writer: asyncio.StreamWriter) -> None:
-        """Write until the link has ended."""
+        """Write the queued messages until the connection closes."""
         while self.linked:
             if not self._small and not self._bulk:
                 self._wake.clear()

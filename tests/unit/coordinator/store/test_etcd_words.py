@@ -34,7 +34,7 @@ def test_addresses_and_versions_are_read_strictly() -> None:
 
 def test_a_password_is_never_shown_and_never_sent_in_clear_elsewhere() -> None:
     far = access.parse_address("etcd://10.0.0.1/x")
-    with pytest.raises(errors.UsageError, match="in clear"):
+    with pytest.raises(errors.UsageError, match="unencrypted"):
         access.check(access.Access(far, user="mic", password="s3cret"))
     near = access.Access(access.parse_address("etcd://127.0.0.1/x"), user="mic", password="s3cret")
     assert access.check(near) is near

@@ -184,9 +184,9 @@ def test_a_file_missing_between_two_is_refused() -> None:
 def test_a_journal_missing_beside_a_snapshot_is_refused_even_by_one_who_would_create() -> None:
     disk = store_disk.FakeFiles()
     snapshot.write(disk, *_snapshot(5))
-    with pytest.raises(errors.DamagedError, match="missing beside a snapshot"):
+    with pytest.raises(errors.DamagedError, match="its journal is missing"):
         recovery.resume(disk, CLUSTER, store_disk.SeededRandom(1))
-    with pytest.raises(errors.DamagedError, match="missing beside a snapshot"):
+    with pytest.raises(errors.DamagedError, match="its journal is missing"):
         recovery.begin(disk, IDENTITY, store_disk.SeededRandom(1))
 
 
@@ -194,7 +194,7 @@ def test_a_journal_that_ends_before_its_snapshot_is_refused() -> None:
     disk = store_disk.FakeFiles()
     written(disk, 3)
     snapshot.write(disk, *_snapshot(5))
-    with pytest.raises(errors.DamagedError, match="do not meet"):
+    with pytest.raises(errors.DamagedError, match="do not line up"):
         recovery.resume(disk, CLUSTER, store_disk.SeededRandom(1))
 
 

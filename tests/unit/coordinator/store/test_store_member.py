@@ -130,7 +130,7 @@ async def test_an_entry_that_cannot_be_read_stops_the_member_and_is_never_skippe
         with pytest.raises(errors.UnknownOutcomeError):
             await proposal.result
         assert [type(stop) for stop in running.stops] == [commands.AboveLevelError]
-        assert "cannot be read by this program" in str(running.stops[0])
+        assert "cannot read entry" in str(running.stops[0])
         await running.member.close()
 
 
@@ -141,7 +141,7 @@ async def test_a_store_rises_when_asked_and_keeps_a_copy_that_older_programs_rea
     running = Running(disk)
     while running.member.state.level < commands.LEVEL:
         await running.commit(7)
-    with pytest.raises(errors.RefusedError, match="the newest that this program understands"):
+    with pytest.raises(errors.RefusedError, match="the highest that this version supports"):
         await running.member.levels.now()
     await running.member.close()
     released = commands.LEVEL
@@ -156,7 +156,7 @@ async def test_a_store_rises_when_asked_and_keeps_a_copy_that_older_programs_rea
     await running.member.snapshot_now()
     await running.member.close()
     monkeypatch.undo()
-    with pytest.raises(commands.AboveLevelError, match="has risen above this program"):
+    with pytest.raises(commands.AboveLevelError, match="supports only up to level"):
         Running(disk)
     name = f"{snapshot.BEFORE_LEVEL}{released + 1}"
     kept = snapshot.decode(name, disk.read(name)).state

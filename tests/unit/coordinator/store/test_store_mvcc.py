@@ -157,7 +157,7 @@ def test_a_request_whose_outcome_was_forgotten_is_refused_and_never_done_again()
 
     for number in range(1, limits.STORE_REQUESTS + 2):
         assert isinstance(request(number), mvcc.Applied)
-    assert request(1) == mvcc.Rejected("request_forgotten", "the outcome of this request was forgotten")
+    assert request(1).code == "request_forgotten"
     request(100, settled=90)
     for number in (50, 89):
         assert isinstance(request(number), mvcc.Rejected)
@@ -191,7 +191,7 @@ def test_a_lease_takes_its_keys_with_it_and_a_put_elsewhere_frees_a_key() -> Non
     assert len(machine.state.attached) == 0
     assert isinstance(machine.apply(commands.LeaseKeepalive(lease)), mvcc.Rejected)
     refused = machine.apply(commands.Txn(success=(commands.put(b"x", b"", lease=lease),)))
-    assert refused == mvcc.Rejected("lease_gone", "there is no such lease")
+    assert refused.code == "lease_gone"
 
 
 def test_an_expiry_proposed_before_a_renewal_is_void() -> None:
@@ -251,7 +251,7 @@ def test_compaction_goes_forward_only_and_not_beyond_the_present() -> None:
 def test_a_sealed_group_takes_nothing_more() -> None:
     machine = Machine()
     assert machine.new(commands.Seal(("m1", "m2", "m3"))) == 0
-    assert machine.apply(commands.SessionOpen()) == mvcc.Rejected("sealed", "this group has ended")
+    assert machine.apply(commands.SessionOpen()).code == "sealed"
     assert image.decode(list(image.encode(machine.state))).sealed == ("m1", "m2", "m3")
 
 

@@ -38,7 +38,7 @@ def test_a_member_says_that_its_disk_is_full_while_it_still_takes_what_is_under_
     fill(disk, writer, room.AHEAD_BYTES - 1)
     assert held.asks(0, 0.0)
     held.ask(0, 0.0)
-    assert (held.full, held.alarms) == (True, ("NOSPACE: the disk of the store is full",))
+    assert (held.full, held.alarms) == (True, ("NOSPACE: the store's disk is full",))
     sent = appended(1000)
     assert held.fitting([sent], 1064, 1) == [sent]
     assert not held.asks(1000, 0.5)
@@ -117,7 +117,7 @@ def test_a_new_journal_without_a_durable_name_is_no_full_disk(monkeypatch: pytes
         raise OSError(errno.ENOSPC, "full")
 
     monkeypatch.setattr(disk, "sync_directory", refuse)
-    with pytest.raises(OSError, match="no durable name") as final:
+    with pytest.raises(OSError, match="cannot sync the directory") as final:
         writer.roll()
     assert final.value.errno not in files.SCARCE
 

@@ -1,1 +1,1 @@
-"""The files of a member: journal, snapshots, and their recovery."""
+"""The files of a Raft member: its journal, its snapshots, and recovery from them."""

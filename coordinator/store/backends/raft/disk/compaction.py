@@ -1,7 +1,7 @@
-"""Compacts a member's journal, and transfers snapshots to and from other members.
+"""Compacts a member's journal, and transfers snapshots to and from other members. It makes no Raft decisions.
 
-It makes no decision of Raft. Law: one operation at a time, from the first byte written to the last file removed,
-outside the event loop; files that a snapshot replaces are removed only once it is durable.
+Invariants: only one operation runs at a time, from the first byte written to the last file removed, and it runs
+outside the event loop. The files that a snapshot replaces are removed only after the snapshot is durable.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ class Keeper:
             await self._disk.run(lambda: self._let_go(header.end.index))
 
     async def keep_before(self, level: int, header: snapshot.Header, state: mvcc.State) -> None:
-        """Save a copy that older programs can read, before or while the group rises to `level`. Raises OSError."""
+        """Save a snapshot that older versions can read, when the group is raised to `level`. Raises `OSError`."""
         async with self._moving:
             await asyncio.to_thread(snapshot.keep, self._opened.directory, level, header, state)
 
@@ -54,7 +54,9 @@ class Keeper:
         return await self._disk.run(lambda: self._outgoing.piece(wanted))
 
     async def keep(self, term: int, piece: messages.Install) -> messages.Installed | snapshot.Loaded | None:
-        """Save a received chunk; returns the state once it is complete. None where the disk is full."""
+        """Save a received chunk. Return the progress, the loaded snapshot once it is complete, or None if the
+        disk is full.
+        """
         return await self._disk.run(lambda: self._incoming.keep(term, piece))
 
     async def install(self, end: log.Position, last: log.Position) -> None:

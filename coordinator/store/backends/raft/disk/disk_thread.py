@@ -1,6 +1,6 @@
-"""One thread for blocking disk operations, outside the event loop.
+"""Runs blocking disk operations on one thread, outside the event loop.
 
-Law: operations run in the order of their calls; an exception goes to the caller.
+Invariants: operations run in the order in which they were submitted, and an exception is passed to the caller.
 """
 
 import asyncio

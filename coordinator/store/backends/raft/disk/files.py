@@ -1,9 +1,9 @@
-"""The file operations on one directory that durability depends on, so that a test can lose, tear and refuse each of
-them.
+"""Abstracts the file operations that durability depends on, so that tests can lose, tear or fail each of them.
 
-`journal` and `snapshot` decide what is synced when. Law: a name is durable after `sync_directory`, bytes after
-`sync`; an `OSError` of a sync is never retried, because the kernel may have dropped the pages that it could not
-write.
+`journal` and `snapshot` decide what is synced and when.
+
+Invariants: a file name is durable after `sync_directory`, and its bytes are durable after `sync`. A failed sync
+is never retried, because the kernel may have dropped the pages that it could not write.
 """
 
 import errno
@@ -17,11 +17,11 @@ from coordinator import errors
 
 FULL: Final = frozenset(number for number, lacks in errors.LACKS.items() if lacks == "disk_full")
 SCARCE: Final = frozenset(errors.LACKS) - {errno.EROFS}
-"""What a machine lacks for a while; nothing that was promised is in danger. An open file of a disk that became read-only may
-have lost its end.
+"""The errors for a temporary lack of resources, which endanger no acknowledged data. `EROFS` is excluded, because
+a file on a disk that became read-only may have lost its end.
 """
 REFUSED: Final = SCARCE | {errno.EIO, errno.EROFS}
-"""Why a disk reserves no more space; what it holds may be whole all the same."""
+"""The errors with which reserving disk space may fail while the existing data may still be intact."""
 IOV_MAX: Final = 1024  # the limit of Linux for one call
 CLEAR_BYTES: Final = 1024 * 1024
 LARGE_BYTES: Final = 16 * 1024  # above it, copying costs more than another part
@@ -35,11 +35,11 @@ class Appender(Protocol):
 
     @property
     def reserved(self) -> int:
-        """Size for which the disk has reserved space."""
+        """Return the file size for which disk space is reserved."""
         ...
 
     def write(self, parts: Sequence[bytes]) -> None:
-        """Append; raises OSError, and may have written a part by then."""
+        """Append the parts. Raises `OSError`, possibly after writing some of them."""
         ...
 
     def sync(self) -> None: ...
@@ -75,7 +75,7 @@ class Files(Protocol):
     def read(self, name: str) -> bytes: ...
 
     def reader(self, name: str) -> Reader:
-        """Open for reading; continues with the same file after a rename or removal."""
+        """Open a file for reading. The reader keeps the same file even if it is renamed or removed."""
         ...
 
     def open(self, name: str, offset: int) -> Appender:
@@ -96,7 +96,7 @@ def forget(directory: Files, name: str) -> None:
 
 
 class DiskAppender:
-    """A file of the operating system."""
+    """A real file on disk."""
 
     def __init__(self, path: Path, offset: int) -> None:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -169,7 +169,7 @@ def _behind(parts: list[bytes | memoryview], written: int) -> list[bytes | memor
 
 
 class DiskReader:
-    """A file of the operating system."""
+    """A real file on disk."""
 
     def __init__(self, path: Path) -> None:
         self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -182,10 +182,10 @@ class DiskReader:
 
 
 class DiskFiles:
-    """A directory of the operating system, locked by this process until `close`."""
+    """A real directory on disk, which this process keeps locked until `close`."""
 
     def __init__(self, directory: Path) -> None:
-        """Raises InUseError when another process holds the directory."""
+        """Create and lock the directory. Raises `InUseError` if another process holds the lock."""
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._directory = directory
         # Open from the start: a new name must be made durable also where no descriptor is left.
@@ -197,8 +197,8 @@ class DiskFiles:
             os.close(self._names)
             os.close(self._lock)
             raise errors.InUseError(
-                f"another process holds the store in {directory}",
-                hint="stop it with `tiercast server stop`, or name another directory with --dir",
+                f"another process is using the store in {directory}",
+                hint="stop it with `tiercast server stop`, or specify another directory with --dir",
             ) from error
 
     def names(self) -> Sequence[str]:

@@ -1,10 +1,14 @@
-"""The durable log of one member: entries, cuts, term and vote in one sequence of records, in files of bounded size.
+"""A member's write-ahead log: entries, truncations, term and vote as one sequence of records, in files of limited
+size.
 
-Independent of the meaning of entries. Laws: what a returned `sync` covers is read again by `open`, or `open` refuses;
-term and vote are part of the same sequence, so that their order relative to the entries is certain; the first record
-of every file repeats identity, term and vote, so that older files can be removed. Reading stops at a torn tail and
-cuts it; damage before that is refused. Damage of the last batch before a crash looks like a torn tail, so nothing is
-promised before its sync has returned.
+The journal does not interpret entries. Term and vote are in the same sequence as the entries, so their relative
+order is certain. The first record of every file repeats the identity, term and vote, so that older files can be
+removed.
+
+On opening, a torn tail is cut off, and any damage before it is an error. Damage to the last batch before a crash
+looks like a torn tail, so nothing may be acknowledged before its sync has returned.
+
+Invariant: everything that a completed `sync` covered is read back on opening, or opening fails.
 """
 
 import contextlib
@@ -32,7 +36,7 @@ UNFINISHED: Final = ".new"
 
 
 class Identity(msgspec.Struct, frozen=True, array_like=True):
-    """The member that owns this journal, and its group; read from nowhere else."""
+    """The member that owns this journal, and its group. The journal is the only source of this information."""
 
     cluster: names.ClusterId
     member: str
@@ -60,7 +64,7 @@ class Recovered(msgspec.Struct, frozen=True):
     held: log.Log
     records: int
     committed: int = 0
-    """Up to there entries were known to be committed; the last few may have been so without a note."""
+    """The last commit index that was noted. A few later entries may have been committed too."""
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -76,7 +80,9 @@ def exists(directory: files.Files) -> bool:
 
 
 def identity(directory: files.Files) -> Identity | None:
-    """The owner of the journal, from the header of its first file; None where there is none. Raises DamagedError."""
+    """Return the journal's owner from the header of its first file, or None if there is no journal. Raises
+    `DamagedError`.
+    """
     segments = _segments(directory)
     if not segments:
         return None
@@ -86,7 +92,7 @@ def identity(directory: files.Files) -> Identity | None:
     finally:
         opened.close()
     if data is None or data.record.kind != records.HEADER:
-        raise _damaged(segments[0], 0, "its header does not check")
+        raise _damaged(segments[0], 0, "its header is invalid")
     reader = _Reader()
     reader._take_header(segments[0], data.record.payload)  # noqa: SLF001 the only reader of headers
     assert reader.header is not None
@@ -114,15 +120,15 @@ class Journal:
         return self._appender.offset
 
     def room(self, size_bytes: int) -> bool:
-        """Whether the disk has reserved space for so many more bytes."""
+        """Return whether the reserved space can take `size_bytes` more and still leave the margin."""
         return self._appender.offset + size_bytes + MARGIN_BYTES <= self._appender.reserved
 
     def spare(self, size_bytes: int) -> bool:
-        """Whether so much is left of the reserved space, the margin included."""
+        """Return whether the reserved space, including the margin, can take `size_bytes` more."""
         return self._appender.offset + size_bytes <= self._appender.reserved
 
     def reserve(self, size_bytes: int) -> None:
-        """Reserve disk space; raises NoSpaceError, and changes nothing then."""
+        """Reserve disk space for `size_bytes` more. Raises `NoSpaceError`, in which case nothing has changed."""
         needed = self._appender.offset + size_bytes + MARGIN_BYTES
         ahead = min(max(RESERVE_BYTES, self._appender.offset), RESERVE_MOST_BYTES)
         if ahead > RESERVE_BYTES and self._refused(needed + ahead) is None:
@@ -132,15 +138,15 @@ class Journal:
             return
         if cause.errno in files.FULL:
             raise errors.NoSpaceError(
-                "the disk of the store is full", hint="make room; the store goes on by itself"
+                "the store's disk is full", hint="free some disk space; the store will resume automatically"
             )
         raise errors.NoSpaceError(
-            f"the disk of the store takes nothing more: {redaction.reason(cause)}",
-            hint="mend the disk, then start the server again",
+            f"the store's disk no longer accepts writes: {redaction.reason(cause)}",
+            hint="repair the disk, then restart the server",
         )
 
     def _refused(self, size_bytes: int) -> OSError | None:
-        """Why the disk reserves no such space, if so."""
+        """Try to reserve space up to `size_bytes`, and return the error if the disk refuses."""
         try:
             self._appender.reserve(size_bytes)
         except OSError as error:
@@ -152,7 +158,9 @@ class Journal:
     def append(
         self, term: int, vote: str | None, cut: log.Position | None, entries: Sequence[log.Entry]
     ) -> None:
-        """Write without a guarantee: a changed term or vote, the removal of everything after `cut` (if any), entries."""
+        """Write a changed term or vote, the truncation after `cut` (if given), and the entries. They are durable
+        only after `sync`.
+        """
         parts: list[bytes] = []
         if (term, vote) != (self._term, self._vote):
             parts.append(self._encode(records.OFFICE, 0, term, _ENCODER.encode(vote)))
@@ -168,9 +176,10 @@ class Journal:
             self._last = entries[-1].position
 
     def note(self, committed: int) -> None:
-        """Write, without promise, up to where entries are committed.
+        """Write the commit index. It is durable only after `sync`.
 
-        As a cut behind the last entry, which cuts nothing: programs that know no notes read it as that.
+        The note is encoded as a truncation after the last entry, so versions that do not know notes read it as a
+        no-op.
         """
         self._appender.write(
             [self._encode(records.CUT, self._last.index, self._last.term, _ENCODER.encode(committed))]
@@ -184,7 +193,9 @@ class Journal:
             self.roll()
 
     def roll(self) -> None:
-        """Start a new file; everything before must be synced. On a full disk the old one is continued."""
+        """Start a new file. Everything written before must be synced. If the disk is full, the old file stays in
+        use.
+        """
         header = msgspec.structs.replace(
             self._header,
             seq=self._header.seq + 1,
@@ -202,7 +213,9 @@ class Journal:
         self.sync()
 
     def drop_before(self, index: int) -> None:
-        """Remove files whose entries all end by `index`, the oldest first: a gap would look like a loss."""
+        """Remove the files that have no entry after `index`. The oldest goes first, because a gap would look like
+        data loss.
+        """
         while len(self._starts) > 1 and self._starts[1][1].index <= index:
             self._files.remove(self._starts.pop(0)[0])
             self._files.sync_directory()
@@ -236,7 +249,8 @@ class Journal:
         except OSError as error:
             # Final, also on a full disk: the new file may be there after a power cut, and the old one must not grow then.
             raise OSError(
-                errno.EIO, f"the new journal has no durable name: {redaction.reason(error)}"
+                errno.EIO,
+                f"cannot sync the directory after creating a journal file: {redaction.reason(error)}",
             ) from error
         self.close()
         self._file, self._header, self._base = fresh, header, fresh.offset
@@ -268,7 +282,9 @@ class Journal:
         self._base = end
 
     def _forget_after(self, end: int) -> None:
-        """On a full disk the space after `end` would not come back, and term and votes need it."""
+        """Erase the torn tail after `end` but keep its space if possible, because term and votes need it on a
+        full disk.
+        """
         try:
             self._appender.clear(end)
         except OSError as problem:
@@ -280,7 +296,9 @@ class Journal:
 def create(
     directory: files.Files, identity: Identity, random: effects.Random, prev: log.Position = log.NOTHING
 ) -> Journal:
-    """Create a journal after a snapshot that ends at `prev`, in a directory without one; completely or not at all."""
+    """Atomically create a journal that follows a snapshot ending at `prev`. The directory must not have a journal
+    yet.
+    """
     header = Header(FORMAT, identity, 1, int(random.token(4), 16), prev.term, None, prev)
     journal = Journal(directory, random, header, prev)
     journal._begin(header)  # noqa: SLF001 the other half of the constructor
@@ -288,7 +306,7 @@ def create(
 
 
 def open_journal(directory: files.Files, random: effects.Random) -> tuple[Journal, Recovered]:
-    """Read everything and continue at the end; raises DamagedError."""
+    """Read the whole journal and open it for appending. Raises `DamagedError`."""
     reader = _read_all(directory)
     header = reader.header
     assert header is not None, "the caller saw that there is a journal"
@@ -313,7 +331,9 @@ class _Reader:
         self.starts: list[tuple[str, log.Position]] = []
         self.held = log.Log(log.NOTHING)
         self.floor = 0
-        """A snapshot covered everything up to here when the records were written: entries before it were never cut."""
+        """The index up to which a snapshot covered the log when the records were written. No truncation can go
+        below it.
+        """
         self.term = 0
         self.vote: str | None = None
         self.end = 0
@@ -324,7 +344,7 @@ class _Reader:
     def read(self, name: str, data: bytes, *, newest: bool) -> None:
         text = records.read(data, 0, 0)
         if text is None or text.record.kind != records.HEADER:
-            raise _damaged(name, 0, "its header does not check")
+            raise _damaged(name, 0, "its header is invalid")
         self._take_header(name, text.record.payload)
         assert self.header is not None
         salt, offset = self.header.salt, text.end
@@ -334,7 +354,7 @@ class _Reader:
             self.records += 1
         damage = records.damage(data, offset, salt)
         if damage and (damage.promised or not newest):
-            raise _damaged(name, offset, "records that were promised do not check")
+            raise _damaged(name, offset, "acknowledged records fail their checksum")
         self.end, self.torn = offset, damage is not None
 
     def recovered(self) -> Recovered:
@@ -346,15 +366,15 @@ class _Reader:
         try:
             header = _DECODER.decode(payload)
         except msgspec.MsgspecError as error:
-            raise _damaged(name, 0, f"its header does not decode: {redaction.reason(error)}") from error
+            raise _damaged(name, 0, f"its header cannot be decoded: {redaction.reason(error)}") from error
         if header.format != FORMAT:
-            raise _damaged(name, 0, f"unknown format (got {header.format}, have {FORMAT})")
+            raise _damaged(name, 0, f"unknown format {header.format} (expected {FORMAT})")
         before = self.header
         if before is None:
             self.held = log.Log(header.prev)
             self.floor = header.prev.index if header.seq == 1 else 0
         elif (header.seq, header.identity, header.prev) != (before.seq + 1, before.identity, self.held.last):
-            raise _damaged(name, 0, "it does not continue the file before it; one may be missing")
+            raise _damaged(name, 0, "it does not follow the previous journal file, so a file may be missing")
         self.header = header
         self.term, self.vote = header.term, header.vote
         self.starts.append((name, header.prev))
@@ -382,7 +402,9 @@ class _Reader:
                 )
 
     def _replace(self, prev: log.Position, last: log.Position) -> None:
-        """Entries after `prev` were kept or removed as a whole: earlier files may have had them, and be removed."""
+        """Replay the installation of a snapshot that ends at `prev`. The entries after it were either all kept or
+        all removed.
+        """
         self.floor = max(self.floor, prev.index)
         if last.index > prev.index:
             self.held.compact(prev.index)
@@ -409,5 +431,5 @@ def _name(seq: int) -> str:
 def _damaged(name: str, offset: int, reason: str) -> errors.DamagedError:
     return errors.DamagedError(
         f"{name} is damaged at byte {offset}: {reason}",
-        hint="set the store's directory aside and restore it, or `tiercast store recover`",
+        hint="move the store's directory aside and restore it from a backup, or run `tiercast store recover`",
     )

@@ -1,10 +1,13 @@
-"""The format of one record in a file: framing, checksum, and detection of damage.
+"""Defines the format of a record in the store's files: framing, checksum and damage detection. This module does
+no I/O.
 
-Pure. A record is: magic, crc32 of all that follows, length, kind, number (usually an index), term, base, payload.
-`base` is the offset in the file up to which everything had been synced when the record was written. Law: a bad record
-is a torn tail, which was never acknowledged, unless a good record after it has a `base` beyond it; then acknowledged
-bytes are damaged and the file must not be used. The salt, new for every file, prevents a value that contains a copy
-of a journal from being read as records.
+A record consists of a magic number, the crc32 of all that follows, length, kind, number (usually an index), term,
+base and payload. `base` is the file offset up to which everything had been synced when the record was written.
+Every journal file has its own checksum salt, so a value that contains a copy of a journal is never mistaken for
+records.
+
+Invariant: a bad record is a torn tail, which was never acknowledged, unless a later good record has a `base`
+beyond it. In that case acknowledged data is damaged, and the file must not be used.
 """
 
 import struct
@@ -67,7 +70,9 @@ def read(data: bytes, offset: int, salt: int) -> Found | None:
 
 
 def damage(data: bytes, offset: int, salt: int) -> Damage | None:
-    """The damage at `offset`, where there is no good record; None if the file ends there, in zeros or nothing."""
+    """Classify the damage at `offset`, where there is no valid record. Return None if only zeros, or nothing,
+    follow.
+    """
     if not data[offset:].strip(b"\0"):
         return None
     position = data.find(MAGIC, offset)

@@ -1,7 +1,8 @@
-"""Opens a member's directory: loads state and log from its files, and continues the journal.
+"""Opens a member's directory: loads its state and log from the files, and reopens the journal. All functions
+block.
 
-Blocking; runs in a thread. Law: everything acknowledged is loaded, or opening is refused with the place and the
-reason; missing data is never invented.
+Invariant: everything that was acknowledged is loaded, or opening fails with the location and the reason. Missing
+data is never invented.
 """
 
 from pathlib import Path
@@ -25,13 +26,13 @@ class Opened(msgspec.Struct, frozen=True):
     held: log.Log
     state: mvcc.State
     committed: int = 0
-    """As `journal.Recovered` says."""
+    """The last commit index that was noted in the journal."""
 
 
 def begin(directory: files.Files, identity: journal.Identity, random: effects.Random) -> None:
     """Create a member in an empty directory; raises InUseError, DamagedError."""
     if journal.exists(directory):
-        raise errors.InUseError("there is a store in this directory already")
+        raise errors.InUseError("this directory already contains a store")
     _refuse_strays(directory)
     journal.create(directory, identity, random).close()
 
@@ -45,7 +46,7 @@ def begin_from(
     """
     if directory.names():
         raise errors.InUseError(
-            "there is a store in this directory, or a part of one", hint="move the directory aside first"
+            "this directory already contains a store or part of one", hint="move the directory aside first"
         )
     end = loaded.header.end
     header = snapshot.Header(snapshot.FORMAT, identity.cluster, end, identity.members)
@@ -60,13 +61,14 @@ def resume(directory: files.Files, cluster: names.ClusterId, random: effects.Ran
     if not journal.exists(directory):
         _refuse_strays(directory)
         raise errors.NotFoundError(
-            "there is no store in this directory", hint="is it the right one? an empty disk is no member"
+            "there is no store in this directory",
+            hint="check that this is the right directory; an empty disk cannot act as a member",
         )
     written, recovered = journal.open_journal(directory, random)
     if recovered.identity.cluster != cluster:
         raise errors.IdentityError(
-            f"the store belongs to another cluster (got {recovered.identity.cluster}, have {cluster})",
-            hint="give the directory of this cluster",
+            f"the store belongs to another cluster: {recovered.identity.cluster} (expected {cluster})",
+            hint="use the directory that belongs to this cluster",
         )
     loaded = load(directory)
     if recovered.held.prev.index > (loaded.header.end.index if loaded else 0) and transfer.finish(
@@ -98,13 +100,13 @@ def load(directory: files.Files) -> snapshot.Loaded | None:
 
 
 def join(recovered: journal.Recovered, end: log.Position) -> log.Log:
-    """The log after the snapshot that ends at `end`; raises DamagedError where there is a gap."""
+    """Return the log that follows the snapshot ending at `end`. Raises `DamagedError` if the two do not line up."""
     held = recovered.held
     if held.term_at(end.index) != end.term:
         raise errors.DamagedError(
-            f"journal and snapshot do not meet (the journal holds entries {held.prev.index + 1} to "
-            f"{held.last.index}, the snapshot ends at {end.index})",
-            hint="a file of the store is missing; restore it, or `tiercast store recover`",
+            "the journal and the snapshot do not line up: the journal has entries "
+            f"{held.prev.index + 1} to {held.last.index}, and the snapshot ends at {end.index}",
+            hint="a file of the store is missing; restore it, or run `tiercast store recover`",
         )
     held.compact(end.index)
     return held
@@ -118,7 +120,7 @@ def lock(path: Path) -> files.DiskFiles:
 def _refuse_strays(directory: files.Files) -> None:
     if snapshot.newest(directory) is not None:
         raise errors.DamagedError(
-            "the journal is missing beside a snapshot",
-            hint="a snapshot alone may lack what was acknowledged after it; restore the journal, or "
+            "the store has a snapshot, but its journal is missing",
+            hint="the snapshot alone may lack acknowledged changes; restore the journal, or run "
             "`tiercast store recover`",
         )

@@ -1,7 +1,9 @@
-"""Snapshots on disk: the state as of one entry, in a file that is complete or absent.
+"""Reads and writes snapshots. A snapshot is the store's state as of one log entry, in a single file.
 
-Blocking; runs in a thread, which is safe because a `State` never changes. Laws: a file gets its final name only once
-all of it is durable; it is read completely, with every checksum and the digest of the whole, or refused.
+The functions block and run in a thread, which is safe because a `State` is immutable.
+
+Invariants: a file gets its final name only once all of it is durable. A file is either read completely, with
+every checksum and the overall digest verified, or rejected.
 """
 
 import hashlib
@@ -31,7 +33,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     """The last entry that it covers."""
     members: tuple[str, ...]
     terms: tuple[log.Position, ...] = ()
-    """As `log.Log.terms` says for `end`; empty from a program that did not write them."""
+    """The first entry of each recent term up to `end` (see `log.Log.terms`). Older versions leave it empty."""
 
 
 class Loaded(msgspec.Struct, frozen=True):
@@ -69,7 +71,9 @@ def decode(name: str, data: bytes) -> Loaded:
 
 
 def keep(directory: files.Files, level: int, header: Header, state: mvcc.State) -> None:
-    """Save a copy from before the group rose to `level`, which no member reads by itself. Raises OSError."""
+    """Save a copy of the state from before the group was raised to `level`. It is never loaded automatically.
+    Raises `OSError`.
+    """
     name = f"{BEFORE_LEVEL}{level}"
     if name in directory.names():
         return
@@ -111,7 +115,7 @@ def newest(directory: files.Files) -> str | None:
 
 
 def drop_before(directory: files.Files, index: int) -> None:
-    """Remove snapshots older than the one at `index`, and the rest of unfinished ones after a crash."""
+    """Remove the snapshots older than the one at `index`, and any unfinished ones left by a crash."""
     for name in directory.names():
         if name.startswith(PREFIX) and (name.endswith(UNFINISHED) or name < name_of(index)):
             directory.remove(name)
@@ -119,17 +123,17 @@ def drop_before(directory: files.Files, index: int) -> None:
 
 
 def _header(name: str, data: bytes) -> tuple[Header, int]:
-    """The header and its end."""
+    """Return the header and the offset at which it ends."""
     text = records.read(data, 0, 0)
     if text is None or text.record.kind != records.HEADER:
-        raise _damaged(name, "its header does not check")
+        raise _damaged(name, "its header is invalid")
     format_number.check(name, format_number.of(text.record.payload), FORMAT)
     try:
         header = _DECODER.decode(text.record.payload)
     except msgspec.MsgspecError as error:
-        raise _damaged(name, f"its header does not decode: {redaction.reason(error)}") from error
+        raise _damaged(name, f"its header cannot be decoded: {redaction.reason(error)}") from error
     if header.format != FORMAT:
-        raise _damaged(name, f"unknown format (got {header.format}, have {FORMAT})")
+        raise _damaged(name, f"unknown format {header.format} (expected {FORMAT})")
     return header, text.end
 
 
@@ -147,7 +151,7 @@ def _chunks(name: str, data: bytes, offset: int) -> Iterator[bytes]:
             raise _damaged(name, "a chunk is out of place")
         digest.update(record.payload)
         yield record.payload
-    raise _damaged(name, f"it stops at byte {offset}")
+    raise _damaged(name, f"it is truncated or unreadable from byte {offset}")
 
 
 def _names(directory: files.Files) -> list[str]:
@@ -162,5 +166,5 @@ def name_of(index: int) -> str:
 def _damaged(name: str, reason: str) -> errors.DamagedError:
     return errors.DamagedError(
         f"{name} is damaged: {reason}",
-        hint="set the store's directory aside and restore it, or `tiercast store recover`",
+        hint="move the store's directory aside and restore it from a backup, or run `tiercast store recover`",
     )

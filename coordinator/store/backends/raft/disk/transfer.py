@@ -1,7 +1,9 @@
-"""Transfers a snapshot from the leader to a member that needs entries the log no longer has.
+"""Transfers a snapshot from the leader to a member that needs entries that the log no longer has.
 
-Blocking; runs in the disk's thread. Laws: a received snapshot is durable and completely checked before it replaces
-the log; a crash at any point leaves the old state or the new one.
+The functions block and run in the disk thread.
+
+Invariants: a received snapshot is durable and fully verified before it replaces the log. A crash at any point
+leaves either the old state or the new one.
 """
 
 import contextlib
@@ -29,7 +31,9 @@ class Outgoing:
         self._open: dict[str, _Open] = {}
 
     def piece(self, wanted: messages.SendPiece) -> messages.Install | None:
-        """The requested chunk, or the first of the newest snapshot; None where there is no snapshot, or no descriptor."""
+        """Return the requested chunk, or the first chunk of the newest snapshot. Return None if there is no
+        snapshot or no free file descriptor.
+        """
         try:
             return self._piece(wanted)
         except OSError as error:
@@ -75,10 +79,10 @@ class Incoming:
         self._file: files.Appender | None = None
 
     def keep(self, term: int, piece: messages.Install) -> messages.Installed | snapshot.Loaded | None:
-        """Save a chunk: returns the progress, or the complete snapshot. None on a full disk, or without a descriptor.
+        """Save a chunk, and return the progress or the complete snapshot.
 
-        Reporting no progress would make the sender repeat the chunk continuously; without an answer it retries after
-        a while.
+        Return None if disk space or file descriptors are exhausted. Reporting no progress would make the sender
+        resend the chunk in a tight loop, whereas without a response it waits before it retries.
         """
         try:
             return self._keep(term, piece)
