@@ -428,7 +428,7 @@ class Driver:
         return total
 
     async def close(self, reason: str) -> None:
-        """Close listeners, links, dials and timers."""
+        """Close all listeners and connections, and cancel pending dials and timers."""
         self._closed = True
         if self._ground.own is not None:
             self._ground.own.unwatch(self._weed)

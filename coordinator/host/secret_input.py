@@ -31,7 +31,7 @@ def file(path: pathlib.Path, *, new: bool) -> tuple[str, ...]:
 
 
 def piped(stdin: BinaryIO, *, new: bool) -> tuple[str, ...]:
-    """As `file`, for standard input."""
+    """Return the possible readings of the first line of standard input; see `file`."""
     return readings(_line(stdin), PIPED, new=new)
 
 

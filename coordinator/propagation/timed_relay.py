@@ -20,11 +20,11 @@ class TimedRelay(stopwatch.Timed):
 
     @property
     def awaited(self) -> int:
-        """As `Relay.awaited`."""
+        """Return the number of servers whose ack is still expected; see `Relay.awaited`."""
         return self._relay.awaited
 
     def take_acks(self, acks: publisher.Acks, now: float) -> tuple[object, ...] | None:
-        """As `Relay.take_acks`."""
+        """Pass the acks to `Relay.take_acks`, and record which servers became ready."""
         outputs, children = self._relay.take_acks(acks, now), self._children
         version, times = names.NO_VERSION, self.watch.times(names.NO_VERSION)
         for link, ack, at in acks:
@@ -37,7 +37,7 @@ class TimedRelay(stopwatch.Timed):
     def take_group(
         self, shared: messages.AckState, parts: publisher.Parts, now: float
     ) -> tuple[object, ...] | None:
-        """As `Relay.take_group`."""
+        """Pass the split acks to `Relay.take_group`, and record which servers became ready."""
         outputs, children = self._relay.take_group(shared, parts, now), self._children
         if stopwatch.is_ready(shared):
             times = self.watch.times(shared.version)
@@ -47,7 +47,7 @@ class TimedRelay(stopwatch.Timed):
         return outputs
 
     def take_beats(self, beats: publisher.Beats) -> tuple[object, ...] | None:
-        """As `Relay.take_beats`."""
+        """Pass the heartbeats to `Relay.take_beats`."""
         return self._relay.take_beats(beats)
 
     def _ready(self, event: object, _outputs: tuple[object, ...]) -> Iterator[tuple[names.Version, str]]:

@@ -104,7 +104,7 @@ def identified(der: bytes | None, cluster: names.ClusterId, wall_s: float) -> pe
 
 
 def identified_pem(pem: bytes, cluster: names.ClusterId, wall_s: float) -> peers.PeerIdentity:
-    """As `identified`, for a certificate in PEM. Raises `IdentityError`."""
+    """Return the server that a PEM certificate identifies; see `identified`. Raises `IdentityError`."""
     try:
         der = x509.load_pem_x509_certificate(pem).public_bytes(serialization.Encoding.DER)
     except certificates.UNREADABLE as wrong:

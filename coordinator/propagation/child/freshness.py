@@ -1,7 +1,8 @@
 """Lets a child detect that its configuration may be out of date. This module does no I/O.
 
-The coordinator periodically signs a freshness object, which contains a counter and the newest serial numbers. A
-child can therefore detect a parent that withholds newer objects, or that withholds the freshness object itself.
+The coordinator periodically signs a freshness object, which the manual calls the coordinator heartbeat. It
+contains a counter and the newest serial numbers. A child can therefore detect a parent that withholds newer
+objects, or that withholds the freshness object itself.
 
 Invariant: a freshness object counts only if its (generation, term, count) has increased, so a replay has no
 effect.

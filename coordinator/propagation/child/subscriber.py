@@ -425,5 +425,5 @@ class Subscriber:
             if previous_error == self._freshness_error:
                 return ()  # log it only once, because every heartbeat repeats the same object
             note = {"detail": self._freshness_error}
-            return (events.Note(events.Severity.WARNING, "rejected an invalid freshness object", note),)
+            return (events.Note(events.Severity.WARNING, "rejected an invalid coordinator heartbeat", note),)
         return (Freshened(raw),) if newer else ()

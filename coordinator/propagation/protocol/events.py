@@ -18,7 +18,7 @@ class Parent(msgspec.Struct, frozen=True):
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """Why a body is refused."""
+    """The reason why a document body was rejected."""
 
     code: str
     detail: str
@@ -105,7 +105,7 @@ class Judged(msgspec.Struct, frozen=True):
 
 
 class Dial(msgspec.Struct, frozen=True):
-    """Connect to `parent` after a random delay of at most `delay_s`; answer with `Opened` or `DialFailed`."""
+    """Connect to `parent` after a random delay of at most `delay_s`; respond with `Opened` or `DialFailed`."""
 
     dial: int
     parent: Parent

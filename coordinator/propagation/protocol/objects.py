@@ -121,7 +121,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AdmissionState(enum.StrEnum):
-    """The state of one server: placed, parked or expelled."""
+    """Whether a server is in the document (`placed`), unassigned (`parked`) or revoked (`expelled`)."""
 
     PLACED = "placed"
     PARKED = "parked"
@@ -160,7 +160,7 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     """Digest of the former key, which stays valid until the server reports that it uses the new one."""
 
     def names_key(self, digest: str) -> bool:
-        """Whether a peer with this key is accepted as this server; where no key is pinned, the id is enough."""
+        """Return whether a peer with this key counts as this server. If no key is pinned, the id is enough."""
         return not self.key_digest or digest in {self.key_digest, self.former or self.key_digest}
 
     @property

@@ -1,4 +1,4 @@
-"""Implements `tiercast server init`, which creates the first server of a new cluster atomically.
+"""Implements `tiercast server init`, which creates the first server of a new system atomically.
 
 `host.staging` ensures that a crash leaves no directory that could be mistaken for a server.
 """

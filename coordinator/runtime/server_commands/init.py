@@ -82,7 +82,7 @@ def init(  # noqa: PLR0913 one parameter per option
     store_cert: pathlib.Path | None,
     store_key: pathlib.Path | None,
 ) -> None:
-    """Create the first server of a new cluster.
+    """Create the first server of a new system.
 
     This creates the certificate authority, the server's identity, an initial configuration, and a one-time secret
     for the first login.

@@ -52,7 +52,7 @@ def export(layout: settings.Layout, output: pathlib.Path, passphrase: str, clock
     except errors.NotFoundError as problem:
         hint = "run the command on a server that hosts the coordinator"
         raise errors.NotFoundError(
-            f"the server in {layout.root} does not have the cluster's authority keys", hint=hint
+            f"the server in {layout.root} does not have the system's authority keys", hint=hint
         ) from problem
     identity = authority.Identity.load(root)
     files = {name: root.read(name) or b"" for name in root.names(authority.DIRECTORY)}
@@ -76,7 +76,7 @@ def restore(layout: settings.Layout, file: bytes, passphrase: str) -> Backup:
             root.write(name, data)
         held, identity = authority.Authority.load(root), authority.Identity.load(root)
         if held.cluster != identity.cluster:
-            raise errors.DamagedError("the backup contains keys from two different clusters")
+            raise errors.DamagedError("the backup contains keys from two different systems")
     return backup
 
 

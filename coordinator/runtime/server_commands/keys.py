@@ -67,7 +67,7 @@ def _passphrases(file: str | None, *, new: bool) -> tuple[str, ...]:
 @_PASSPHRASE
 @_DIR
 def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: str | None) -> None:
-    """Back up the cluster's keys and this server's identity to an encrypted file.
+    """Back up the system's keys and this server's identity to an encrypted file.
 
     The file is encrypted with a passphrase. The coordinator can keep running during the export.
     """

@@ -67,7 +67,7 @@ def parse_address(text: str) -> Address:
         raise errors.UsageError(
             "the etcd address must end with a key prefix made of letters, digits, dots, dashes and "
             f"underscores, not {path[:200]!r}",
-            hint=f"{hint}; each Tiercast cluster needs its own prefix",
+            hint=f"{hint}; each Tiercast system needs its own prefix",
         )
     return Address(result, prefix)
 

@@ -27,7 +27,7 @@ class Fate(enum.Enum):
     LOGIN = "login"
     """Nothing was executed; a retry with a new token can succeed."""
     UNKNOWN = "unknown"
-    """It may have been executed, or may still be."""
+    """The request may have been executed, or may still be executed later."""
 
 
 class Refused(msgspec.Struct, frozen=True):

@@ -241,7 +241,7 @@ class Member:
             self._fail(error)
 
     async def _step(self, batch: "_Batch | None") -> "_Batch | None":
-        """Carry out a batch; returns the next one that is being written meanwhile, if any."""
+        """Perform a batch's outputs, and return the next batch if one is already being written."""
         if batch is None:
             batch = await self._begin()
         if batch is None:

@@ -273,7 +273,7 @@ class SendPiece(msgspec.Struct, frozen=True):
 
 
 class KeepPiece(msgspec.Struct, frozen=True):
-    """Save a chunk and answer Installed; once the snapshot is complete and loaded, send Replaced to the core."""
+    """Save a chunk and respond with `Installed`. Once the snapshot is complete and loaded, input `Replaced`."""
 
     sender: str
     piece: Install

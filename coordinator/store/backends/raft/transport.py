@@ -120,7 +120,7 @@ class Transport:
         """The large frame that was sent last, and its encoding."""
 
     async def start(self) -> None:
-        """Start to listen and dial; raises OSError where the address is not available."""
+        """Start listening and dialling. Raises `OSError` if the address is not available."""
         place = self._group.addresses[self._hello.member]
         self._accepting = listener.Accepting(
             place, self._group.server_context, lambda: peer_connection.Incoming(self)
