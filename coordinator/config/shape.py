@@ -17,7 +17,7 @@ from coordinator.config import findings, notation, shape_hints
 
 _EXPECTED = re.compile(r"Expected `(?P<wanted>[^`]*)`(?P<bound>[^,]*)(?:, got `(?P<got>[^`]*)`)?")
 _PATTERN = " matching regex "
-_OF_A_FORM = "must have the form"
+_OF_A_FORM = "does not have the form that this field requires"
 _WORDS = {
     "str": "text",
     "int": "a whole number",
@@ -222,7 +222,7 @@ def steps(dotted: str) -> findings.Path:
 
 def _sentence(message: str, value: object) -> str:
     if _PATTERN in message:
-        return f"{_OF_A_FORM} {message.partition(_PATTERN)[2]} (got {notation.shown(value)})"
+        return f"{_OF_A_FORM}: {notation.shown(value)}; `tiercast schema` describes the field"
     match = _EXPECTED.match(message)
     if match is None:
         return message[:1].lower() + message[1:]

@@ -19,8 +19,12 @@ class Http(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """An HTTP probe. It succeeds if a GET request to the role's address returns an accepted status."""
 
     port: Port
-    path: Annotated[str, msgspec.Meta(pattern=r"^/[!-~]*$(?!\n)", max_length=2000)] = "/"
-    host: Annotated[str, msgspec.Meta(pattern=r"^[!-~]*$(?!\n)", max_length=255)] = ""
+    path: Annotated[
+        str, msgspec.Meta(pattern=r"^/[!-~]*$(?!\n)", max_length=2000, examples=["/health", "/ready?full=1"])
+    ] = "/"
+    host: Annotated[
+        str, msgspec.Meta(pattern=r"^[!-~]*$(?!\n)", max_length=255, examples=["shop.example.com"])
+    ] = ""
     """The `Host` header. The default is the role's address and the port."""
     status: tuple[Annotated[int, msgspec.Meta(ge=100, le=599)], ...] = ()
     """The accepted status codes. The default is any code from 200 to 399."""

@@ -334,7 +334,7 @@ def test_what_only_the_struct_itself_can_judge_and_forms_of_text_are_told_too() 
                 raise ValueError("low is above high")
 
     assert [one.message for one in shape.faults({"delay": "x"}, Own)] == [
-        "must have the form '^[0-9]{1,3}s$' (got 'x')"
+        "does not have the form that this field requires: 'x'; `tiercast schema` describes the field"
     ]
     assert [(one.path, one.message) for one in shape.faults({"a": {"low": 10}}, dict[str, Own])] == [
         (("a",), "low is above high")
