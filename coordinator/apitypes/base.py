@@ -368,6 +368,8 @@ class Described(msgspec.Struct, frozen=True):
     parent: str
     nodes: tuple[NodeView, ...]
     reason: str
+    last_roles: tuple[RoleView, ...] = ()
+    """If the server cannot be reached, the roles of the revision that it last reported, with their last known state."""
 
 
 class History(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

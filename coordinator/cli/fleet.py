@@ -24,13 +24,13 @@ from coordinator.support import wording
 PAGE = 1_000
 SERVERS_LISTED = 100  # offline servers that get their own line
 _OPTIONS = (
-    click.option("--site", multiple=True, metavar="SITE", shell_complete=completion.sites,
-                 help="Select a site by name or pattern. Can be repeated."),
-    click.option("--on", multiple=True, metavar="SERVER", shell_complete=completion.servers,
-                 help="Select a server by name or pattern. Can be repeated."),
+    click.option("--site", default="", metavar="SITE", shell_complete=completion.sites,
+                 help="Select sites by name or pattern, separated by commas."),
+    click.option("--on", default="", metavar="SERVER", shell_complete=completion.servers,
+                 help="Select servers by name or pattern, separated by commas."),
     click.option("--label", multiple=True, metavar="KEY=VALUE",
                  help="Select servers by their own or their site's label. KEY!=VALUE and KEY also work. Can be repeated."),
-    click.option("--like", multiple=True, metavar="TEMPLATE",
+    click.option("--like", default="", metavar="TEMPLATE",
                  help="Select the roles that are based on this template or, if there is none, whose name matches."),
 )  # fmt: skip
 
@@ -49,8 +49,8 @@ def selectors(command: Callable[..., int]) -> Callable[..., int]:
 
     @functools.wraps(command)
     def with_selector(**options: Any) -> int:  # noqa: ANN401 click's options
-        values = (",".join(options.pop(name)) for name in ("site", "on", "label", "like"))
-        return command(selector=selection.Selector(*values), **options)
+        site, server, labels, like = (options.pop(name) for name in ("site", "on", "label", "like"))
+        return command(selector=selection.Selector(site, server, ",".join(labels), like), **options)
 
     return functools.reduce(lambda decorated, option: option(decorated), reversed(_OPTIONS), with_selector)
 

@@ -6,6 +6,7 @@ from coordinator import errors, names
 from coordinator.apitypes import base
 from coordinator.config import topology
 from coordinator.mic.request import context, visibility
+from coordinator.mic.views import last_known_roles
 from coordinator.mic.views import status as views_status
 
 
@@ -39,4 +40,7 @@ async def describe(
     name = names.ServerName(request.server)
     if seen is not None and topology.places(ctx.state.document).get(name) not in seen:
         raise errors.NotFoundError(f"server {name[:64]} does not exist")
-    return await views_status.describe(ctx, caller, request)
+    described = await views_status.describe(ctx, caller, request)
+    if not described.reason:
+        return described
+    return msgspec.structs.replace(described, last_roles=await last_known_roles.of(ctx, name))

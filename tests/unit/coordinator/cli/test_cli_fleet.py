@@ -102,13 +102,13 @@ def test_a_command_acts_on_reachable_servers_and_lists_the_others(driven, comman
     assert driven.system.restarted == (["shop-c"] if reachable.endswith("ready") else [])
 
 
-def test_selectors_narrow_each_other_and_repeated_values_widen(driven):
+def test_selectors_narrow_each_other_and_listed_values_widen(driven):
     for selector, roles in {
         "--label region=west": ["shop-c"],
         "--label region=north": ["shop-n"],
         "--label region!=west --label kind": ["shop-n"],
         "--label kind=shop --site c*": ["shop-c"],
-        "--on c1 --on n1": ["shop-c", "shop-n"],
+        "--on c1,n1": ["shop-c", "shop-n"],
         "--on c1 --site north": [],
     }.items():
         listed = driven.run("roles", "--like", "shop", "-o", "json", *selector.split()).json()
@@ -128,3 +128,16 @@ def test_a_selector_that_matches_nothing_suggests_a_close_name(driven):
             done = driven.run(*command.split(), *selector.split())
             assert (done.exit, f"did you mean {meant!r}?" in done.talk) == (1, True), (command, done)
     assert driven.system.restarted == []
+
+
+def test_an_offline_server_is_described_by_the_revision_that_it_last_reported(driven):
+    document = driven.system.document
+    north = {**document.structure["north"], "n1": document.structure["north"]["n1"][:-1]}
+    roles = {name: role for name, role in document.roles.items() if name != "shop-n"}
+    driven.system.apply(replace(document, roles=roles, structure={**document.structure, "north": north}))
+    described = driven.run("describe", "n1", "-o", "json").json()
+    last = {role["role"]: (role["health"], role["revision"]) for role in described["last_roles"]}
+    assert last["shop-n"] == ("healthy", described["server"]["revision"])
+    assert "shop-n" not in described["server"]["roles"]
+    text = driven.run("describe", "n1").out
+    assert " ago" in text

@@ -1,0 +1,40 @@
+"""Derives the roles of a server that does not respond from its last ack and the revision that the ack names."""
+
+from coordinator import names
+from coordinator.apitypes import base
+from coordinator.config import expansion
+from coordinator.mic.request import context
+from coordinator.propagation.protocol import messages
+
+
+async def of(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.RoleView, ...]:
+    """Return the roles of the revision that the server last reported, or nothing if that revision is unknown."""
+    picture = ctx.master.convergence
+    ack = next(
+        (picture.facts[server].ack for server, asked in picture.asked.items() if asked.name == name), None
+    )
+    if ack is None or not ack.version.revision:
+        return ()
+    expanded = ctx.state.expanded
+    if ack.version != ctx.state.version:
+        document = await ctx.document(ack.version.revision)
+        if document is None:
+            return ()
+        expanded = expansion.expand(document)
+    roles = sorted(
+        (role for role in expanded.by_server.get(name, ()) if role.enabled), key=lambda role: role.name
+    )
+    return tuple(_view(role, ack) for role in roles)
+
+
+def _view(role: expansion.PlacedRole, ack: messages.AckState) -> base.RoleView:
+    """Return one role. An ack lists only the roles with problems, so the others are healthy if the server was ready."""
+    revision = str(ack.version)
+    problem = next((reported for reported in ack.roles if reported.role == role.name), None)
+    if problem is not None:
+        health = problem.health or "unknown"
+        return base.RoleView(
+            role.name, role.type, health, problem.level.word, revision, problem.code, problem.detail
+        )
+    health = "healthy" if ack.level is messages.Level.READY else "unknown"
+    return base.RoleView(role.name, role.type, health, ack.level.word, revision, "", "")
