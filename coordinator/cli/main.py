@@ -1,8 +1,8 @@
-"""The command `tiercast`: finds commands by name, imports the one that is used, and turns errors into exit codes.
+"""Defines the `tiercast` command, which imports only the subcommand that is used and turns errors into exit codes.
 
-Commands that act on this machine (`server`, `demo`) come from other packages by the entry-point group
-`tiercast.commands`; they are click commands, may raise any `TiercastError`, and return an exit code or nothing. Law:
-only an unexpected exception prints a stack trace, and only where TIERCAST_TRACE is set.
+Other packages add click commands, such as `server` and `demo`, through the entry-point group `tiercast.commands`. Those
+commands may raise any `TiercastError`, and they return an exit code or None. A stack trace is printed only for an
+unexpected exception, and only if TIERCAST_TRACE is set.
 """
 
 import errno
@@ -28,119 +28,136 @@ TRACE = "TIERCAST_TRACE"
 
 
 class Listed(msgspec.Struct, frozen=True):
-    """A command as the list of commands shows it, before its module is imported."""
+    """The entry of a command in the help, which is available without importing the command."""
 
     section: str
     place: str
-    """`module:attribute`; empty for a command from an entry point."""
+    """The command as `module:attribute`, or an empty string if it comes from an entry point."""
     summary: str
 
 
 _COMMANDS = "coordinator.cli.commands"
 COMMANDS: dict[str, Listed] = {
-    "demo": Listed("try", "", "Run two sites on this machine and show changes and a lost site"),
-    "bench": Listed("try", "", "Measure propagation, store and API, in comparison with other systems"),
-    "version": Listed("try", f"{_COMMANDS}.about:version", "Print the version"),
-    "completion": Listed("try", f"{_COMMANDS}.about:completion", "Completion for bash, zsh or fish"),
-    "server": Listed("server", "", "Servers: init, join, run, status, stop, leave; accept, expel, enroll"),
-    "token": Listed(
-        "server", f"{_COMMANDS}.join_tokens:token", "Join lines: by one a new machine becomes a server"
+    "status": Listed(
+        "daily", f"{_COMMANDS}.status:status", "Show whether all servers run the active revision"
     ),
-    "store": Listed("server", "", "MIC's store on this machine: status, check, snapshot, restore, recover"),
-    "example": Listed("document", "", "Print a document to start from"),
-    "validate": Listed(
-        "document",
-        f"{_COMMANDS}.configuration.documents:validate",
-        "Report all errors of a document, offline",
-    ),
-    "fmt": Listed(
-        "document", f"{_COMMANDS}.configuration.documents:fmt", "Print a document in standard order"
-    ),
-    "schema": Listed(
-        "document", f"{_COMMANDS}.configuration.documents:schema", "JSON Schema of the document, for editors"
-    ),
-    "upload": Listed("document", f"{_COMMANDS}.configuration.documents:upload", "Save a document as a draft"),
+    "describe": Listed("daily", f"{_COMMANDS}.describe:describe", "Show the details of a server or a role"),
+    "logs": Listed("daily", f"{_COMMANDS}.logs:logs", "Print the output of programs"),
+    "events": Listed("daily", f"{_COMMANDS}.events:events", "Show recent events, or follow new ones"),
     "plan": Listed(
-        "document", f"{_COMMANDS}.configuration.plan:plan", "Show what applying a document would change"
+        "daily", f"{_COMMANDS}.configuration.plan:plan", "Show what applying a document would change"
     ),
     "apply": Listed(
-        "document", f"{_COMMANDS}.configuration.apply:apply", "Make a document the active revision, and wait"
+        "daily",
+        f"{_COMMANDS}.configuration.apply:apply",
+        "Make a document the active revision and wait for it",
     ),
+    "rollback": Listed(
+        "daily", f"{_COMMANDS}.configuration.apply:rollback", "Roll back to an earlier revision"
+    ),
+    "restart": Listed("daily", f"{_COMMANDS}.restart:restart", "Restart roles one after another"),
+    "web": Listed("daily", f"{_COMMANDS}.web:web", "Open the web UI"),
+    "sites": Listed("look", f"{_COMMANDS}.lists:sites", "List sites"),
+    "servers": Listed("look", f"{_COMMANDS}.lists:servers", "List servers"),
+    "roles": Listed("look", f"{_COMMANDS}.lists:roles", "List roles"),
+    "nodes": Listed("look", f"{_COMMANDS}.lists:nodes", "List worker processes"),
+    "history": Listed("look", f"{_COMMANDS}.configuration.revisions:history", "List revisions, newest first"),
+    "show": Listed(
+        "look", f"{_COMMANDS}.configuration.revisions:show", "Show a revision or print its document"
+    ),
+    "diff": Listed("look", f"{_COMMANDS}.configuration.diff:diff", "Compare two documents or revisions"),
+    "audit": Listed("look", f"{_COMMANDS}.audit:audit", "Show the audit log of changes and denied requests"),
     "edit": Listed(
-        "document", f"{_COMMANDS}.configuration.edit:edit", "Change the active document in an editor"
+        "document", f"{_COMMANDS}.configuration.edit:edit", "Edit the active document and apply the result"
     ),
+    "validate": Listed(
+        "document", f"{_COMMANDS}.configuration.documents:validate", "Check a document for errors, offline"
+    ),
+    "fmt": Listed(
+        "document", f"{_COMMANDS}.configuration.documents:fmt", "Print a document in the standard order"
+    ),
+    "example": Listed("document", "", "Print an example document to start from"),
+    "schema": Listed(
+        "document",
+        f"{_COMMANDS}.configuration.documents:schema",
+        "Print the document's JSON Schema, for editors",
+    ),
+    "upload": Listed("document", f"{_COMMANDS}.configuration.documents:upload", "Save a document as a draft"),
     "rollout": Listed(
-        "document", f"{_COMMANDS}.configuration.rollout:rollout", "Rollouts of revisions: how they stand"
+        "undo",
+        f"{_COMMANDS}.configuration.rollout:rollout",
+        "Follow, pause, resume or abort a staged rollout",
+    ),
+    "confirm": Listed(
+        "undo", f"{_COMMANDS}.configuration.confirm:confirm", "Confirm a revision so that it is not reverted"
     ),
     "migration": Listed(
-        "document",
-        f"{_COMMANDS}.configuration.migration:migration",
-        "The change in several steps that is under way",
+        "undo", f"{_COMMANDS}.configuration.migration:migration", "Follow or control a multi-step migration"
     ),
-    "status": Listed(
-        "look", f"{_COMMANDS}.status:status", "Show whether all servers run the active revision"
-    ),
-    "history": Listed("look", f"{_COMMANDS}.configuration.revisions:history", "Revisions, newest first"),
-    "show": Listed("look", f"{_COMMANDS}.configuration.revisions:show", "One revision, or its document"),
-    "diff": Listed("look", f"{_COMMANDS}.configuration.diff:diff", "What differs between two documents"),
-    "sites": Listed("look", f"{_COMMANDS}.lists:sites", "All sites"),
-    "servers": Listed("look", f"{_COMMANDS}.lists:servers", "All servers"),
-    "nodes": Listed("look", f"{_COMMANDS}.lists:nodes", "All worker nodes"),
-    "roles": Listed("look", f"{_COMMANDS}.lists:roles", "All roles"),
-    "web": Listed("look", f"{_COMMANDS}.web:web", "The pages of the system, in a browser"),
-    "events": Listed("look", f"{_COMMANDS}.events:events", "What has happened, and what happens"),
-    "describe": Listed(
-        "look", f"{_COMMANDS}.describe:describe", "One server with its nodes and roles, or one role"
-    ),
-    "logs": Listed("programs", f"{_COMMANDS}.logs:logs", "Output of a role's program"),
-    "confirm": Listed(
-        "document", f"{_COMMANDS}.configuration.confirm:confirm", "Keep a revision that was applied on trial"
-    ),
-    "maintenance": Listed(
-        "programs", f"{_COMMANDS}.holds:maintenance", "Servers and sites that are away on purpose"
-    ),
-    "freeze": Listed("undo", f"{_COMMANDS}.holds:freeze", "Refuse changes for a while"),
+    "freeze": Listed("undo", f"{_COMMANDS}.holds:freeze", "Reject changes until a given time"),
     "thaw": Listed("undo", f"{_COMMANDS}.holds:thaw", "End a freeze"),
-    "restart": Listed("programs", f"{_COMMANDS}.restart:restart", "Restart roles, one after the other"),
+    "maintenance": Listed("undo", f"{_COMMANDS}.holds:maintenance", "Put servers or sites into maintenance"),
     "switchover": Listed(
-        "programs", f"{_COMMANDS}.switchover:switchover", "Make a standby the active instance of its group"
+        "undo", f"{_COMMANDS}.switchover:switchover", "Make a standby the active instance of its group"
     ),
-    "rollback": Listed("undo", f"{_COMMANDS}.configuration.apply:rollback", "Go back to an old revision"),
-    "audit": Listed("look", f"{_COMMANDS}.audit:audit", "Show changes and refused requests"),
+    "server": Listed("server", "", "Set up, run, join and remove servers"),
+    "token": Listed("server", f"{_COMMANDS}.join_tokens:token", "Create, list and revoke join tokens"),
+    "store": Listed("server", "", "Check, back up and recover the coordinator's store"),
     "compat": Listed(
         "server", f"{_COMMANDS}.compat:compat", "Turn the compatibility mode for 0.1.0 off or on"
     ),
-    "login": Listed("people", f"{_COMMANDS}.login:login", "Log in and store the token in the context"),
-    "logout": Listed("people", f"{_COMMANDS}.login:logout", "Revoke the token of this context"),
-    "whoami": Listed("people", f"{_COMMANDS}.context:whoami", "Show the account of this token"),
-    "admin": Listed(
-        "people", f"{_COMMANDS}.admin:admin", "Accounts of people and programs, and their tokens"
+    "login": Listed(
+        "people", f"{_COMMANDS}.login:login", "Log in and store the token in the current context"
     ),
-    "domains": Listed(
-        "people", f"{_COMMANDS}.domains:domains", "Domains, their accounts and attached entities"
+    "logout": Listed("people", f"{_COMMANDS}.login:logout", "Revoke the current context's token"),
+    "whoami": Listed("people", f"{_COMMANDS}.context:whoami", "Show the account that you are logged in as"),
+    "context": Listed(
+        "people", f"{_COMMANDS}.context:context", "Choose which system the commands connect to"
     ),
-    "context": Listed("people", f"{_COMMANDS}.context:context", "Systems that this machine knows"),
-    "watch": Listed("keys", "", "Watch the configuration of this machine's server"),
-    "kv": Listed("keys", f"{_COMMANDS}.keys.kv:kv", "Your own keys: get, put, del, txn, watch, lease"),
+    "admin": Listed("people", f"{_COMMANDS}.admin:admin", "Manage accounts and API tokens"),
+    "domains": Listed("people", f"{_COMMANDS}.domains:domains", "List, export and import domains"),
+    "kv": Listed("keys", f"{_COMMANDS}.keys.kv:kv", "Read, write, watch and lock keys"),
+    "watch": Listed("keys", "", "Watch the configuration of the local server"),
+    "demo": Listed("try", "", "Run a demonstration with two sites on this machine"),
+    "bench": Listed("try", "", "Run benchmarks against other systems"),
+    "version": Listed("try", f"{_COMMANDS}.about:version", "Print the version"),
+    "completion": Listed(
+        "try", f"{_COMMANDS}.about:completion", "Print a completion script for bash, zsh or fish"
+    ),
 }
-_MENDED_BY = {
-    errno.ENOSPC: "make room there, or write to another disk",
-    errno.EDQUOT: "make room there, or write to another disk",
-    errno.EACCES: "as another user, or in another place",
-    errno.EPERM: "as another user, or in another place",
-    errno.EROFS: "write to another place",
+ALIASES = {"unfreeze": "thaw", "user": "admin", "join-token": "token"}
+SECTIONS = {
+    "daily": "Daily commands",
+    "look": "Inspect the system",
+    "document": "Write the configuration",
+    "undo": "Control changes",
+    "server": "Manage servers",
+    "people": "Manage access",
+    "keys": "Serve your own programs",
+    "try": "Other commands",
+    "more": "Commands from other packages",
 }
-SECTIONS = ("try", "server", "document", "look", "programs", "undo", "people", "keys", "more")
+"""The headings of `tiercast --help`, in order."""
+_NO_SPACE = "free some space on that disk, or write to another disk"
+_NO_PERMISSION = "run the command as a user who has access, or choose another path"
+_HINTS_BY_ERRNO = {
+    errno.ENOSPC: _NO_SPACE,
+    errno.EDQUOT: _NO_SPACE,
+    errno.EACCES: _NO_PERMISSION,
+    errno.EPERM: _NO_PERMISSION,
+    errno.EROFS: "choose a path on a writable file system",
+}
+_TRACE_HINT = f"set {TRACE}=1 to see a stack trace"
 
 
 class Commands(click.Group):
-    """Imports a command's module when it is used; the list needs its name and summary only."""
+    """The root group, which imports a command's module only when that command is used."""
 
     def list_commands(self, context: click.Context) -> list[str]:  # noqa: ARG002 click's own signature
         return _names()
 
     def get_command(self, context: click.Context, name: str) -> click.Command | None:  # noqa: ARG002 click's own signature
-        listed = COMMANDS.get(name)
+        listed = COMMANDS.get(ALIASES.get(name, name))
         if listed is None or not listed.place:
             return contributed(name, _entry_points())
         module, _, attribute = listed.place.partition(":")
@@ -154,7 +171,9 @@ class Commands(click.Group):
         try:
             return super().resolve_command(context, arguments)
         except click.NoSuchCommand:
-            raise click.NoSuchCommand(arguments[0], possibilities=_names(), ctx=context) from None
+            raise click.NoSuchCommand(
+                arguments[0], possibilities=[*_names(), *ALIASES], ctx=context
+            ) from None
 
     def invoke(self, context: click.Context) -> object:
         try:
@@ -164,18 +183,23 @@ class Commands(click.Group):
             raise click.exceptions.Exit(exits.Exit.NOBODY_READS) from None
 
     def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002 click's own signature
-        for section in SECTIONS:
-            rows = [(name, _listed(name).summary) for name in _names() if _listed(name).section == section]
+        for section, heading in SECTIONS.items():
+            rows = [(name, _summary(name)) for name in _names() if _listed(name).section == section]
             if rows:
-                with formatter.section(section.capitalize()):
+                with formatter.section(heading):
                     formatter.write_dl(rows)
 
 
 def _names() -> list[str]:
-    """In the order of the table, then those of other packages."""
-    brought = {entry.name for entry in _entry_points()}
-    own = [name for name, listed in COMMANDS.items() if listed.place or name in brought]
-    return own + sorted(brought - COMMANDS.keys())
+    """Return the names of all commands in the order of the table, followed by those of other packages."""
+    entry_points = {entry.name for entry in _entry_points()}
+    own = [name for name, listed in COMMANDS.items() if listed.place or name in entry_points]
+    return own + sorted(entry_points - COMMANDS.keys())
+
+
+def _summary(name: str) -> str:
+    aliases = "".join(f" (alias: {alias})" for alias, command in ALIASES.items() if command == name)
+    return _listed(name).summary + aliases
 
 
 def _listed(name: str) -> Listed:
@@ -188,23 +212,23 @@ def _entry_points() -> Iterable["importlib.metadata.EntryPoint"]:
     return importlib.metadata.entry_points(group=ENTRY_POINTS)
 
 
-def contributed(name: str, brought: Iterable["importlib.metadata.EntryPoint"]) -> click.Command | None:
-    """A command of another package. Raises `UsageError` where its entry point exists and its module is missing."""
-    entry = next((entry_point for entry_point in brought if entry_point.name == name), None)
+def contributed(name: str, entry_points: Iterable["importlib.metadata.EntryPoint"]) -> click.Command | None:
+    """Load a command of another package. Raises `UsageError` if its entry point cannot be imported."""
+    entry = next((entry_point for entry_point in entry_points if entry_point.name == name), None)
     if entry is None:
         return None
     try:
         command = entry.load()
-    except ImportError as wrong:
+    except ImportError as error:
         raise errors.UsageError(
-            f"the command {name!r} cannot be loaded: {redaction.reason(wrong)}",
-            hint=f"it is promised by {entry.value}",
-        ) from wrong
+            f"the command {name!r} cannot be loaded: {redaction.reason(error)}",
+            hint=f"reinstall the package that provides {entry.value}",
+        ) from error
     assert isinstance(command, click.Command)
     return command
 
 
-def _versioned(context: click.Context, _parameter: click.Parameter, wanted: bool) -> None:
+def _print_version(context: click.Context, _parameter: click.Parameter, wanted: bool) -> None:
     if wanted:
         command = root.get_command(context, "version")
         assert command is not None
@@ -217,11 +241,14 @@ def _versioned(context: click.Context, _parameter: click.Parameter, wanted: bool
     is_flag=True,
     is_eager=True,
     expose_value=False,
-    callback=_versioned,
-    help="As `tiercast version`.",
+    callback=_print_version,
+    help="Print the version and exit.",
 )
 def root() -> None:
-    """Carries one configuration document to every site, server, worker node and role, and knows who runs what."""
+    """Apply one configuration document to every site, server and program, and see what each of them runs.
+
+    Run `tiercast COMMAND --help` for the options of a command.
+    """
 
 
 def main() -> NoReturn:
@@ -230,36 +257,42 @@ def main() -> NoReturn:
     sys.exit(run(sys.argv[1:], session.here()))
 
 
-def run(arguments: Sequence[str], shown: session.Session) -> int:
+def run(arguments: Sequence[str], console: session.Session) -> int:
     """Run one command; returns its exit code."""
     try:
-        shown.compatible = compatibility.requested(shown.environment)
-        returned = root.main(list(arguments), prog_name="tiercast", standalone_mode=False, obj=shown)
+        console.compatible = compatibility.requested(console.environment)
+        returned = root.main(list(arguments), prog_name="tiercast", standalone_mode=False, obj=console)
     except click.Abort:
-        shown.message("interrupted")
+        console.message("interrupted")
         return exits.Exit.INTERRUPTED
-    except click.ClickException as wrong:
-        return _usage(shown, wrong, arguments)
+    except click.ClickException as error:
+        return _usage(console, error, arguments)
     except errors.TiercastError as error:
-        return _report(shown, error, arguments)
-    except OSError as wrong:
-        return _world(shown, wrong)
-    except UnicodeEncodeError as wrong:
-        if wrong.reason != "surrogates not allowed":  # Python's encoding of bytes that are not UTF-8
-            return _broke(shown, wrong)
-        return _report(shown, errors.UsageError("a word of this command is not UTF-8", hint="see `locale`"))
-    except ExceptionGroup as several:  # of a server's tasks, of which one has met a disk that fails, say
+        return _report(console, error, arguments)
+    except OSError as error:
+        return _report_os_error(console, error)
+    except UnicodeEncodeError as error:
+        if error.reason != "surrogates not allowed":  # Python's encoding of bytes that are not UTF-8
+            return _report_bug(console, error)
+        return _report(
+            console,
+            errors.UsageError(
+                "an argument of this command is not valid UTF-8",
+                hint="check your terminal's encoding with `locale`",
+            ),
+        )
+    except ExceptionGroup as several:  # from a server's tasks, for example after a disk failure
         first = _first(several)
         if isinstance(first, OSError) and several.split(OSError)[1] is None:
-            return _world(shown, first)
-        return _broke(shown, several)
-    except Exception as bug:  # noqa: BLE001 the last line: whatever it is, it ends in a sentence and an exit code
-        return _broke(shown, bug)
-    return _exit_code(returned, shown)
+            return _report_os_error(console, first)
+        return _report_bug(console, several)
+    except Exception as bug:  # noqa: BLE001 every failure must end with a message and an exit code
+        return _report_bug(console, bug)
+    return _exit_code(returned, console)
 
 
-def _exit_code(returned: object, shown: session.Session) -> int:
-    if returned == exits.Exit.SUPERSEDED and shown.compatible:
+def _exit_code(returned: object, console: session.Session) -> int:
+    if returned == exits.Exit.SUPERSEDED and console.compatible:
         return exits.Exit.CONFLICT
     return int(returned) if isinstance(returned, int) else exits.Exit.OK
 
@@ -269,51 +302,49 @@ def _first(several: BaseExceptionGroup[Exception]) -> Exception:
     return _first(first) if isinstance(first, BaseExceptionGroup) else first
 
 
-def _broke(shown: session.Session, bug: Exception) -> int:
+def _report_bug(console: session.Session, bug: Exception) -> int:
     """Report an unexpected exception by type and place; its text may contain a token, so it is never printed."""
-    shown.message(f"error: an unexpected error occurred: {redaction.summary(bug)}")
-    shown.message(
-        redaction.stack(bug) if TRACE in shown.environment else f"  hint: {TRACE}=1 shows the way there"
-    )
+    console.message(f"error: an unexpected error occurred: {redaction.summary(bug)}")
+    console.message(redaction.stack(bug) if TRACE in console.environment else f"  hint: {_TRACE_HINT}")
     return exits.Exit.UNEXPECTED
 
 
-def _usage(shown: session.Session, wrong: click.ClickException, arguments: Sequence[str]) -> int:
-    if isinstance(wrong, click.exceptions.NoArgsIsHelpError):
-        shown.message(wrong.format_message())
+def _usage(console: session.Session, error: click.ClickException, arguments: Sequence[str]) -> int:
+    if isinstance(error, click.exceptions.NoArgsIsHelpError):
+        console.message(error.format_message())
         return exits.Exit.USAGE
     from coordinator.cli import usage_errors  # noqa: PLC0415 only where something was mistyped
 
-    message, hint = usage_errors.explained(wrong, root, arguments)
-    shown.message(f"error: {message}")
-    shown.message(f"  hint: {hint}")
+    message, hint = usage_errors.explained(error, root, arguments)
+    console.message(f"error: {message}")
+    console.message(f"  hint: {hint}")
     return exits.Exit.USAGE
 
 
-def _world(shown: session.Session, wrong: OSError) -> int:
+def _report_os_error(console: session.Session, error: OSError) -> int:
     """Report an operating-system error of a disk or stream."""
     streams.finish_output()
-    shown.message(f"error: {wrong.filename or 'input or output'}: {redaction.reason(wrong)}")
-    if TRACE in shown.environment:
-        shown.message(redaction.stack(wrong))
+    console.message(f"error: {error.filename or 'input or output'}: {redaction.reason(error)}")
+    if TRACE in console.environment:
+        console.message(redaction.stack(error))
     else:
-        shown.message(f"  hint: {_MENDED_BY.get(wrong.errno or 0, f'{TRACE}=1 shows where')}")
-    return exits.Exit.NOT_ALLOWED if isinstance(wrong, PermissionError) else exits.Exit.UNEXPECTED
+        console.message(f"  hint: {_HINTS_BY_ERRNO.get(error.errno or 0, _TRACE_HINT)}")
+    return exits.Exit.NOT_ALLOWED if isinstance(error, PermissionError) else exits.Exit.UNEXPECTED
 
 
-def _report(shown: session.Session, error: errors.TiercastError, arguments: Sequence[str] = ()) -> int:
+def _report(console: session.Session, error: errors.TiercastError, arguments: Sequence[str] = ()) -> int:
     if error.code in {"invalid", "refused"}:
         from coordinator.cli.output import findings  # noqa: PLC0415 only where a document was read, which loaded it
 
         if isinstance(error, findings.InvalidError):
-            shown.message(findings.lines(error.findings, error.texts))
-            shown.message(error.message)
+            console.message(findings.lines(error.findings, error.texts))
+            console.message(error.message)
             return exits.of_code(error.code)
-    shown.message(f"error: {error.message}")
+    console.message(f"error: {error.message}")
     if error.hint:
         from coordinator.cli import usage_hints  # noqa: PLC0415 only where something went wrong
 
-        shown.message(f"  hint: {usage_hints.in_directory(error.hint, arguments)}")
+        console.message(f"  hint: {usage_hints.in_directory(error.hint, arguments)}")
     if isinstance(error, api_client.ProblemError) and error.problem.code == "internal":
-        shown.message(f"  request: {error.problem.request_id}")
+        console.message(f"  request: {error.problem.request_id}")
     return exits.of_code(api_client.code_of(error))

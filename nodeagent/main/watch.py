@@ -2,6 +2,7 @@
 
 import os
 import socket
+import sys
 import time
 from collections.abc import Iterator
 
@@ -9,7 +10,7 @@ import click
 import msgspec
 
 from coordinator import errors
-from coordinator.host import settings, unix_socket
+from coordinator.host import closed_pipe, settings, unix_socket
 from coordinator.support import redaction
 from nodeagent.servershell import view_socket
 
@@ -39,6 +40,7 @@ def watch(directory: str | None, form: str, *, local: bool, document: bool, once
     data = settings.read(os.environ, {"dir": directory})
     layout = settings.Layout(data.dir)
     seen = b""
+    click.get_current_context().with_resource(closed_pipe.exit_when_closed(sys.stdout))
     try:
         for line in _lines(layout, _ASKS[document], once=once):
             if line != seen:

@@ -147,7 +147,7 @@ async def test_the_next_server_is_asked_where_the_first_is_away(tmp_path: pathli
     async with system(tmp_path) as asked:
         asked.known_as("https://127.0.0.1:1", asked.url)
         code, out, _ = await asked.run("whoami")
-        assert (code, out) == (0, "admin, administrator, of cluster cluster\n")
+        assert (code, out) == (0, "admin, administrator, cluster cluster\n")
         asked.known_as("https://127.0.0.1:1")
         code, _, talk = await asked.run("whoami")
     assert code == 8

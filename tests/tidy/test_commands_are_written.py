@@ -93,7 +93,7 @@ def told_of_themselves() -> str:
             name for name, listed in main.COMMANDS.items() if listed.section == section and name != BENCH
         ]
         own = [entry(words, command) for words, command in commands() if words[0] in names]
-        told += "".join(f"\n{one}" for one in (f"## {section.capitalize()}\n", *own) if own)
+        told += "".join(f"\n{one}" for one in (f"## {main.SECTIONS[section]}\n", *own) if own)
     return told
 
 

@@ -1,23 +1,22 @@
-"""`tiercast status` on one screen for any size of system: sites that have not converged, the servers that delay them,
-for how long and why.
+"""Summarises the status of a system of any size on one screen.
 
-Converged sites are counted, servers without a link are one line, and omitted items are counted. Law: formats an
-answer; sends no request, prints nothing.
+Sites that have not converged are listed with the servers that delay them. Converged sites are counted, and offline sites
+share one line. This module only formats a response; it sends no requests and prints nothing.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
 from coordinator.apitypes import base, holds
 from coordinator.cli.output import printing, rollouts
 from coordinator.host import durations
+from coordinator.support import wording
 
 SITES_SHOWN = 20  # with more sites, the converged ones become one line
 NAMED = 10  # servers listed below the sites
-AWAY_NAMED = 5
-SITE_HEAD = ("SITE", "SYNC", "READY", "OTHERS")
-SERVER_HEAD = ("SERVER", "SITE", "SYNC", "FOR", "REASON")
+SITE_HEAD = ("SITE", "STATE", "READY", "OTHERS")
+SERVER_HEAD = ("SERVER", "STATE", "SITE", "FOR", "REASON")
 _AWAY = frozenset({"pending", "unknown", "maintenance"})
 _WORST_FIRST = (
     "stranded", "lost", "failed", "reverted", "stale", "unknown", "pending", "held", "leaving", "applying", "maintenance",
@@ -26,16 +25,16 @@ _WORST_FIRST = (
 
 
 def away(site: base.SiteView) -> bool:
-    """Whether none of the site's servers has a link."""
+    """Return whether all servers of a site are offline."""
     return bool(site.counts) and set(site.counts) <= _AWAY
 
 
 def site_rows(view: base.StatusView, *, every: bool) -> list[tuple[str, str, str, str]]:
-    """Worst first; with many sites, converged ones are omitted unless `every` is set."""
-    shown = [site for site in view.sites if not away(site)]
+    """Return a row for each site, worst first. In a large system, converged sites are omitted unless `every` is set."""
+    sites = [site for site in view.sites if not away(site)]
     if len(view.sites) > SITES_SHOWN and not every:
-        shown = [site for site in shown if site.sync != "converged"]
-    return [_site_row(site) for site in sorted(shown, key=_badness)]
+        sites = [site for site in sites if site.sync != "converged"]
+    return [_site_row(site) for site in sorted(sites, key=_badness)]
 
 
 def _badness(site: base.SiteView) -> int:
@@ -49,17 +48,17 @@ def _site_row(site: base.SiteView) -> tuple[str, str, str, str]:
 
 
 def server_rows(view: base.StatusView) -> list[tuple[str, str, str, str, str]]:
-    """Reachable servers that are not ready, absent servers of reachable sites, and ready servers with a remark."""
+    """Return rows for the servers that are not ready, are offline in a reachable site, or have a warning."""
     late = [
-        (blocking.server, blocking.site, blocking.sync, durations.written(blocking.since_s), blocking.reason)
+        (blocking.server, blocking.sync, blocking.site, durations.written(blocking.since_s), blocking.reason)
         for blocking in _waited(view)[:NAMED]
     ]
     odd = view.remarked[: NAMED - len(late)]
-    return late + [(server.server, server.site, server.sync, _span(server), server.reason) for server in odd]
+    return late + [(server.server, server.sync, server.site, _span(server), server.reason) for server in odd]
 
 
 def _waited(view: base.StatusView) -> list[base.Blocking]:
-    """Those that run the next revision in its stages come first, and their reasons name it."""
+    """Return the servers that delay a rollout, starting with those in a staged rollout."""
     if view.rollout is None:
         return []
     following, gone = view.next_revision, {site.site for site in view.sites if away(site)}
@@ -73,7 +72,7 @@ def _of_revision(following: base.NextRevision, one: base.Blocking) -> base.Block
 
 
 def _absent(view: base.StatusView) -> tuple[base.Blocking, ...]:
-    """Whichever revision they should run."""
+    """Return the offline servers of both the active revision and a staged rollout."""
     first = () if view.next_revision is None else view.next_revision.absent
     return (*first, *(() if view.rollout is None else view.rollout.absent))
 
@@ -83,39 +82,42 @@ def _span(server: base.ServerView) -> str:
 
 
 def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
-    """One line for each remaining remark."""
+    """Yield the lines that follow the tables."""
     settled = [site for site in view.sites if site.sync == "converged"]
     if len(view.sites) > SITES_SHOWN and settled and not every:
         count = sum(sum(site.counts.values()) for site in settled)
         yield f"converged: {printing.count(len(settled), 'site')}, {printing.count(count, 'server')}"
     if gone := [site for site in view.sites if away(site)]:
-        yield f"away: {_few([_gone(view, site) for site in gone])}"
+        yield f"offline: {wording.listing([_gone(view, site) for site in gone])}"
     if len(view.programs) > 1:
-        kinds = [f"{name or 'before 0.2.0'} on {number}" for name, number in view.programs.items()]
-        yield f"programs: {_few(kinds)}; by name: tiercast servers -o wide"
+        kinds = [
+            f"{name or 'before 0.2.0'} on {wording.count(number, 'server')}"
+            for name, number in view.programs.items()
+        ]
+        yield f"Tiercast versions: {wording.listing(kinds)}; see `tiercast servers -o wide`"
     if view.staged:
-        yield f"revision {view.staged} is let out in stages{_stages(view.next_revision)}: tiercast rollout"
+        yield f"staged rollout of revision {view.staged}{_stages(view.next_revision)}; see `tiercast rollout`"
     if view.migration:
-        yield "a change in several steps is under way: tiercast migration"
+        yield "a migration is in progress; see `tiercast migration`"
     if view.trial:
         until, number = printing.moment(view.trial.until), view.trial.version.revision
-        yield f"revision {number} by {view.trial.author} needs a confirmation until {until}: tiercast confirm"
+        yield f"revision {number} by {view.trial.author} will be reverted at {until} unless you run `tiercast confirm`"
     yield from hold_lines(view.holds)
     yield from _compatibility(view)
     if view.left_out:
-        yield f"and {printing.count(view.left_out, 'server')} more by name: tiercast servers"
+        yield f"{wording.and_more(view.left_out, 'server')}; see `tiercast servers`"
     if view.parked:
-        yield f"parked: {_few([server.server for server in view.parked])}"
+        yield f"unassigned (parked): {wording.listing([server.server for server in view.parked])}"
     if view.expelled_count:
         more = view.expelled_count - len(view.expelled)
         once = dict.fromkeys(server.server for server in view.expelled)  # a name may be given again
-        text = ", ".join(once) + (f" and {more} before" if more else "")
+        text = ", ".join(once) + (f" {wording.and_more(more)}" if more else "")
         yield f"expelled: {text}"
 
 
 def _stages(following: base.NextRevision | None) -> str:
-    """Nothing from a system that does not say it."""
-    return "" if following is None else f", {following.state}, {rollouts.numbers(following)}"
+    """Format a staged rollout's progress. Older coordinators do not report it."""
+    return "" if following is None else f": {following.state}, {rollouts.numbers(following)}"
 
 
 def _compatibility(view: base.StatusView) -> Iterator[str]:
@@ -124,7 +126,7 @@ def _compatibility(view: base.StatusView) -> Iterator[str]:
 
 
 def hold_lines(held: Iterable[holds.Hold]) -> Iterator[str]:
-    """`maintenance: n7 until 2026-12-18 18:00:00Z by ann: disk`, and of a freeze the same."""
+    """Yield a line for each maintenance period and freeze."""
     for one in held:
         subject = one.server or (f"site {one.site}" if one.site else "everything")
         why = f": {one.message}" if one.message else ""
@@ -132,16 +134,16 @@ def hold_lines(held: Iterable[holds.Hold]) -> Iterator[str]:
 
 
 def unnamed(view: base.StatusView) -> str:
-    """The number of other servers with problems: neither listed nor part of an absent site."""
+    """Return a line that counts the servers with problems that are neither listed nor part of an offline site."""
     counted = [one for one in (view.rollout, view.next_revision) if one is not None]
     late = sum(one.asked - one.ready for one in counted) if view.rollout else 0
     gone = sum(sum(site.counts.values()) for site in view.sites if away(site)) if late else 0
     more = late - gone + view.remarked_count - len(server_rows(view))
-    return f"and {more} more: tiercast status --not-converged" if more > 0 else ""
+    return f"{wording.and_more(more)}; see `tiercast status --not-converged`" if more > 0 else ""
 
 
 def _gone(view: base.StatusView, site: base.SiteView) -> str:
-    """An absent site: `north (3 servers, since 4 m, not enrolled)`; details where all of its servers are listed."""
+    """Format an offline site, as in `north (3 servers, for 4 m)`. The details require all its servers to be listed."""
     total = sum(site.counts.values())
     lines = [printing.count(total, "server")]
     named = [blocking for blocking in _absent(view) if blocking.site == site.site]
@@ -150,8 +152,3 @@ def _gone(view: base.StatusView, site: base.SiteView) -> str:
         reasons = {blocking.reason for blocking in named}
         lines += reasons if len(reasons) == 1 else ()
     return f"{site.site} ({', '.join(part for part in lines if part)})"
-
-
-def _few(items: Sequence[str]) -> str:
-    more = f", and {len(items) - AWAY_NAMED} more" if len(items) > AWAY_NAMED else ""
-    return ", ".join(items[:AWAY_NAMED]) + more

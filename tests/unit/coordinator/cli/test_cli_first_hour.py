@@ -146,4 +146,4 @@ def test_a_name_that_was_given_again_is_once_among_the_expelled(driven: terminal
     gone = tuple(msgspec.structs.replace(one, server=name) for name in ("n7", "n8", "n7"))
     view = fake_mic.GOOD[Verb.STATUS]
     driven.system.answers[Verb.STATUS] = msgspec.structs.replace(view, expelled=gone, expelled_count=5)
-    assert "expelled: n7, n8 and 2 before\n" in driven.run("status").out
+    assert "expelled: n7, n8 and 2 more\n" in driven.run("status").out

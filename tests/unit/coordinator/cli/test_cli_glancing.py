@@ -42,10 +42,10 @@ def test_a_hundred_sites_fit_on_a_screen_and_the_bad_ones_come_first() -> None:
     assert [row[0] for row in status_summary.site_rows(view, every=False)] == ["s98", "s97"]
     assert list(status_summary.remarks(view, every=False)) == [
         "converged: 97 sites, 970 servers",
-        "away: s99 (10 servers)",
+        "offline: s99 (10 servers)",
     ]
     assert len(status_summary.site_rows(view, every=True)) == 99
-    assert list(status_summary.remarks(view, every=True)) == ["away: s99 (10 servers)"]
+    assert list(status_summary.remarks(view, every=True)) == ["offline: s99 (10 servers)"]
 
 
 def test_whoever_is_behind_is_named_with_how_long_and_why() -> None:
@@ -55,11 +55,11 @@ def test_whoever_is_behind_is_named_with_how_long_and_why() -> None:
         absent=(late("b", "s0", "pending", "no link"), late("c", "s1", "unknown", "not enrolled")),
     )
     assert status_summary.server_rows(view) == [
-        ("a", "s0", "applying", "30.0 s", "role web1 is not ready yet"),
-        ("b", "s0", "pending", "30.0 s", "no link"),
+        ("a", "applying", "s0", "30.0 s", "role web1 is not ready yet"),
+        ("b", "pending", "s0", "30.0 s", "no link"),
     ]
     assert list(status_summary.remarks(view, every=False)) == [
-        "away: s1 (1 server, for 30.0 s, not enrolled)"
+        "offline: s1 (1 server, for 30.0 s, not enrolled)"
     ]
     assert status_summary.unnamed(view) == ""
 
@@ -67,7 +67,7 @@ def test_whoever_is_behind_is_named_with_how_long_and_why() -> None:
 def test_sites_that_are_away_stay_one_line_however_many_they_are() -> None:
     view = town([{"pending": 1}] * 40)
     assert list(status_summary.remarks(view, every=False)) == [
-        "away: s0 (1 server), s1 (1 server), s2 (1 server), s3 (1 server), s4 (1 server), and 35 more"
+        "offline: s0 (1 server), s1 (1 server), s2 (1 server), s3 (1 server), s4 (1 server) and 35 more"
     ]
     assert status_summary.site_rows(view, every=False) == []
     assert status_summary.server_rows(view) == []
@@ -104,5 +104,5 @@ def test_whoever_runs_what_it_should_under_an_identity_that_is_off_is_named_too(
     odd = base.ServerView("c3", "s0", "converged", "ready", "r2", True, "certificate expired", None)
     view = msgspec.structs.replace(town([{"converged": 3}]), remarked=(odd,) * 12, remarked_count=15)
     rows = status_summary.server_rows(view)
-    assert rows == [("c3", "s0", "converged", "", "certificate expired")] * status_summary.NAMED
-    assert status_summary.unnamed(view) == "and 5 more: tiercast status --not-converged"
+    assert rows == [("c3", "converged", "s0", "", "certificate expired")] * status_summary.NAMED
+    assert status_summary.unnamed(view) == "and 5 more; see `tiercast status --not-converged`"

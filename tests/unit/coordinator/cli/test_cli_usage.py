@@ -123,7 +123,8 @@ def test_a_file_of_somebody_elses_is_no_bug_of_ours(tmp_path: pathlib.Path) -> N
     driven.system.answers[base.Verb.STATUS] = PermissionError(13, "Permission denied", "/etc/shadow")
     done = driven.run("status")
     assert (
-        done.talk == "error: /etc/shadow: permission denied\n  hint: as another user, or in another place\n"
+        done.talk
+        == "error: /etc/shadow: permission denied\n  hint: run the command as a user who has access, or choose another path\n"
     )
     assert done.exit == 9
 

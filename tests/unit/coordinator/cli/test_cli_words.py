@@ -329,3 +329,15 @@ def test_tables_fit_the_terminal_without_breaking_or_losing_words(driven, column
 @pytest.mark.parametrize("noun", ["servers", "roles", "nodes", "sites", "events"])
 def test_list_after_a_list_command_is_not_taken_for_a_name(driven, noun):
     assert f"did you mean `tiercast {noun}`?" in driven.run(noun, "list").talk
+
+
+def test_an_alias_runs_its_command_and_appears_in_the_help(driven):
+    listing = driven.run("--help").out
+    for alias, name, words in (
+        ("unfreeze", "thaw", ()),
+        ("user", "admin", ("list",)),
+        ("join-token", "token", ("list",)),
+    ):
+        done = driven.run(alias, *words)
+        assert (done.exit, done) == (0, driven.run(name, *words))
+        assert f"(alias: {alias})" in listing

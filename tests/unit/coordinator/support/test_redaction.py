@@ -77,7 +77,7 @@ def test_a_crash_of_a_command_names_type_and_place_alone(tmp_path: pathlib.Path)
     done = driven.run("status")
     assert (done.exit, done.out) == (1, "")
     assert done.talk.startswith("error: an unexpected error occurred: ValueError (at coordinator.cli.")
-    assert "TIERCAST_TRACE=1 shows" in done.talk
+    assert "set TIERCAST_TRACE=1" in done.talk
     driven.environment["TIERCAST_TRACE"] = "1"
     traced = driven.run("status")
     assert (traced.exit, "Traceback" in traced.talk, "commands/status.py" in traced.talk) == (1, True, True)
@@ -96,7 +96,10 @@ def test_a_token_that_is_none_is_not_sent_and_not_shown(token: str) -> None:
 
 def test_a_word_that_is_not_utf_8_is_wrong_usage(tmp_path: pathlib.Path) -> None:
     done = terminal.Terminal(tmp_path).run("kv", "get", "k\udce9y")
-    assert (done.exit, done.talk.partition("\n")[0]) == (64, "error: a word of this command is not UTF-8")
+    assert (done.exit, done.talk.partition("\n")[0]) == (
+        64,
+        "error: an argument of this command is not valid UTF-8",
+    )
 
 
 @pytest.mark.parametrize("form", ["json", "text"])
