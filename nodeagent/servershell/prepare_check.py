@@ -79,7 +79,9 @@ def _of_role(
         yield Trouble(placed.name, "local", detail[:SENTENCE])
         return
     for port in ports:
-        if (placed.address, port) not in taken and (why := unbindable(placed.address, port)) is not None:
+        if (placed.address, port) not in taken and (
+            why := unbindable(placed.address, port, for_program=placed.type == "process")
+        ) is not None:
             yield Trouble(placed.name, "port", f"{placed.address}:{port} cannot be listened at ({why})")
     for sentence in sentences:
         yield Trouble(placed.name, "local", sentence[:SENTENCE])
@@ -95,7 +97,7 @@ def _places(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> list[tup
         return []
 
 
-def unbindable(address: str, port: int) -> str | None:
+def unbindable(address: str, port: int, *, for_program: bool = False) -> str | None:
     """Why a program could not listen there; the port is free again at once."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:
@@ -103,6 +105,10 @@ def unbindable(address: str, port: int) -> str | None:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind((address, port))
             probe.listen(1)
+    except (
+        PermissionError
+    ) as denied:  # as at its start: a program may have a privilege that the server agent lacks
+        return None if for_program else redaction.reason(denied)
     except OSError as problem:
         return redaction.reason(problem)
     except (OverflowError, TypeError) as problem:

@@ -114,3 +114,12 @@ def test_a_role_type_that_breaks_is_a_finding_and_ends_nobody() -> None:
     ]  # fmt: skip
     assert "no luck" in told[0].message
     assert all(len(one.message) < 500 for one in told)
+
+
+def test_a_privileged_port_is_left_to_the_program_as_at_its_start(monkeypatch) -> None:
+    def deny(_socket, _address):
+        raise PermissionError(13, "Permission denied")
+
+    monkeypatch.setattr(socket.socket, "bind", deny)
+    assert prepare_check.unbindable("127.0.0.1", 80) == "permission denied"
+    assert prepare_check.unbindable("127.0.0.1", 80, for_program=True) is None
