@@ -100,8 +100,8 @@ class Node:
         self._running: Mapping[str, Any] | None = None
         self._revision = 0
         self._starts = 0
-        self._said: messages.RoleAck | None = None
-        self._news = threading.Condition()
+        self._ack: messages.RoleAck | None = None
+        self._ack_changed = threading.Condition()
         self._open = contextlib.ExitStack()
         self._portal: anyio.from_thread.BlockingPortal
         self._host: host.Host | None = None
@@ -121,14 +121,14 @@ class Node:
         with self._open:
             self._end()
 
-    # --- what an author does ------------------------------------------------------------------------------------------
+    # --- the public interface ---
 
     def start(self, params: Mapping[str, Any]) -> role.Report:
         """Start the role, and return once it is healthy. Raises `role.RoleRefusedError` or `FailedError`, in
         which case the role is not running.
         """
         assert self._running is None, "the role is already running; call `change`, or call `stop` first"
-        self._host = self._portal.call(self._made)
+        self._host = self._portal.call(self._create_host)
         self._portal.start_task_soon(self._host.run)
         try:
             self._configure(params)
@@ -155,12 +155,12 @@ class Node:
         old, new = self.kind.read(before), self.kind.read(params)
         if old == new:
             return "unchanged"
-        found: Changed = "hot" if self._starts == starts else "restart"
-        said = "hot" if self.kind.hot(old, new) else "restart"
-        assert found == said, (
-            f"the type's `hot` function predicted {said!r} for this change, but the result was {found!r}"
+        result: Changed = "hot" if self._starts == starts else "restart"
+        predicted = "hot" if self.kind.hot(old, new) else "restart"
+        assert result == predicted, (
+            f"the type's `hot` function predicted {predicted!r} for this change, but the result was {result!r}"
         )
-        return found
+        return result
 
     def stop(self) -> None:
         """Stop the role, and check that its ports are closed."""
@@ -172,20 +172,20 @@ class Node:
 
     def report(self) -> role.Report:
         """Return the role's current health."""
-        assert self._said is not None, "the role is not running"
-        health = role.Health(self._said.health or role.Health.PROGRESSING)
-        return role.Report(health, self._said.code, self._said.detail)
+        assert self._ack is not None, "the role is not running"
+        health = role.Health(self._ack.health or role.Health.PROGRESSING)
+        return role.Report(health, self._ack.code, self._ack.detail)
 
     def wait_for(self, health: role.Health, within_s: float = limits.READY_TIMEOUT_S) -> role.Report:
         """Wait until the role reports this health, for example after the test has caused a fault. Raises
         `TimeoutError`.
         """
-        with self._news:
-            if not self._news.wait_for(lambda: self.report().health is health, within_s):
+        with self._ack_changed:
+            if not self._ack_changed.wait_for(lambda: self.report().health is health, within_s):
                 raise TimeoutError(f"the role still reports {self.report()} after {within_s:g} s")
         return self.report()
 
-    # --- how ------------------------------------------------------------------------------------------------------------
+    # --- internals ---
 
     def _configure(self, params: Mapping[str, Any]) -> None:
         """Apply the parameters as a new revision. Raises like `start`."""
@@ -195,8 +195,8 @@ class Node:
         whole = model.canonical(document(self.kind, params, address=self.address))
         view = role.View(version, model.digest(whole), whole)
         wanted = events.WantedRole(ROLE, self.kind.name, dict(params), SERVER, SITE, self.address)
-        with self._news:
-            self._said = None
+        with self._ack_changed:
+            self._ack = None
             self._portal.start_task_soon(self._take, view, wanted)
             ack = self._verdict()
         if ack.outcome is messages.Outcome.REFUSED:
@@ -206,9 +206,9 @@ class Node:
 
     def _verdict(self) -> messages.RoleAck:
         """Wait until the role is ready or has failed. The host applies the timeout."""
-        self._news.wait_for(lambda: self._said is not None and _decided(self._said))
-        assert self._said is not None
-        return self._said
+        self._ack_changed.wait_for(lambda: self._ack is not None and _decided(self._ack))
+        assert self._ack is not None
+        return self._ack
 
     async def _take(self, view: role.View, wanted: events.WantedRole) -> None:
         assert self._host is not None
@@ -216,12 +216,12 @@ class Node:
 
     def _hear(self, ack: acks.NodeAck) -> None:
         """Receive an acknowledgement. This runs in the role's thread."""
-        with self._news:
+        with self._ack_changed:
             if ack.roles and ack.version.revision == self._revision:
-                self._said = ack.roles[0]
-                self._news.notify_all()
+                self._ack = ack.roles[0]
+                self._ack_changed.notify_all()
 
-    async def _made(self) -> host.Host:
+    async def _create_host(self) -> host.Host:
         return host.Host({self.kind.name: self.kind}, self._context, self._hear, clock.SystemClock())
 
     def _context(self, wanted: events.WantedRole, hooks: role_runner.Hooks) -> role.Context:
@@ -248,9 +248,9 @@ class Node:
         )
 
     def _end(self) -> None:
-        ending, self._host, self._running, self._said = self._host, None, None, None
-        if ending is not None:
-            self._portal.call(ending.stop)
+        running_host, self._host, self._running, self._ack = self._host, None, None, None
+        if running_host is not None:
+            self._portal.call(running_host.stop)
         left = self._launcher.end()
         assert not left, f"`stop` has left {left} processes running"
 
@@ -260,8 +260,8 @@ class Node:
 
     def _check_ports(self) -> None:
         for port in self._ports():
-            said = f"the type's `ports` function lists {port}, but the healthy role does not accept connections on {self.address}:{port}"
-            assert _answers(self.address, port), said
+            message = f"the type's `ports` function lists {port}, but the healthy role does not accept connections on {self.address}:{port}"
+            assert _answers(self.address, port), message
 
 
 def _decided(ack: messages.RoleAck) -> bool:

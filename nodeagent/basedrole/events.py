@@ -67,7 +67,7 @@ class Restart(msgspec.Struct, frozen=True):
     """A request to restart this role, whatever its state."""
 
     name: names.RoleName
-    told: Callable[[], None] = lambda: None
+    on_acknowledged: Callable[[], None] = lambda: None
     """Called once the acknowledgement shows that the role is no longer ready."""
 
 

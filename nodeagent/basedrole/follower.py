@@ -1,9 +1,9 @@
-"""A worker node's side of the link to its ServerShell, as one state machine: receives the configuration and extracts
-the node's own roles.
+"""The worker process's end of its connection to the server agent. This pure state machine receives the
+configuration and extracts the roles of this worker process.
 
-Pure. It uses the same subscriber and intake as every other link, so the node verifies the signature again itself. The
-node stores no configuration on disk, because its server's ledger is on the same machine. Law: roles are configured
-only from a body that MIC signed and this node's server has accepted.
+It uses the same subscriber as every other connection, so it verifies signatures itself: roles are configured only
+from a document that the coordinator has signed and the server has accepted. It stores nothing on disk, because
+the server agent's configuration cache is on the same machine.
 """
 
 from collections.abc import Callable, Iterable
@@ -23,18 +23,18 @@ from nodeagent.basedrole import acks, events
 
 
 class Configure(msgspec.Struct, frozen=True):
-    """Output: the server has accepted this configuration; `roles` are all roles of this node in it."""
+    """Output: the server has accepted this configuration. `roles` lists all roles of this worker process."""
 
     view: role.View
     roles: tuple[events.WantedRole, ...]
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """Output: the server requests a retry of what was refused or failed."""
+    """Output: the server agent asks to retry the parameters that were rejected or have failed."""
 
 
 class Restart(msgspec.Struct, frozen=True):
-    """Output: stop that role and start it again, then `answer`."""
+    """Output: restart this role, then call `answer`."""
 
     role: names.RoleName
     link: names.LinkId
@@ -42,15 +42,15 @@ class Restart(msgspec.Struct, frozen=True):
 
 
 class NodeIdentity(msgspec.Struct, frozen=True):
-    """The identity that a node receives when it is started."""
+    """The identity that a worker process receives when it is started."""
 
     cluster: names.ClusterId
     server: names.ServerName
     node: names.NodeName
     boot: int
-    """Increases with every start of this node."""
+    """Increases with every start of this worker process."""
     trust: bytes
-    """The signed `trust` of its server."""
+    """The server's signed `trust` object."""
     socket: str
 
 
@@ -58,7 +58,7 @@ Output = hop.Dial | hop.Send | hop.Authenticated | hop.Close | hop.Note | Config
 
 
 class Follower:
-    """Follows the ServerShell of this server."""
+    """Follows the configuration that the server agent publishes."""
 
     def __init__(self, identity: NodeIdentity, compatible: Callable[[], bool] = lambda: False) -> None:
         """`compatible` returns whether the server is in the compatibility mode, in which references to roles stay text.
@@ -78,7 +78,7 @@ class Follower:
         self.active: active_references.Active = {}
         """The active instances to which roles may refer."""
         self.refers = False
-        """Whether a role of this node refers to one."""
+        """Whether a role of this worker process refers to an active instance."""
         self._view: role.View | None = None
         self._seq = 0
 
@@ -88,7 +88,7 @@ class Follower:
         return self.subscriber.deadline
 
     def begin(self, now: float) -> tuple[Output, ...]:
-        """Start to connect to the ServerShell."""
+        """Start connecting to the server agent."""
         return self._through(
             self.subscriber.follow((hop.Parent(self.identity.server, self.identity.socket, 0),), now), now
         )
@@ -109,16 +109,16 @@ class Follower:
         return self._through(self.subscriber.handle(event, now), now)
 
     def follow(self, active: active_references.Active) -> tuple[Output, ...]:
-        """Other instances are active: roles that refer to them get other parameters."""
+        """Take note of the active instances, and update the parameters of the roles that refer to them."""
         self.active = active
         return () if self._view is None else (self._configured(self._view),)
 
     def drained(self, _link: names.LinkId, _now: float) -> tuple[Output, ...]:
-        """No effect: a node never sends large data to its ServerShell."""
+        """Do nothing: a worker process never sends enough data to fill its connection."""
         return ()
 
     def report(self, ack: acks.NodeAck, now: float) -> tuple[Output, ...]:
-        """Send the node's new ack."""
+        """Send a new acknowledgement to the server agent."""
         self._seq += 1
         epoch = names.Epoch(self.identity.boot, self._seq)
         state = messages.AckState(
@@ -144,7 +144,7 @@ class Follower:
         return tuple(outputs)
 
     def _handle_request(self, send: requests.Output) -> tuple[Output, ...]:
-        """Accept the two supported requests, and only from the ServerShell of this server."""
+        """Accept a retry or restart request from the server agent, and deny every other request."""
         match send:
             case requests.Asked(verb=requests.RETRY):
                 return (*self.answer(send.link, send.id, ""), Retry())
@@ -158,7 +158,7 @@ class Follower:
                 return ()
 
     def answer(self, link: names.LinkId, request_id: int, code: str) -> tuple[Output, ...]:
-        """Answer a request. For a `Restart`, call this after the ack that the role has stopped."""
+        """Respond to a request. For a `Restart`, call this after acknowledging that the role is no longer ready."""
         sent = self.asks.answer(link, request_id, code, b"")
         return tuple(send for send in sent if isinstance(send, hop.Send))
 

@@ -61,11 +61,11 @@ class Host:
         """Retry the parameters that were rejected or have failed."""
         self._put(events.Retry())
 
-    def restart(self, name: names.RoleName, told: Callable[[], None] = lambda: None) -> None:
-        """Restart a role in any state. `told` is called once the acknowledgement shows that the role is no longer
+    def restart(self, name: names.RoleName, on_acknowledged: Callable[[], None] = lambda: None) -> None:
+        """Restart a role in any state. `on_acknowledged` is called once the acknowledgement shows that the role is no longer
         ready.
         """
-        self._put(events.Restart(name, told))
+        self._put(events.Restart(name, on_acknowledged))
 
     def dependents(self) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:
         """Return the `start_after` of the running roles that have one, and those of them that are being changed."""
@@ -135,7 +135,7 @@ class Host:
                 case _:
                     self._lane(act.name, tasks).put(act)
         if isinstance(event, events.Restart):
-            event.told()
+            event.on_acknowledged()
 
     def _lane(self, name: names.RoleName, tasks: anyio.abc.TaskGroup) -> role_runner.Lane:
         if name not in self._lanes:

@@ -106,7 +106,7 @@ class Slot:
         self._good_at: float | None = None
         self._retry_at: float | None = None
         self._patience_s = limits.READY_TIMEOUT_S
-        self._anew = False
+        self._restart_requested = False
         """A restart was requested while parameters were being applied."""
 
     @property
@@ -147,7 +147,7 @@ class Slot:
     def restart(self, now: float) -> tuple[events.RoleOutput, ...]:
         """Restart the role; if it is starting or stopping, no further restart is needed."""
         self._rejected, self._retry_at, self._attempts = (), None, 0
-        self._anew = self.phase in {Phase.UP, Phase.APPLYING}
+        self._restart_requested = self.phase in {Phase.UP, Phase.APPLYING}
         return self._steer(now)
 
     def tick(self, now: float) -> tuple[events.RoleOutput, ...]:
@@ -244,7 +244,7 @@ class Slot:
         assert self.running is not None
         if self.wanted is None:
             return self._stop("stop")
-        if self._anew:
+        if self._restart_requested:
             return self._stop("request")
         if self.wanted == self.running or self.wanted in self._rejected:
             return ()
@@ -284,7 +284,7 @@ class Slot:
             self._rejected, self._verdict = (), None
 
     def _stop(self, why: str) -> tuple[events.RoleOutput, ...]:
-        self.phase, self._trying, self._anew = Phase.STOPPING, None, False
+        self.phase, self._trying, self._restart_requested = Phase.STOPPING, None, False
         return (events.Stop(self.name, why),)
 
     def _keep(self, event: events.RoleInput, now: float) -> None:

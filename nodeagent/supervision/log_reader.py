@@ -53,31 +53,31 @@ class Page(msgspec.Struct, frozen=True):
 class _Part:
     """The current or the rotated log file, with its position in the program's whole output."""
 
-    def __init__(self, path: pathlib.Path, held: contextlib.ExitStack) -> None:
-        self.text: int = _opened(path, held)
-        self.index = log_index.Index(_opened(log_index.beside(path), held, missing="/dev/null"))
+    def __init__(self, path: pathlib.Path, open_files: contextlib.ExitStack) -> None:
+        self.text: int = _opened(path, open_files)
+        self.index = log_index.Index(_opened(log_index.beside(path), open_files, missing="/dev/null"))
         stat = os.fstat(self.text)
         self.size, self.inode = stat.st_size, stat.st_ino
         self.position: int = self.index.position
 
 
-def _opened(path: pathlib.Path, held: contextlib.ExitStack, missing: str = "") -> int:
+def _opened(path: pathlib.Path, open_files: contextlib.ExitStack, missing: str = "") -> int:
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
         if not missing:
             raise
         descriptor = os.open(missing, os.O_RDONLY | os.O_CLOEXEC)
-    held.callback(os.close, descriptor)
+    open_files.callback(os.close, descriptor)
     return descriptor
 
 
 class _Log:
     """The rotated and the current log file, read as one text."""
 
-    def __init__(self, path: pathlib.Path, held: contextlib.ExitStack) -> None:
+    def __init__(self, path: pathlib.Path, open_files: contextlib.ExitStack) -> None:
         """Open the log. Raises `FileNotFoundError` if it does not exist."""
-        self.parts = _parts(path, held)
+        self.parts = _parts(path, open_files)
         self.begin = self.parts[0].position
         self.end = self.parts[-1].position + self.parts[-1].size
         self.birth = self.parts[-1].index.birth
@@ -123,31 +123,31 @@ class _Log:
         return position
 
 
-def _parts(path: pathlib.Path, held: contextlib.ExitStack) -> tuple[_Part, ...]:
+def _parts(path: pathlib.Path, open_files: contextlib.ExitStack) -> tuple[_Part, ...]:
     """Open the log files. The rotated file is left out if the current file does not continue it."""
     newer = None
     for _ in range(_TRIES):
         try:
-            newer = _Part(path, held)
+            newer = _Part(path, open_files)
         except FileNotFoundError:
             continue
         try:
-            older = _Part(log_writer.older(path), held)
+            older = _Part(log_writer.older(path), open_files)
         except FileNotFoundError:
             return (newer,)
         ends = older.position + older.size
         if older.inode != newer.inode and (not older.index.birth or ends == newer.position):
             older.position = newer.position - older.size
             return (older, newer)
-    return (newer or _Part(path, held),)
+    return (newer or _Part(path, open_files),)
 
 
 def read(path: pathlib.Path, wanted: Wanted) -> Page:
     """Return one page. Raises `FileNotFoundError` if the log does not exist, or `LookupError` if there is no
     previous run.
     """
-    with contextlib.ExitStack() as held:
-        log = _Log(path, held)
+    with contextlib.ExitStack() as open_files:
+        log = _Log(path, open_files)
         start, end, lost = _span(log, wanted)
         return _page(log, wanted, (start, end, lost))
 
@@ -193,9 +193,9 @@ def _page(log: _Log, wanted: Wanted, span: tuple[int, int | None, bool]) -> Page
         lines.append(_line(log.when(position), raw))
         position += len(raw) + 1
     position = min(position, start + len(data))
-    shown = tuple(line for line in lines if line.at is None or line.at >= wanted.since)
+    selected = tuple(line for line in lines if line.at is None or line.at >= wanted.since)
     following = f"{log.birth}.{position}" + ("" if end is None else f".{end}")
-    return Page(shown, following, more=position < last and bool(data), lost=lost)
+    return Page(selected, following, more=position < last and bool(data), lost=lost)
 
 
 def _cut(data: bytes, *, full: bool) -> int:

@@ -22,6 +22,7 @@ import msgspec
 
 from coordinator import effects
 from coordinator.host import process_tree, procfs
+from coordinator.support import backoff
 from nodeagent.supervision import control_group, launcher, reaping
 
 MARK = "TIERCAST_NODE_DIRECTORY"
@@ -121,7 +122,7 @@ async def ask(
     `request` collects the processes that have received the signal.
     """
     known = set() if request is None else request
-    until, pause = anyio.current_time() + within_s, ASK_FIRST_S
+    until, pauses = anyio.current_time() + within_s, backoff.delays_s(ASK_FIRST_S, ASK_SLOWEST_S)
     while present := await anyio.to_thread.run_sync(find, directory, role):
         await anyio.lowlevel.checkpoint()  # a cancelled caller sends no further signals
         for process in present:
@@ -131,8 +132,7 @@ async def ask(
         left = until - anyio.current_time()
         if left <= 0:
             return
-        await anyio.sleep(min(pause, left))
-        pause = min(pause * 2, ASK_SLOWEST_S)
+        await anyio.sleep(min(next(pauses), left))
 
 
 def end(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
