@@ -19,7 +19,7 @@ from typing import Any
 import click
 import msgspec
 
-from bench import measures, showing
+from bench import chain_document, measures, showing
 from bench.propagation import cpu_load, workload
 from coordinator import errors, names, role
 from coordinator.cli.output import document_text, printing
@@ -37,23 +37,26 @@ TODAY = dt.date(2026, 1, 1)
 @click.command()
 @click.option("--servers", "sizes", default="1000,10000", show_default=True, help="Sizes, comma-separated.")
 @click.option("--rounds", type=click.IntRange(1, 20), default=3, show_default=True, help="The median counts.")
+@click.option(
+    "--only", default="", metavar="WORD", help="Measure only the operations whose name contains this word."
+)
 @printing.output("table", "json")
-def documents(form: str, sizes: str, rounds: int) -> int:
+def documents(form: str, sizes: str, rounds: int, only: str) -> int:
     """Read, validate, compare and plan documents of several sizes, five roles per server, in this process and by
     `validate`, `fmt`, `plan`.
     """
-    return showing.drain(showing.Showing(form, None), _measured(_sizes(sizes), rounds))
+    return showing.drain(showing.Showing(form, None), _measured(_sizes(sizes), rounds, only))
 
 
-def _measured(sizes: Sequence[int], rounds: int) -> Iterator[measures.Measure]:
+def _measured(sizes: Sequence[int], rounds: int, only: str) -> Iterator[measures.Measure]:
     with tempfile.TemporaryDirectory() as place:
         for size in sizes:
             before = _as_written(workload.system(size, max(1, size // SITE_SERVERS)))
             path = pathlib.Path(place, f"{size}.yaml")
             path.write_text(document_text.yaml_text(before), encoding="utf-8")
             case = f"{size} servers, {len(model.canonical(before))} bytes"
-            acts = {**_acts(before, path), **_commands(path)}
-            for name, act in acts.items():
+            acts = {**_acts(before, path), **_commands(path), **_of_source(size, pathlib.Path(place))}
+            for name, act in ((name, act) for name, act in acts.items() if only in name):
                 showing.progress(f"{size} servers: {name}")
                 watch = cpu_load.Watch()
                 rows = [act() for _ in range(rounds)]
@@ -112,6 +115,26 @@ def _acts(before: model.Document, path: pathlib.Path) -> Mapping[str, _Act]:
         "answer": lambda: excerpt.plan(everywhere, full=False),
     }
     return {name: functools.partial(_timed, act) for name, act in acts.items()}
+
+
+def _of_source(servers: int, folder: pathlib.Path) -> Mapping[str, _Act]:
+    """Compile and validate a chain of branches, beside validating the flat document that it compiles to."""
+    known, text = role_types.load(), chain_document.text(servers).encode()
+    result = reading.check([reading.Source("chain.yaml", text)], known)
+    assert result.document is not None and result.valid, result.findings  # noqa: PT018 one condition
+    flat, flat_json = result.document, msgspec.json.encode(result.document)
+    (folder / "chain.yaml").write_bytes(text)
+    (folder / "flat.yaml").write_text(document_text.yaml_text(flat), encoding="utf-8")
+    acts: Mapping[str, Callable[[], Any]] = {
+        "chain_source": lambda: reading.check([reading.Source("chain.yaml", text)], known),
+        "chain_flat_json": lambda: reading.check([reading.Source("flat.json", flat_json)], known),
+        "chain_new_addresses": functools.partial(_steps, flat, chain_document.renumbered(flat), known),
+    }
+    return {
+        **{name: functools.partial(_timed, act) for name, act in acts.items()},
+        "command_chain_source": functools.partial(_run, "validate", str(folder / "chain.yaml")),
+        "command_chain_flat": functools.partial(_run, "validate", str(folder / "flat.yaml")),
+    }
 
 
 def _steps(before: model.Document, after: model.Document, known: role.Catalogue) -> steps.Way:

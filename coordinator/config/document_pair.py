@@ -64,15 +64,14 @@ def renamed_sites(
     came = new.document.sites.keys() - old.document.sites.keys()
     values = {former: name for name in sorted(came) for former in new.document.sites[name].former}
     for gone in sorted(old.document.sites.keys() - new.document.sites.keys()):
-        kept = [
-            new_places[server] for server in servers_on(old_places, gone) if new_places.get(server) in came
-        ]
+        servers = [server for server in old.document.structure.get(gone, ()) if server in old_places]
+        kept = [new_places[server] for server in servers if new_places.get(server) in came]
         most = max(sorted(set(kept)), key=kept.count, default=None)
         if gone in values:
             result[gone] = values[gone]
         elif gone == masters[0] and masters[1] in kept:
             result[gone] = masters[1]
-        elif most is not None and 2 * kept.count(most) > len(servers_on(old_places, gone)):
+        elif most is not None and 2 * kept.count(most) > len(servers):
             result[gone] = most
     return result
 

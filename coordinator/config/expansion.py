@@ -158,8 +158,14 @@ def _seconds(roles: Mapping[names.RoleName, PlacedRole], document: model.Documen
 
 def _referring(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[tuple[names.RoleName, PlacedRole]]:
     """The programs that refer to other roles, with the values of their references."""
+    of_params: dict[int, frozenset[str]] = {}  # the roles of a template share their parameters
     for name, placed in roles.items():
-        if placed.type == references.PROCESS and (found := references.of(placed.params)):
+        if placed.type != references.PROCESS:
+            continue
+        found = of_params.get(id(placed.params))
+        if found is None:
+            found = of_params[id(placed.params)] = references.of(placed.params)
+        if found:
             values = {reference: value_of(roles, name, reference) for reference in sorted(found)}
             known = {reference: value for reference, value in values.items() if value}
             yield name, msgspec.structs.replace(placed, references=known)

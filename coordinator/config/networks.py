@@ -30,6 +30,14 @@ def private_servers(document: model.Document) -> Mapping[names.ServerName, str]:
     }
 
 
+def across(old: model.Document, new: model.Document) -> Mapping[names.ServerName, str]:
+    """Return the network of each private server of a change. The new document decides, because a site may be renamed."""
+    removed = {
+        server: network for server, network in private_servers(old).items() if server not in new.servers
+    }
+    return removed | dict(private_servers(new))
+
+
 def reaches(document: model.Document, origin: names.SiteName | None, target: names.SiteName | None) -> bool:
     """Return whether a server on the site `origin` can connect to a server on the site `target`."""
     return origin == target or of_site(document, target) == ROUTED

@@ -4,12 +4,14 @@ Pure. Law: nothing is searched where no role changes its address.
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, references
+from coordinator.config import expansion, networks, references
+
+_WORD = re.compile(rb"(?<![0-9A-Za-z.:])[0-9A-Fa-f]*+[.:][0-9A-Za-z.:]++")
 
 
 class Left(msgspec.Struct, frozen=True):
@@ -22,34 +24,56 @@ class Left(msgspec.Struct, frozen=True):
 
 
 def left(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Left]:
-    """By the new document. An address that a server keeps counts only beside the port of the role that leaves it."""
-    moved = _moved(old, new)
+    """Yield the roles of the new document that contain an outdated address.
+
+    If a server still has the address, it counts only together with the port of the role that leaves it.
+    """
+    private = networks.across(old.document, new.document)
+    moved = _moved(old, new, private)
     if not moved:
         return
-    kept = {address for server in new.document.servers.values() for address in server.interfaces.values()}
-    either = re.compile(
-        rb"(?<![0-9A-Za-z.:])(" + b"|".join(re.escape(one.encode()) for one in moved) + rb")(?![0-9A-Za-z.])"
-    )
+    kept = {
+        (private.get(name), address)
+        for name, server in new.document.servers.items()
+        for address in server.interfaces.values()
+    }
+    searched: dict[int, tuple[bytes, list[str]]] = {}
     for placed in new.roles.values():
-        if not placed.running or not placed.params:
+        if placed.server is None or not placed.running or not placed.params:
             continue
-        body = msgspec.json.encode(placed.params)
-        for address in sorted({match[1].decode() for match in either.finditer(body)}):
-            meant = [role for role in moved[address] if _names_port(body, role)]
-            if meant or address not in kept:
-                yield Left(placed.name, address, (meant or moved[address])[0].name)
+        if id(placed.params) not in searched:  # the roles of a template share their parameters
+            body = msgspec.json.encode(placed.params)
+            searched[id(placed.params)] = body, sorted(set(_addresses(body)))
+        body, addresses = searched[id(placed.params)]
+        for address in addresses:
+            key = (private.get(placed.server), address)
+            key = key if key in moved or key in kept else (None, address)
+            meant = [role for role in moved.get(key, ()) if _names_port(body, role)]
+            if key in moved and (meant or key not in kept):
+                yield Left(placed.name, address, (meant or moved[key])[0].name)
+
+
+def _addresses(body: bytes) -> Iterator[str]:
+    """Yield each word that may be an address, with and without a port."""
+    for word in {match.decode() for match in _WORD.findall(body)}:
+        yield from {word, word.rpartition(":")[0], word.partition(":")[0]}
 
 
 def _moved(
-    old: expansion.Expanded, new: expansion.Expanded
-) -> Mapping[str, tuple[expansion.PlacedRole, ...]]:
-    """By old address, the roles that leave it."""
-    result: dict[str, tuple[expansion.PlacedRole, ...]] = {}
+    old: expansion.Expanded, new: expansion.Expanded, private: Mapping[names.ServerName, str]
+) -> Mapping[tuple[str | None, str], Sequence[expansion.PlacedRole]]:
+    """Return the roles that leave an address, by its private network and the address."""
+    result: dict[tuple[str | None, str], list[expansion.PlacedRole]] = {}
     for name, before in old.roles.items():
         after = new.roles.get(name)
-        if after is not None and before.running and after.running and before.address != after.address:
-            result[before.address] = (*result.get(before.address, ()), before)
-    result.pop("", None)
+        if (
+            after
+            and before.server
+            and before.running
+            and after.running
+            and before.address not in {after.address, ""}
+        ):
+            result.setdefault((private.get(before.server), before.address), []).append(before)
     return result
 
 

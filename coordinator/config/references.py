@@ -5,6 +5,7 @@ Laws: a text without a known reference is returned unchanged; inserted text is n
 `${port:redis1}`, `%{port:redis1}` and files with `placeholders: false` stay unchanged.
 """
 
+import functools
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -43,7 +44,12 @@ def in_body(body: bytes) -> bool:
 
 def found(text: str) -> Iterator[str]:
     """The references of a text, such as `address:redis1`."""
-    return (match[1] for match in _REFERENCE.finditer(text) if _alone(match))
+    return iter(_found(text))
+
+
+@functools.lru_cache(256)  # the roles of a template share their files
+def _found(text: str) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(match[1] for match in _REFERENCE.finditer(text) if _alone(match)))
 
 
 def role_of(reference: str) -> names.RoleName:
@@ -69,10 +75,12 @@ def of(params: Params) -> frozenset[str]:
 def texts(params: Params) -> Iterator[tuple[Path, str]]:
     """The texts in which references are replaced, each with its path."""
     for name in COMMANDS:
-        yield from _words((name,), params.get(name))
+        if name in params:
+            yield from _words((name,), params[name])
     for name in PROBES:
         probe = params.get(name)
-        yield from _words((name, "exec"), probe.get("exec") if isinstance(probe, Mapping) else None)
+        if probe is not None and isinstance(probe, Mapping):
+            yield from _words((name, "exec"), probe.get("exec"))
     for section in ("environment", "files"):
         below = params.get(section)
         for name, value in below.items() if isinstance(below, Mapping) else ():

@@ -1,17 +1,18 @@
 """Addresses that a change gives to another server than the one that has them. Pure."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 
 from coordinator import names
-from coordinator.config import model
+from coordinator.config import model, networks
 
 Waits = Mapping[names.ServerName, names.ServerName]
 
 
 def waits(old: model.Document, new: model.Document) -> Waits:
     """By server, the one that has its next address and must leave it first. A server that is removed has left."""
+    private = networks.private_servers(new)
     holders = {
-        address: name
+        (private.get(name), address): name
         for name, server in old.servers.items()
         if name in new.servers
         for address in (
@@ -20,21 +21,22 @@ def waits(old: model.Document, new: model.Document) -> Waits:
         )
     }
     return {
-        name: holders[address]
+        name: holder
         for name, server in new.servers.items()
         for address in server.interfaces.values()
-        if holders.get(address, name) != name
+        if (holder := holders.get((private.get(name), address), name)) != name
     }
 
 
 def exchanged(waiting: Waits) -> frozenset[names.ServerName]:
-    """Servers that wait for each other: none of them can leave its address first."""
-    return frozenset(name for name in waiting if name in _behind(waiting, name))
-
-
-def _behind(waiting: Waits, name: names.ServerName) -> Iterator[names.ServerName]:
-    seen = set[names.ServerName]()
-    while name in waiting and name not in seen:
-        seen.add(name)
-        name = waiting[name]
-        yield name
+    """Return the servers that wait for each other in a cycle, so that none of them can give up its address first."""
+    result, visited = set[names.ServerName](), set[names.ServerName]()
+    for start in waiting:
+        chain, name = [], start
+        while name in waiting and name not in visited:
+            visited.add(name)
+            chain.append(name)
+            name = waiting[name]
+        if name in chain:
+            result.update(chain[chain.index(name) :])
+    return frozenset(result)

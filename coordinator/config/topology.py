@@ -13,7 +13,7 @@ from typing import Literal
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import core_params, expansion, model
+from coordinator.config import core_params, expansion, model, networks
 
 PARENTS = 64  # more than are tried before the back-off reaches its maximum
 _TAIL_CHARACTERS = 16
@@ -119,7 +119,8 @@ def site_of_ic(expanded: expansion.Expanded, server: names.ServerName) -> names.
 def parents(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
     """The parents of this server's ServerShell, best first.
 
-    The ICs of its site, then MIC's instances, then the other servers of its site, then all other servers.
+    The ICs of its site, then MIC's instances, then the other servers of its site, then all other servers
+    that are not on a private site.
     """
     return tuple(itertools.islice(_parents(expanded, server), PARENTS))
 
@@ -149,7 +150,9 @@ def _parents(expanded: expansion.Expanded, server: names.ServerName) -> Iterator
     yield from coordinator_parents(expanded)
     yield from (_shell(document, other) for other in own_site if other != server)
     for site in sorted(document.structure):
-        if standing is None or site != standing.site:
+        if (standing is None or site != standing.site) and networks.of_site(
+            document, site
+        ) == networks.ROUTED:
             yield from (_shell(document, other) for other in servers_of(document, site) if other != server)
 
 

@@ -33,6 +33,7 @@ _RULES: tuple[Callable[[rule_input.Scope, findings.Findings], None], ...] = (
     parameters.types,
     parameters.aliases,
     role_references.resolve,
+    parameters.nested_references,
     start_order.possible,
     standbys.second_servers,
     placement.mics,

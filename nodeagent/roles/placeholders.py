@@ -39,7 +39,12 @@ def unknown(texts: Iterable[str]) -> tuple[str, ...]:
     braced = [text for text in texts if "{" in text]
     if not braced:
         return ()
-    return tuple(sorted({match[1] for text in braced for match in _ANY.finditer(text)}.difference(NAMES)))
+    return tuple(sorted({word for text in braced for word in _unknown(text)}))
+
+
+@functools.lru_cache(256)  # the roles of a template share their files
+def _unknown(text: str) -> frozenset[str]:
+    return frozenset(_ANY.findall(text)).difference(NAMES)
 
 
 @functools.lru_cache(1024)

@@ -1,28 +1,34 @@
-"""A plan or a difference on the terminal: changed lines in colour, and the command that shows what was left out."""
+"""Prints a plan or a difference with colours, followed by the command that shows what was omitted."""
+
+import re
 
 from coordinator.cli import session
 
-_COLOURS = {"    +": "32", "    -": "31", "    @": "36"}
+_RED, _GREEN, _YELLOW, _CYAN = "31", "32", "33", "36"
+_OF_LINES = {"    +": _GREEN, "    -": _RED, "    @": _CYAN}
+_OF_ACTIONS = {"start": _GREEN, "stop": _RED, "restart": _YELLOW, "move": _YELLOW, "hot": _CYAN}
+_ACTION = re.compile(r"(?: {4})?(start   |stop    |restart |move    |hot     )\S")
+"""The plan of a migration indents the lines of each step."""
 
 
-def say(shown: session.Session, text: str, left_out: int = 0, whole: str = "") -> None:
-    """As data; `whole` is the command that shows everything."""
-    shown.say(text, paint=_painted)
-    _hint(shown, left_out, whole)
+def say(console: session.Session, text: str, left_out: int = 0, whole: str = "") -> None:
+    """Print to standard output. `whole` is the command that shows everything."""
+    console.say(text, paint=_painted)
+    _hint(console, left_out, whole)
 
 
-def tell(shown: session.Session, text: str, left_out: int = 0, whole: str = "") -> None:
-    """As talk."""
-    shown.message(text, paint=_painted)
-    _hint(shown, left_out, whole)
+def tell(console: session.Session, text: str, left_out: int = 0, whole: str = "") -> None:
+    """Print to standard error."""
+    console.message(text, paint=_painted)
+    _hint(console, left_out, whole)
 
 
-def _hint(shown: session.Session, left_out: int, whole: str) -> None:
+def _hint(console: session.Session, left_out: int, whole: str) -> None:
     if left_out and whole:
-        shown.message(f"left out: {left_out}; everything: {whole}")
+        console.message(f"{left_out:,} not listed individually; to see everything, run: {whole}")
 
 
 def _painted(line: str) -> str:
-    """Lines of a changed text stand below their heading, indented."""
-    code = _COLOURS.get(line[:5])
+    action = _ACTION.match(line)
+    code = _OF_ACTIONS[action[1].strip()] if action else _OF_LINES.get(line[:5])
     return f"\x1b[{code}m{line}\x1b[0m" if code else line

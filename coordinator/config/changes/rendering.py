@@ -11,8 +11,8 @@ from typing import TypeVar
 import msgspec
 
 from coordinator.config import findings
-from coordinator.config.changes import diff, text_changes, text_rendering, transition
-from coordinator.support import redaction
+from coordinator.config.changes import diff, groups, text_changes, text_rendering, transition
+from coordinator.support import redaction, wording
 
 LINE_CHARACTERS = 120  # of a quoted line; JSON may be one line of megabytes
 ROLES = 40  # shown without --full
@@ -123,8 +123,14 @@ class _Page:
         """Items and lines that are only counted."""
         return self._left_out + self._texts.left_out
 
-    def first(self, items: Sequence[_Item], line: Callable[[_Item], str], things: str) -> list[str]:
-        """One line per item, and the number of items left out."""
+    def first(
+        self,
+        items: Sequence[_Item],
+        line: Callable[[_Item], str],
+        things: str,
+        size: Callable[[_Item], int] = lambda _: 1,
+    ) -> list[str]:
+        """Return one line per item as far as they fit, and a count of the rest. `size` counts the things in an item."""
         lines: list[str] = []
         for item in items[: self._most]:
             text = line(item)
@@ -132,9 +138,20 @@ class _Page:
             if self._room < 0:
                 break
             lines.append(text)
-        left = len(items) - len(lines)
+            self._left_out += size(item) if size(item) > 1 else 0
+        left = sum(map(size, items[len(lines) :]))
         self._left_out += left
         return [*lines, f"and {left} more {things}"] if left else lines
+
+    def roles(self, changes: Sequence[diff.RoleChange]) -> list[str]:
+        """Return the lines for the changed roles. A full page lists each role."""
+        grouped = groups.of_roles(changes, single=self._most is None)
+        return self.first(grouped, _roles, "roles", lambda group: len(group.changes))
+
+    def items(self, items: Sequence[diff.ItemChange], noun: str) -> list[str]:
+        """Return the lines for the changed sites or servers. A full page lists each of them."""
+        grouped = [[item] for item in items] if self._most is None else groups.of_items(items)
+        return self.first(grouped, lambda group: _items(group, noun), f"{noun}s", len)
 
     def texts(self, changes: Sequence[text_changes.Shared]) -> list[str]:
         """The lines that differ; a text for which there is no line left is counted."""
@@ -183,15 +200,41 @@ def _refusal(refusal: transition.Refusal) -> str:
 
 
 def _difference(difference: diff.Difference, page: _Page) -> Iterator[str]:
-    yield from page.first(difference.sites, lambda change: f"site {_item(change)}", "sites")
-    yield from page.first(difference.servers, lambda change: f"server {_item(change)}", "servers")
+    yield from page.items(difference.sites, "site")
+    yield from page.items(difference.servers, "server")
     yield from page.first(difference.settings, lambda change: f"setting {_change(change)}", "settings")
     yield from page.first(difference.unused_templates, lambda item: f"template {_item(item)}", "templates")
     yield from page.first(
         difference.idle, lambda item: f"{_item(item)}; it does not run", "roles that do not run"
     )
-    yield from page.first(difference.roles, _role, "roles")
+    yield from page.roles(difference.roles)
     yield from page.texts(text_changes.found(difference))
+
+
+def _items(items: Sequence[diff.ItemChange], noun: str) -> str:
+    if len(items) == 1:
+        return f"{noun} {_item(items[0])}"
+    paths = f" ({', '.join(change.path for change in items[0].changes)})" if items[0].changes else ""
+    return f"{wording.count(len(items), noun)} {items[0].action}{paths}: {wording.listing(item.name for item in items)}"
+
+
+def _roles(group: groups.Group) -> str:
+    first = group.changes[0]
+    if len(group.changes) == 1:
+        return _role(first)
+    line = f"{first.action:<8}{group.name}: {wording.count(len(group.changes), 'role')} on {wording.count(group.sites, 'site')}"
+    if first.action in {diff.Action.STOP, diff.Action.MOVE}:
+        line += f" ({wording.listing((change.role for change in group.changes), 3)})"
+    site = groups.spot(first).site
+    reasons = [
+        _change(change)
+        if group.same_values and all(change in other.changes for other in group.changes)
+        else groups.general_path(change, site)
+        for change in _shown_changes(first)
+    ]
+    line += f": {wording.listing(reasons, CHANGES)}" if reasons else ""
+    line += "" if group.same_values else " (the values differ)"
+    return f"{line}; their data stays on the servers" if first.keeps else line
 
 
 def _item(item: diff.ItemChange) -> str:
@@ -199,8 +242,7 @@ def _item(item: diff.ItemChange) -> str:
 
 
 def _role(change: diff.RoleChange) -> str:
-    spot = change.new or change.old
-    assert spot is not None
+    spot = groups.spot(change)
     where = f"{spot.server} ({spot.site})"
     if change.action is diff.Action.MOVE and change.old is not None:
         where = f"{change.old.server} -> {where}"
@@ -222,10 +264,11 @@ def _shown_changes(change: diff.RoleChange) -> tuple[diff.Change, ...]:
 
 
 def _why(changes: tuple[diff.Change, ...]) -> str:
-    if not changes:
-        return ""
-    more = f", and {len(changes) - CHANGES} more" if len(changes) > CHANGES else ""
-    return ": " + ", ".join(_change(change) for change in changes[:CHANGES]) + more
+    return (
+        f": {wording.listing(map(_change, changes[:CHANGES]), CHANGES, total=len(changes))}"
+        if changes
+        else ""
+    )
 
 
 def _change(change: diff.Change) -> str:

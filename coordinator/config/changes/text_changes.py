@@ -4,11 +4,12 @@ Pure. Laws: values are compared whole, and cut only where they are shown; two va
 every role whose text has changed is counted in exactly one change of that text.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Hashable, Iterator, Mapping
 
 import msgspec
 
-from coordinator.config.changes import diff, line_diff
+from coordinator.config.changes import diff, groups, line_diff
+from coordinator.support import wording
 
 INLINE_BYTES = 60  # of a value that is shown in the line of its role
 NAMED = 3  # roles without a template in one heading
@@ -44,28 +45,22 @@ class Shared(msgspec.Struct):
         """With its lines."""
         lines = difference(self.change.old, self.change.new)
         added, removed = (sum(line.startswith(sign) for line in lines) for sign in "+-")
-        sites = len({_spot(role).site for role in self.roles})
+        sites = len({groups.spot(role).site for role in self.roles})
         template = self.roles[0].template if self.roles else ""
         what = self.owner or self._of_template(template, sites) or self._of_roles()
         return TextChange(what, self.change.path, template, len(self.roles), sites, added, removed, lines)
 
     def _of_template(self, template: str, sites: int) -> str:
-        return template and f"{template}: {_count(len(self.roles), 'role')} on {_count(sites, 'site')}"
+        return (
+            template
+            and f"{template}: {wording.count(len(self.roles), 'role')} on {wording.count(sites, 'site')}"
+        )
 
     def _of_roles(self) -> str:
-        spots = [(role.role, _spot(role)) for role in self.roles[:NAMED]]
-        more = f" and {len(self.roles) - NAMED} more" if len(self.roles) > NAMED else ""
-        return ", ".join(f"{name} on {spot.server} ({spot.site})" for name, spot in spots) + more
-
-
-def _spot(role: diff.RoleChange) -> diff.Spot:
-    spot = role.new or role.old
-    assert spot is not None, "one of the two is given"
-    return spot
-
-
-def _count(number: int, thing: str) -> str:
-    return f"{number} {thing}" if number == 1 else f"{number} {thing}s"
+        spots = [(role.role, groups.spot(role)) for role in self.roles[:NAMED]]
+        return wording.listing(
+            (f"{name} on {spot.server} ({spot.site})" for name, spot in spots), total=len(self.roles)
+        )
 
 
 def inline(value: object) -> str | None:
@@ -108,18 +103,20 @@ def found(difference: diff.Difference) -> tuple[Shared, ...]:
     return (*other, *_of_roles(difference).values())
 
 
-def _of_roles(difference: diff.Difference) -> dict[tuple[str, str, bytes | str, bytes | str], Shared]:
-    """Of 50,000 roles with a change each: a tenth of a second."""
-    shared: dict[tuple[str, str, bytes | str, bytes | str], Shared] = {}
+def _of_roles(difference: diff.Difference) -> dict[Hashable, Shared]:
+    """Roles share a change if the same lines change, even if the lines around them differ from site to site."""
+    shared: dict[Hashable, Shared] = {}
     for role in difference.roles:
         for change in role.changes:
-            old, new = _key(change.old), _key(change.new)
-            if _long(old) or _long(new):
-                key = (role.template, change.path, old, new)
-                item = shared.get(key)
-                if item is None:
-                    item = shared[key] = Shared(change)
-                item.roles.append(role)
+            if is_text(change):
+                essence = groups.essence(change, groups.spot(role).site) or (
+                    _key(change.old),
+                    _key(change.new),
+                )
+                key = (role.template, change.path, essence)
+                if key not in shared:
+                    shared[key] = Shared(change)
+                shared[key].roles.append(role)
     return shared
 
 

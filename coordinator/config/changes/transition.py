@@ -12,10 +12,10 @@ from typing import Literal
 import msgspec
 
 from coordinator import limits, names, role
-from coordinator.config import core_params, document_pair, expansion, model, topology
+from coordinator.config import core_params, document_pair, expansion, model, networks, topology
 from coordinator.config.changes import diff, removal_guard, standby_changes
 from coordinator.config.rules import change_rules
-from coordinator.support import endpoints
+from coordinator.support import endpoints, wording
 
 Verdict = Literal["unchanged", "direct", "refused"]
 
@@ -65,7 +65,7 @@ class AbsentServer(msgspec.Struct, frozen=True):
 
     @property
     def told(self) -> str:
-        """`would be stranded: it looks at 10.1.0.11:7401, where nothing answers afterwards`."""
+        """The outcome, followed by its reason if there is one."""
         return f"{self.outcome}: {self.why}" if self.why else self.outcome
 
 
@@ -243,7 +243,8 @@ def _fates(world: _World) -> tuple[AbsentServer, ...]:
         return ()
     answering = _answering(world)
     known = [
-        (live, topology.places(expanded.document), _Addresses(expanded)) for live, expanded in world.live
+        (live, topology.places(expanded.document), _Addresses(expanded, world.target.document))
+        for live, expanded in world.live
     ]
     fates: list[AbsentServer] = []
     for name in gone:
@@ -261,20 +262,25 @@ def _fates_of_abandoned(world: _World, abandoned: Sequence[Live]) -> tuple[Absen
     return tuple(fate for fate in _fates(beside) if fate.name in servers)
 
 
-_Endpoints = frozenset[tuple[str, int]]
+_Endpoints = frozenset[tuple[str, str, int]]
+"""Each is a network, an address and a port."""
 
 
 class _Addresses:
     """The parents of the servers of one document; all servers of a site have the same."""
 
-    def __init__(self, expanded: expansion.Expanded) -> None:
+    def __init__(self, expanded: expansion.Expanded, target: model.Document) -> None:
         self._expanded = expanded
+        self._private = networks.across(expanded.document, target)
         self._by_site: dict[names.SiteName, _Endpoints] = {}
 
     def of(self, server: names.ServerName, site: names.SiteName) -> _Endpoints:
         if site not in self._by_site:
             tried = topology.parents(self._expanded, server)
-            self._by_site[site] = frozenset((parent.address, parent.port) for parent in tried)
+            self._by_site[site] = frozenset(
+                (self._private.get(parent.server, networks.ROUTED), parent.address, parent.port)
+                for parent in tried
+            )
         return self._by_site[site]
 
 
@@ -297,9 +303,8 @@ def _fate(
 
 
 def _nowhere(tried: _Endpoints) -> str:
-    places = sorted(str(endpoints.Endpoint(*place)) for place in tried)
-    more = f" and {len(places) - NAMED} more" if len(places) > NAMED else ""
-    return f"it looks at {', '.join(places[:NAMED])}{more}, where nothing answers afterwards"
+    places = sorted(str(endpoints.Endpoint(address, port)) for _network, address, port in tried)
+    return f"it would connect to {wording.listing(places, NAMED)}, where nothing listens after the change"
 
 
 def _answering(world: _World) -> _Endpoints:
@@ -309,15 +314,16 @@ def _answering(world: _World) -> _Endpoints:
     expanded = world.target
     present = [server for server in topology.places(expanded.document) if server not in world.absent]
     servers = expanded.document.servers
+    private = networks.private_servers(expanded.document)
     shells = {
-        (address, limits.PORT_SHELL)
+        (private.get(server, networks.ROUTED), address, limits.PORT_SHELL)
         for server in present
         for address in expansion.listens(servers[server], expansion.control_interface(servers[server]))
     }
     mics = topology.coordinator_parents(expanded)
     ics = (item for item in topology.services(expanded, core_params.IC) if item.server not in world.absent)
     services = {
-        (address, parent.port)
+        (private.get(parent.server, networks.ROUTED), address, parent.port)
         for parent in (*mics, *ics)
         if parent.role is not None
         for address in expansion.listens(servers[parent.server], expanded.roles[parent.role].interface)

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 import msgspec
 
 from coordinator import names
-from coordinator.config import core_params, expansion, model, topology
+from coordinator.config import core_params, expansion, model, networks, topology
 from coordinator.config.migration import kinds, mic
 
 A_FEW, PARTS = 5, 10
@@ -25,10 +25,15 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         for name, goal in draft.servers.items()
         if name in active and active[name] != goal
     }
-    changing = [name for name, some in old.items() if _is_in_use(active[name], draft.servers[name], some)]
-    later = frozenset(changing) - _first(changing, turn)
+    changing = frozenset(
+        name for name, some in old.items() if _is_in_use(active[name], draft.servers[name], some)
+    )
+    later = changing - _first(sorted(changing), sum(map(bool, old.values())), turn)
+    private = networks.private_servers(draft)
     taken = {
-        address: name for name, server in draft.servers.items() for address in server.interfaces.values()
+        (private.get(name), address): name
+        for name, server in draft.servers.items()
+        for address in server.interfaces.values()
     }
     servers, notes = dict(draft.servers), list[str]()
     gates: list[kinds.Gate] = []
@@ -36,7 +41,11 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         if name in later:
             servers[name] = active[name]
             continue
-        free = [(alias, address) for alias, address in some if taken.get(address, name) == name]
+        free = [
+            (alias, address)
+            for alias, address in some
+            if taken.get((private.get(name), address), name) == name
+        ]
         kept = _grouped(free) if changing else _grouped(_held(turn, name, free))
         if kept:
             servers[name] = msgspec.structs.replace(
@@ -59,14 +68,17 @@ def _is_in_use(active: model.Server, goal: model.Server, old: Iterable[tuple[str
     return any(address in used for _, address in old)
 
 
-def _first(changing: Sequence[names.ServerName], turn: kinds.Turn) -> frozenset[names.ServerName]:
-    """Those whose nodes restart next: a few, of as many sites as possible."""
+def _first(changing: Sequence[names.ServerName], total: int, turn: kinds.Turn) -> frozenset[names.ServerName]:
+    """Return the servers that change in the next step, spread over as many sites as possible.
+
+    `total` includes the servers that have changed already, so that the number of steps does not grow with the system.
+    """
     mics = {placed.server for placed in turn.active.by_type.get(core_params.MIC, ())}
     waiting = sorted(name for name in changing if name in mics)[
         1:
     ]  # the others keep a majority while one restarts
     changing = [name for name in changing if name not in waiting]
-    size = max(A_FEW, math.ceil(len(changing) / PARTS))
+    size = max(A_FEW, math.ceil(total / PARTS))
     if len(changing) <= size:
         return frozenset(changing)
     sites, seen = topology.places(turn.active.document), dict[names.SiteName | None, int]()

@@ -26,7 +26,8 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         known = {one: value for one in sorted(lost) if (value := _value(turn, placed, one))}
         if known:
             roles[name] = _written(roles[name], placed.params, references.filled(placed.params, known))
-        if placed.params.get("standby_on", "") not in {"", *sites}:
+        second_server = placed.params.get("standby_on", "")
+        if second_server != "" and second_server not in sites:
             params = {**roles[name].params, "standby_on": None}  # a template may have it
             roles[name] = msgspec.structs.replace(roles[name], params=params)
     return kinds.Proposal(draft if roles == draft.roles else msgspec.structs.replace(draft, roles=roles))

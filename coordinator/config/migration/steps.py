@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 import msgspec
 
 from coordinator import names
-from coordinator.config import document_pair, expansion, findings, model, topology, validation
+from coordinator.config import document_pair, expansion, findings, model, networks, topology, validation
 from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import (
     addresses,
@@ -281,18 +281,26 @@ def _findings(
 
 def _shared(draft: model.Document, goal: model.Document) -> Iterator[transition.Refusal]:
     """Servers that would have an address together: the one that comes, and the one that goes once its roles have moved."""
+    private = networks.private_servers(draft)
     leaving = {
-        address: name
+        (private.get(name), address): name
         for name, server in draft.servers.items()
         if name not in goal.servers
         for address in server.interfaces.values()
     }
     for name, server in sorted(draft.servers.items()):
-        address = next((one for one in server.interfaces.values() if leaving.get(one, name) != name), None)
+        address = next(
+            (
+                one
+                for one in server.interfaces.values()
+                if leaving.get((private.get(name), one), name) != name
+            ),
+            None,
+        )
         if address is not None:
             yield transition.Refusal(
                 "D3",
-                f"{name} would have the address {address} of {leaving[address]}, which needs it until its roles run on {name}",
+                f"{name} would have the address {address} of {leaving[private.get(name), address]}, which needs it until its roles run on {name}",
                 (f"give {name} an address that no server has, and apply", "then apply this document"),
             )
 

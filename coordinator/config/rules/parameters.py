@@ -1,13 +1,16 @@
 """Static rules about types and parameters: S00 (overrides), S08, S15, S18."""
 
 import itertools
-from collections.abc import Iterable, Iterator, Mapping
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
 from coordinator import limits, pydantic_params, role
-from coordinator.config import expansion, findings, model, shape
+from coordinator.config import expansion, findings, model, references, shape
 from coordinator.config.rules import change_rules, rule_input
+
+_NESTED = re.compile(r"\{(?<![$%{]\{)(?:address|port):[\w-]*(?:\{[\w:-]+\}[\w-]*)+\}")
 
 
 def overrides(judged: rule_input.Scope, collector: findings.Findings) -> None:
@@ -66,6 +69,19 @@ def aliases(judged: rule_input.Scope, collector: findings.Findings) -> None:
             )
 
 
+def nested_references(judged: rule_input.Scope, collector: findings.Findings) -> None:
+    """S08: a warning for `{address:pg-{site}}`, which only the compiler of `tiercast/2` resolves."""
+    if not references.in_body(judged.body) or not _NESTED.search(judged.body.decode()):
+        return
+    hint = f"write the full name of the role, or set `schema: {model.SOURCE_SCHEMA}`"
+    for placed in judged.expanded.by_type.get(references.PROCESS, ()):
+        for below, text in references.texts(placed.params):
+            if match := _NESTED.search(text):
+                message = f"{match[0]} is not resolved in {model.SCHEMA}, so the program receives it as text"
+                path = rule_input.written_at(judged, placed, "params", below)
+                collector.add(findings.Pointed("S08", "warning", path, message, hint, word=match[0]))
+
+
 def _paths(document: model.Document, placed: expansion.PlacedRole) -> Mapping[str, str]:
     server = document.servers.get(placed.server) if placed.server else None
     return {**document.aliases.paths, **(server.paths if server else {})}
@@ -115,19 +131,37 @@ def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
     taken: dict[tuple[str, int], str] = {
         (server, limits.PORT_SHELL): "its ServerShell" for server in judged.document.servers
     }
+    checks: dict[tuple[str, int], _Check] = {}  # the roles of a template share their parameters
     for placed in rule_input.enabled(judged):
         known = judged.catalogue.get(placed.type)
         if known is None:
             if placed.type:
                 _unknown(judged, placed, collector)
             continue
-        fitting = _fitting(judged, placed, known, collector)
-        if fitting is not None:
-            for doubt in known.doubts(fitting):
-                path = rule_input.written_at(judged, placed, "params", doubt.path)
-                collector.warn("S18", path, f"{placed.type} {placed.name}: {doubt.message}", doubt.hint)
-        if fitting is not None and placed.server is not None:
-            _ports(placed, known.ports(fitting), taken, collector)
+        check = checks.get((placed.type, id(placed.params)))
+        if check is None:
+            check = checks[placed.type, id(placed.params)] = _checked(placed.params, known)
+        for fault in check.faults:
+            path = rule_input.written_at(judged, placed, "params", fault.path)
+            collector.error(
+                "S18",
+                path,
+                f"{placed.type} {findings.dotted(fault.path) or placed.name}: {fault.message}",
+                fault.hint,
+            )
+        for doubt in check.doubts:
+            path = rule_input.written_at(judged, placed, "params", doubt.path)
+            collector.warn("S18", path, f"{placed.type} {placed.name}: {doubt.message}", doubt.hint)
+        if placed.server is not None:
+            _ports(placed, check.ports, taken, collector)
+
+
+class _Check(msgspec.Struct, frozen=True, gc=False):
+    """What a role type says about one set of parameters."""
+
+    faults: Sequence[shape.Fault] = ()
+    doubts: Sequence[role.Doubt] = ()
+    ports: tuple[int, ...] = ()
 
 
 def _unknown(judged: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings) -> None:
@@ -141,20 +175,39 @@ def _unknown(judged: rule_input.Scope, placed: expansion.PlacedRole, collector: 
     )
 
 
-def _fitting(
-    judged: rule_input.Scope, placed: expansion.PlacedRole, known: role.RoleType, collector: findings.Findings
-) -> role.Params | None:
+def _checked(given: expansion.Params, known: role.RoleType) -> _Check:
     try:
-        return known.read(placed.params)
-    except msgspec.ValidationError as wrong:
-        faults: Iterable[shape.Fault] = shape.faults(placed.params, known.params)
-        if isinstance(wrong, pydantic_params.ParamsError):
-            faults = (shape.Fault(item.path, item.message) for item in wrong.faults)
-        for fault in itertools.islice(faults, limits.FINDINGS):
-            path = rule_input.written_at(judged, placed, "params", fault.path)
-            message = f"{placed.type} {findings.dotted(fault.path) or placed.name}: {fault.message}"
-            collector.error("S18", path, message, fault.hint)
-        return None
+        fitting = known.read(given)
+    except msgspec.ValidationError as error:
+        faults: Iterable[shape.Fault] = shape.faults(given, known.params)
+        if isinstance(error, pydantic_params.ParamsError):
+            faults = (shape.Fault(item.path, item.message) for item in error.faults)
+        return _Check(
+            [
+                fault
+                if fault.path or fault.missing
+                else msgspec.structs.replace(fault, path=_cause(given, known, str(error)))
+                for fault in itertools.islice(faults, limits.FINDINGS)
+            ]
+        )
+    return _Check((), known.doubts(fitting), known.ports(fitting))
+
+
+def _cause(given: expansion.Params, known: role.RoleType, message: str) -> findings.Path:
+    """Find the parameter behind an error that the role type reports for its parameters as a whole.
+
+    It is one without which the error goes away, preferably one that the message names; otherwise a required parameter
+    that the message names.
+    """
+    named = sorted(given, key=lambda key: (key not in message, message.find(key)))
+    for key in named:
+        try:
+            known.read({name: value for name, value in given.items() if name != key})
+        except msgspec.ValidationError as error:
+            if str(error) == message or "missing required field" in str(error):
+                continue
+        return (key,)
+    return tuple(key for key in named[:1] if key in message)
 
 
 def _ports(

@@ -420,7 +420,7 @@ def test_a_large_plan_is_rendered_short_unless_all_is_asked_for() -> None:
     made = transition.plan([], builders.large(sites=2, servers=50, roles=1), builders.CATALOGUE)
     short, full = rendering.render_plan(made), rendering.render_plan(made, full=True)
     assert len(short.splitlines()) < 150
-    assert "and 65 more roles" in short
+    assert "start   r-0: 100 roles on 2 sites" in short
     assert full.count("\nstart") == made.difference.count(diff.Action.START)
 
 

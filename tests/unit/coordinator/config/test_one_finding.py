@@ -78,7 +78,7 @@ MISTAKES = [  # what stands there, what is written instead, where the finding is
     ("timeout: 5s", "timeout: 5", "5}", "must be text (got 5)", "for instance 500ms"),
     ("timeout: 5s", 'timeout: "5"', '"5"', "must be written as 500ms", ""),
     ("signal: SIGTERM", "signal: TERM", "stop:", "unknown signal 'TERM'", "did you mean 'SIGTERM'?"),
-    ("reload: SIGHUP", "reload: hup", "params:", "unknown signal 'hup'", "did you mean 'SIGHUP'?"),
+    ("reload: SIGHUP", "reload: hup", "hup", "unknown signal 'hup'", "did you mean 'SIGHUP'?"),
     ("{type: mic,", "{type: MIC,", "MIC", "mic runs as 1, 3 or 5", "did you mean 'mic'?"),
     ("icc1: {type: ic}", "icc1: {type: Ic}", "Ic", "the site central has no ic", "did you mean 'ic'?"),
     ("dc1: {type: dc}", "dc1: {type: DC}", "DC", "has no dc", "did you mean 'dc'?"),

@@ -1,0 +1,125 @@
+"""Groups the identical changes of a plan, so that one line stands for a hundred sites and a rare change stays visible.
+
+Every changed role belongs to exactly one group.
+"""
+
+import functools
+from collections.abc import Hashable, Iterable, Sequence
+
+import msgspec
+
+from coordinator.config.changes import diff
+
+SMALLEST = 5
+"""Fewer identical changes than this are listed one by one."""
+_OF_THE_PLACE = frozenset({"site", "server", "address", "node"})
+
+
+class Group(msgspec.Struct, frozen=True):
+    """Roles with the same action and the same changed parameters."""
+
+    changes: Sequence[diff.RoleChange]
+    same_values: bool = True
+    """False if the roles change the same parameters to different values."""
+
+    @property
+    def name(self) -> str:
+        """The template of the roles, or else their common name or type."""
+        return _kind(self.changes[0])
+
+    @property
+    def sites(self) -> int:
+        return len({spot(change).site for change in self.changes})
+
+
+def spot(change: diff.RoleChange) -> diff.Spot:
+    """Return where the role will run, or where it ran if it stops."""
+    result = change.new or change.old
+    assert result is not None, "a changed role runs before or after the change"
+    return result
+
+
+def of_roles(changes: Iterable[diff.RoleChange], *, single: bool = False) -> list[Group]:
+    """Return the groups with the stops first and then the rarest. With `single`, each role gets a group of its own."""
+    alike: dict[Hashable, dict[Hashable, list[diff.RoleChange]]] = {}
+    for change in changes:
+        site = spot(change).site
+        paths = tuple(general_path(item, site) for item in change.changes)
+        values = tuple(essence(item, site) for item in change.changes)
+        alike.setdefault((change.action, _kind(change), paths), {}).setdefault(values, []).append(change)
+    result: list[Group] = []
+    for variants in alike.values():
+        result += [Group(same) for same in variants.values() if len(same) >= SMALLEST]
+        rest = [change for same in variants.values() if len(same) < SMALLEST for change in same]
+        result += (
+            [Group(rest, same_values=False)]
+            if len(rest) >= SMALLEST
+            else [Group([change]) for change in rest]
+        )
+    result.sort(
+        key=lambda group: (
+            group.changes[0].action is not diff.Action.STOP,
+            len(group.changes),
+            group.changes[0].role,
+        )
+    )
+    return [Group([change]) for group in result for change in group.changes] if single else result
+
+
+def of_items(items: Iterable[diff.ItemChange]) -> list[list[diff.ItemChange]]:
+    """Group sites, servers or idle roles by action and changed fields, with removals first and then the rarest."""
+    alike: dict[Hashable, list[diff.ItemChange]] = {}
+    for item in items:
+        alike.setdefault((item.action, *(change.path for change in item.changes)), []).append(item)
+    result = [
+        group
+        for same in alike.values()
+        for group in ([same] if len(same) >= SMALLEST else ([item] for item in same))
+    ]
+    return sorted(result, key=lambda group: (group[0].action != "removed", len(group), group[0].name))
+
+
+def general_path(change: diff.Change, site: str) -> str:
+    """Return the path of a change, with `*` for the site in the name of a referenced role."""
+    return change.path.replace(site, "*") if change.path.startswith("{") else change.path
+
+
+def essence(change: diff.Change, site: str) -> Hashable:
+    """Return the part of a change that two roles must share for the change to count as the same."""
+    if change.path in _OF_THE_PLACE or change.path.startswith("{"):
+        return None
+    old, new = change.old, change.new
+    if isinstance(old, str) and isinstance(new, str):
+        return _changed_lines(old, new).replace(site, "*")
+    if isinstance(old, list) and isinstance(new, list):
+        old, new = _without_common(old, new)
+    return repr((old, new)).replace(site, "*")
+
+
+@functools.lru_cache(64)  # the roles of a template share their texts
+def _changed_lines(old: str, new: str) -> str:
+    return repr(_without_common(old.split("\n"), new.split("\n")))
+
+
+def _without_common(
+    old: Sequence[object], new: Sequence[object]
+) -> tuple[Sequence[object], Sequence[object]]:
+    if len(old) == len(new):
+        differing = [index for index, pair in enumerate(zip(old, new, strict=True)) if pair[0] != pair[1]]
+        return [old[index] for index in differing], [new[index] for index in differing]
+    start, end, shorter = 0, 0, min(len(old), len(new))
+    while start < shorter and old[start] == new[start]:
+        start += 1
+    while end < shorter - start and old[-1 - end] == new[-1 - end]:
+        end += 1
+    return old[start : len(old) - end], new[start : len(new) - end]
+
+
+def _kind(change: diff.RoleChange) -> str:
+    if change.template:
+        return change.template
+    place = spot(change)
+    for name in (place.server, place.site):
+        if f"-{name}-" in f"-{change.role}-" and name != change.role:
+            return f"-{change.role}-".replace(f"-{name}-", "-").strip("-")
+    return change.placed.type if change.placed else "role"
