@@ -73,6 +73,14 @@ COMMANDS: dict[str, Listed] = {
     "validate": Listed(
         "document", f"{_COMMANDS}.configuration.documents:validate", "Check a document for errors, offline"
     ),
+    "compile": Listed(
+        "document",
+        f"{_COMMANDS}.configuration.documents:compile_",
+        "Print a document with its templates expanded",
+    ),
+    "explain": Listed(
+        "document", f"{_COMMANDS}.configuration.explain:explain", "Show where each value of a role comes from"
+    ),
     "fmt": Listed(
         "document", f"{_COMMANDS}.configuration.documents:fmt", "Print a document in the standard order"
     ),

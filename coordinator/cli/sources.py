@@ -1,4 +1,4 @@
-"""The input of a command: files (one, several, a folder, stdin), a draft, or a revision."""
+"""Reads the document that a command's arguments refer to: files, a folder, standard input, a draft or a revision."""
 
 import gc
 import pathlib
@@ -9,15 +9,13 @@ import msgspec
 
 from coordinator import errors
 from coordinator.cli import session
-from coordinator.cli.output import findings as shown
+from coordinator.cli.output import findings
 from coordinator.config import reading
-from coordinator.support import decoding
+from coordinator.support import decoding, wording
 
 _DRAFT = re.compile(r"d-[0-9a-z]+", re.ASCII)
 OBJECTS = 1_000_000
-"""New objects before Python's garbage collector runs: a document has millions without cycles, and a command ends
-soon.
-"""
+"""The garbage collector's threshold. A document has millions of objects without cycles, and a command exits soon."""
 NAMED = 10  # skipped files of a folder that are listed by name
 _REVISION = re.compile(r"r?([1-9]\d{0,14})", re.ASCII)
 
@@ -36,7 +34,7 @@ class Named(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def texts(self) -> dict[str, str]:
-        """By file name, to show the findings' lines."""
+        """The texts by file name, from which the lines of findings are quoted."""
         return {file.name: file.text for file in self.files}
 
 
@@ -46,7 +44,8 @@ def named(words: Sequence[str], draft: str = "") -> Named:
     """
     if bool(words) == bool(draft):
         raise errors.UsageError(
-            "name files, a draft or a revision", hint="for instance system.yaml, d-7f3a or 42"
+            "specify exactly one document: files, a draft or a revision",
+            hint="for example system.yaml, d-7f3a or 42",
         )
     if draft:
         return Named(draft=draft)
@@ -59,26 +58,27 @@ def named(words: Sequence[str], draft: str = "") -> Named:
 
 
 def files(words: Sequence[str]) -> tuple[File, ...]:
-    """The texts of the files. Raises `UsageError`, `InvalidError` where one is no text."""
+    """Return the decoded files. Raises `UsageError`, or `InvalidError` if a file is not text."""
     data = read(words)
     try:
         return tuple(File(source.name, decoding.document(source.data)) for source in data)
     except decoding.NotTextError:
-        judged = reading.read(data)
-        raise shown.InvalidError(judged.findings, judged.texts) from None
+        result = reading.read(data)
+        raise findings.InvalidError(result.findings, result.texts) from None
 
 
 def read(words: Sequence[str]) -> list[reading.Source]:
-    """The bytes of the files; skipped files of a folder are listed on stderr. Raises `UsageError`."""
+    """Return the bytes of the files, and list the skipped files of a folder on stderr. Raises `UsageError`."""
     if not words:
-        raise errors.UsageError("name at least one file", hint="a file, several, a folder, or - for stdin")
+        raise errors.UsageError(
+            "no file was specified", hint="specify one or more files, a folder, or - for standard input"
+        )
     gc.set_threshold(OBJECTS)
-    asking, left_out = session.current(), list[str]()
-    result = reading.files(words, asking.stdin.read, left_out.append)
+    console, left_out = session.current(), list[str]()
+    result = reading.files(words, console.stdin.read, left_out.append)
     if left_out:
-        more = f" and {len(left_out) - NAMED} more" if len(left_out) > NAMED else ""
         endings = ", ".join(sorted(reading.ENDINGS))
-        asking.message(
-            f"note: not read: {', '.join(sorted(left_out)[:NAMED])}{more} (documents end in {endings})"
+        console.message(
+            f"note: skipped {wording.listing(sorted(left_out), NAMED)}; only files that end in {endings} are read"
         )
     return result

@@ -1,7 +1,7 @@
-"""Access to the administration API: where it answers, and which of these places a change would leave.
+"""Finds the endpoints of the administration API, and the changes that would lock administrators out (rule D12).
 
-Pure. An access point is identified by its address and port; the role's name does not matter. Law (D12): at least one
-access point that works at present stays, and so does the one that the request came through; a new one counts only
+An endpoint is identified by its address and port, not by its role's name. A change must keep at least one
+endpoint that works now, and it must keep the endpoint through which the request came. A new endpoint counts only
 once it runs.
 """
 
@@ -11,19 +11,20 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator.config import core_params, document_pair, expansion, topology
+from coordinator.support import wording
 
 NAMED = 3
 
 
 class Way(msgspec.Struct, frozen=True):
-    """One ws with the administration API."""
+    """A web server that serves the administration API."""
 
     role: names.RoleName
     server: names.ServerName
     address: str
     port: int
     former: tuple[str, ...] = ()
-    """Former addresses, where it answers too."""
+    """Previous addresses on which it still listens."""
 
     @property
     def place(self) -> tuple[str, int]:
@@ -36,14 +37,16 @@ class Way(msgspec.Struct, frozen=True):
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """Why a change is refused, and the steps that make it possible; none where `config.migration` derives them."""
+    """The reason to reject a change, and the steps that resolve it. There are no steps if a migration resolves
+    it.
+    """
 
     message: str
     steps: tuple[str, ...] = ()
 
 
 def ways(expanded: expansion.Expanded) -> tuple[Way, ...]:
-    """The access points in the order of their roles: every ws on the master site, and elsewhere those with `admin:
+    """Return the endpoints in role order: every web server on the master site, and the others that have `admin:
     true`.
     """
     master = document_pair.master_site(expanded)
@@ -57,23 +60,23 @@ def ways(expanded: expansion.Expanded) -> tuple[Way, ...]:
 
 
 def port(placed: expansion.PlacedRole) -> int:
-    """Where a ws listens."""
+    """Return the port of a web server."""
     given = placed.params.get("port", limits.PORT_WS)
     return given if isinstance(given, int) else limits.PORT_WS
 
 
 def linked(some: tuple[Way, ...], away: frozenset[names.ServerName]) -> tuple[Way, ...]:
-    """Those whose server has a link; all of them where none has."""
+    """Return the endpoints whose server is connected, or all endpoints if none is."""
     return tuple(way for way in some if way.server not in away) or some
 
 
 def places(some: Iterable[Way]) -> frozenset[tuple[str, int]]:
-    """Every address and port where they answer, former addresses included."""
+    """Return every address and port on which the endpoints listen, including previous addresses."""
     return frozenset((address, way.port) for way in some for address in (way.address, *way.former))
 
 
 def lost(between: document_pair.Pair) -> Lost | None:
-    """The reason to refuse the change; None where a working access point stays."""
+    """Return the reason to reject the change, or None if a working endpoint remains."""
     entry, old, new = between.entry, ways(between.old), ways(between.new)
     if entry is None or not old:
         return None
@@ -95,27 +98,26 @@ def _carried(way: Way, through: document_pair.Through) -> bool:
 
 def _none_left(old: tuple[Way, ...]) -> Lost:
     return Lost(
-        f"no ws with the administration API would be left (now {_listed(old)}); administrators could not connect by HTTP",
+        f"no web server would serve the administration API (currently {_listed(old)}), so administrators could not connect",
         (
-            "keep an enabled ws on the master site, or one elsewhere with `admin: true`",
-            "or override D12 with a reason; the machine of the active mic is the only way in then: tiercast server rollback --local",
+            "keep an enabled role of type ws on the master site, or one with `admin: true` on another site",
+            "or override D12 with a reason; you can then undo the change only on the active coordinator's machine, with `tiercast server rollback --local`",
         ),
     )
 
 
 def _all_other(answering: tuple[Way, ...], new: tuple[Way, ...]) -> Lost:
     return Lost(
-        f"every way in that answers now would go: {_listed(answering)}; {_listed(new)} would have to work at the first try"
+        f"every working admin endpoint would be removed ({_listed(answering)}) before its replacement has been tested ({_listed(new)})"
     )
 
 
 def _own(through: Way, staying: tuple[Way, ...]) -> Lost:
     return Lost(
-        f"this request came through {_listed((through,))}, which would go; what comes of it could not be followed there",
-        (f"ask through another one, which shows that it works: --server {staying[0].url}",),
+        f"this request came through {_listed((through,))}, which would be removed, so the command could not follow the rollout",
+        (f"send the request through an endpoint that remains: --server {staying[0].url}",),
     )
 
 
 def _listed(some: Iterable[Way]) -> str:
-    lines = [f"{way.role} at {way.url}" for way in some]
-    return ", ".join(lines[:NAMED]) + (f" and {len(lines) - NAMED} more" if len(lines) > NAMED else "")
+    return wording.listing((f"{way.role} at {way.url}" for way in some), NAMED)

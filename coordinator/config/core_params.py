@@ -1,6 +1,6 @@
-"""Parameters of the four core role types, shared by all parts that read a document.
+"""The parameters of the four core role types, for every component that reads a document.
 
-`coordinator.runtime.types` makes their `role.RoleType` values with the implementations.
+`coordinator.runtime.types` combines them with the implementations.
 """
 
 from collections.abc import Mapping
@@ -16,70 +16,77 @@ DC = names.RoleTypeName("dc")
 WS = names.RoleTypeName("ws")
 
 SHARED_NODE = frozenset({IC, DC, WS})
-"""Core types that share one node per server; mic is always alone."""
+"""The core types that share one worker process on each server. The coordinator always has its own."""
 STATEFUL = frozenset({IC, DC})
 MIRRORS = frozenset({IC, DC})
-"""Core types whose state is a copy of MIC's, so that another instance can take their place."""
+"""The core types whose state is a copy of the coordinator's, so that another instance can replace them."""
 
 Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
 
 class MicParams(role.Params, frozen=True):
-    """Where MIC serves its children."""
+    """The coordinator, which stores the revisions and sends them to the sites."""
 
-    port: Annotated[Port, msgspec.Meta(description="Where ICs, and servers without an IC, connect.")] = (
-        limits.PORT_MIC
-    )
+    port: Annotated[
+        Port, msgspec.Meta(description="The port for site relays and for servers that have no site relay.")
+    ] = limits.PORT_MIC
     etcd_port: Annotated[
         Port | None,
         msgspec.Meta(
-            description="Where the active MIC answers etcd's v3 API over the users' keys; without it, it does not."
+            description="The port on which the active coordinator serves users' keys through the etcd v3 API. If it is not set, that API is off."
         ),
     ] = None
     etcd_certificates: Annotated[
         bool,
         msgspec.Meta(
-            description="Clients of `etcd_port` must show a certificate; if not, a token is enough."
+            description="If `true`, clients of `etcd_port` must present a certificate. If `false`, a token is sufficient."
         ),
     ] = True
 
 
 class IcParams(role.Params, frozen=True):
-    """Where an IC serves the servers of its site."""
+    """The site relay, which passes the configuration on to the servers of its site."""
 
-    port: Annotated[Port, msgspec.Meta(description="Where the servers of its site connect.")] = limits.PORT_IC
+    port: Annotated[Port, msgspec.Meta(description="The port to which the servers of the site connect.")] = (
+        limits.PORT_IC
+    )
 
 
 class DcParams(role.Params, frozen=True):
-    """A domain centre has no port: clients reach it through WS."""
+    """The domain centre has no parameters. Clients reach it through the web server."""
 
 
 class WsParams(role.Params, frozen=True):
-    """Where WS answers HTTPS, and whether it serves the administration API away from the master site."""
+    """The web server, which serves the API and the web UI over HTTPS."""
 
-    port: Annotated[Port, msgspec.Meta(description="Where it answers HTTPS.")] = limits.PORT_WS
+    port: Annotated[Port, msgspec.Meta(description="The HTTPS port.")] = limits.PORT_WS
     admin: Annotated[
-        bool, msgspec.Meta(description="Serves the administration API away from the master site, too.")
+        bool,
+        msgspec.Meta(
+            description="If `true`, the role serves the administration API even if it is not on the master site."
+        ),
     ] = False
     certificate: Annotated[
         str,
         msgspec.Meta(
-            description="PEM file on its server: a certificate with its chain, shown to clients that ask by a name in it."
+            description="The path of a PEM file on the server with a certificate and its chain. It is presented to clients that request one of its names."
         ),
     ] = ""
     certificate_key: Annotated[
-        str, msgspec.Meta(description="PEM file with the private key of `certificate`.")
+        str, msgspec.Meta(description="The path of a PEM file with the private key for `certificate`.")
     ] = ""
 
     def __post_init__(self) -> None:
         paths = self.certificate, self.certificate_key
         if any(paths) and not all(path.startswith("/") for path in paths):
-            raise ValueError("certificate and certificate_key are given together, as absolute paths")
+            raise ValueError(
+                "certificate and certificate_key must be set together, and both must be absolute paths"
+            )
 
 
 _SINCE_2 = {MIC: ("etcd_certificates",), WS: ("certificate", "certificate_key")}
 
 
 def newer(kind: names.RoleTypeName, params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Of these parameters of a core role, those that a program of that protocol refuses (rule D13)."""
+    """Return the given parameters of a core role that a server with this protocol version rejects (rule D13)."""
     return tuple(name for name in _SINCE_2.get(kind, ()) if name in params) if protocol < 2 else ()

@@ -1,7 +1,7 @@
-"""Checks whether plain data fits a msgspec type and reports every fault; msgspec itself stops at the first.
+"""Checks whether plain data fits a msgspec type, and reports every error instead of only the first.
 
-The struct definitions stay the only statement of the format. Does not check meaning. Law: `faults(value, kind)` is
-empty exactly where `msgspec.convert(value, kind)` succeeds; it is lazy, so a caller can stop early.
+The struct definitions remain the only definition of the format. `faults(value, kind)` is empty exactly if
+`msgspec.convert(value, kind)` succeeds. It is lazy, so a caller can stop early.
 """
 
 import contextlib
@@ -14,10 +14,18 @@ from typing import Annotated, Any
 import msgspec
 
 from coordinator.config import findings, notation, shape_hints
+from coordinator.support import units
 
 _EXPECTED = re.compile(r"Expected `(?P<wanted>[^`]*)`(?P<bound>[^,]*)(?:, got `(?P<got>[^`]*)`)?")
 _PATTERN = " matching regex "
-_OF_A_FORM = "does not have the form that this field requires"
+_OF_A_FORM = "does not have the required format"
+_FORMS = {units.DURATION_PATTERN: units.DURATION_FORM, units.SIZE_PATTERN: units.SIZE_FORM}
+_BOUNDS = {">=": "at least", "<=": "at most", ">": "more than", "<": "less than"}
+_OTHER_MESSAGES = {
+    "Invalid RFC3339 encoded date": "must be a date such as 2026-12-31",
+    "Invalid enum value": "is not one of the allowed values",
+    "Number out of range": "is out of range",
+}
 _WORDS = {
     "str": "text",
     "int": "a whole number",
@@ -40,15 +48,15 @@ class Fault(msgspec.Struct, frozen=True):
     message: str
     hint: str = ""
     at_key: bool = False
-    """The fault is the key, not its value."""
+    """Whether the error concerns the key instead of its value."""
     missing: str = ""
     """The required key that is missing."""
     meant: Any = msgspec.UNSET
-    """The value that was probably meant (with `at_key`: the key), so that the rest can be checked."""
+    """The value, or with `at_key` the key, that was probably intended. It allows the rest to be checked."""
 
 
 def faults(value: Any, kind: Any, path: findings.Path = ()) -> Iterator[Fault]:  # noqa: ANN401 any data, any type
-    """The faults of `value` as a `kind`."""
+    """Yield each place where `value` does not fit the type `kind`."""
     kind = _plain(kind)
     origin = typing.get_origin(kind)
     if kind is Any:
@@ -72,7 +80,7 @@ def faults(value: Any, kind: Any, path: findings.Path = ()) -> Iterator[Fault]: 
 
 
 def _plain(kind: Any) -> Any:  # noqa: ANN401
-    """The type without names and descriptions; bounds stay."""
+    """Return the type without its names and descriptions, but with its constraints."""
     while isinstance(kind, typing.NewType) or _only_described(kind):
         kind = kind.__supertype__ if isinstance(kind, typing.NewType) else typing.get_args(kind)[0]
     return kind
@@ -94,7 +102,7 @@ def _of_one_kind(kind: Any) -> bool:  # noqa: ANN401
 
 
 def _bounded(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # noqa: ANN401
-    """The faults inside the value first; its bound (a length, a pattern) applies to the whole."""
+    """Yield the errors inside the value, or if there are none, the violation of its length or pattern."""
     inside = False
     for fault in faults(value, typing.get_args(kind)[0], path):
         inside = True
@@ -104,24 +112,30 @@ def _bounded(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # 
 
 
 def _fitting(fault: Fault, kind: Any) -> Fault:  # noqa: ANN401
-    """Without a hint that violates the bound: quotes do not make `10` a duration."""
+    """Replace a hint whose suggestion would violate the constraint. For example, quotes do not make `10` a
+    duration.
+    """
     try:
         msgspec.convert(fault.meant, kind)
     except msgspec.ValidationError:
         examples = _examples(kind)
         return msgspec.structs.replace(
-            fault, hint=f"for instance {examples}" if examples else "", meant=msgspec.UNSET
+            fault, hint=f"for example {examples}" if examples else "", meant=msgspec.UNSET
         )
     return fault
 
 
 def _by_example(fault: Fault, kind: Any, value: object) -> Fault:  # noqa: ANN401
-    """The fault explained by the examples of the type instead of its regular expression."""
-    examples = _examples(kind)
-    if not examples or not fault.message.startswith(_OF_A_FORM):
+    """Explain a violated pattern in words, from the title or the examples of the type."""
+    if not fault.message.startswith(_OF_A_FORM):
         return fault
-    return msgspec.structs.replace(
-        fault, message=f"must be written as {examples} (got {notation.shown(value)})"
+    metas = [meta for meta in typing.get_args(kind)[1:] if isinstance(meta, msgspec.Meta)]
+    forms = (meta.title or _FORMS.get(meta.pattern or "") for meta in metas if meta.pattern)
+    form = next(forms, None) or (_examples(kind) and f"written as {_examples(kind)}")
+    return (
+        msgspec.structs.replace(fault, message=f"must be {form} (got {notation.shown(value)})")
+        if form
+        else fault
     )
 
 
@@ -136,6 +150,13 @@ def _union(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # no
         yield from faults(value, others[0], path)
     elif isinstance(value, Mapping) and len(structs := [item for item in others if _is_struct(item)]) == 1:
         yield from faults(value, structs[0], path)
+    elif (
+        isinstance(value, str)
+        and others
+        and typing.get_origin(others[0]) is typing.Literal
+        and _is_struct(others[-1])
+    ):
+        yield from faults(value, others[0], path)
     else:
         shown = next(
             (item for item in others if typing.get_origin(item) is Annotated and _examples(item)), kind
@@ -203,7 +224,7 @@ def _leaf(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # noq
 
 
 def _part(value: Any, path: findings.Path) -> Any:  # noqa: ANN401 plain data of any shape
-    """The part of a value at msgspec's path; the value itself where that path is ambiguous."""
+    """Return the part of a value at msgspec's path, or the value itself if the path is ambiguous."""
     with contextlib.suppress(LookupError, TypeError):
         for step in path:
             value = value[step]
@@ -211,7 +232,7 @@ def _part(value: Any, path: findings.Path) -> Any:  # noqa: ANN401 plain data of
 
 
 def steps(dotted: str) -> findings.Path:
-    """The path in msgspec's `.ready.tcp[0]`; ends at a step without a name (`[...]`)."""
+    """Parse a msgspec path such as `.ready.tcp[0]`. Parsing stops at a step without a name (`[...]`)."""
     result: list[str | int] = []
     for match in re.finditer(r"\.(\w+)|\[(\d+)\]|(\[\.\.\.\])", dotted):
         if match[3]:
@@ -221,17 +242,27 @@ def steps(dotted: str) -> findings.Path:
 
 
 def _sentence(message: str, value: object) -> str:
+    """Translate a message of msgspec. The message of a struct's own check stays as it is."""
+    got = f"(got {notation.shown(value)})"
     if _PATTERN in message:
-        return f"{_OF_A_FORM}: {notation.shown(value)}; `tiercast schema` describes the field"
+        return f"{_OF_A_FORM}; see the documentation of this parameter {got}"
+    for start, sentence in _OTHER_MESSAGES.items():
+        if message.startswith(start):
+            return f"{sentence} {got}"
     match = _EXPECTED.match(message)
     if match is None:
         return message[:1].lower() + message[1:]
+    if match["bound"] == " of length >= 1":
+        return "must not be empty"
     wanted = " or ".join(_WORDS.get(word, word) for word in match["wanted"].split(" | "))
-    return f"must be {wanted}{match['bound']} (got {notation.shown(value)})"
+    bound = match["bound"].replace(" of length", " with a length of")
+    for sign, words in _BOUNDS.items():
+        bound = bound.replace(sign, words if "length" in bound else f"of {words}")
+    return f"must be {wanted}{bound} {got}"
 
 
 def _meant(message: str, value: Any, path: findings.Path) -> tuple[object, str]:  # noqa: ANN401
-    """The value that was probably meant, and how to write it."""
+    """Return the value that was probably intended, and a hint on how to write it."""
     match = _EXPECTED.match(message)
     wanted = match["wanted"].split(" | ")[0] if match and match["got"] else ""
     if wanted == "str" and isinstance(value, bool | int | float):
@@ -245,7 +276,7 @@ def _meant(message: str, value: Any, path: findings.Path) -> tuple[object, str]:
         words = notation.items(value[:ITEMS_CHARACTERS])
         return words, f"write it as a list: {notation.a_list(words)}"
     if wanted in _EMPTY and value is None:
-        return msgspec.UNSET, f"an empty {_WORDS[wanted].split()[-1]} is written {_EMPTY[wanted]}"
+        return msgspec.UNSET, f"write an empty {_WORDS[wanted].split()[-1]} as {_EMPTY[wanted]}"
     if wanted in {"int", "float", "bool"} and isinstance(value, str):
         return _unquoted(value, wanted)
     if wanted == "int" and isinstance(value, float) and value.is_integer():
@@ -254,7 +285,7 @@ def _meant(message: str, value: Any, path: findings.Path) -> tuple[object, str]:
 
 
 def _unquoted(text: str, wanted: str) -> tuple[object, str]:
-    """The number or boolean that a text contains in quotes or in other words."""
+    """Return the number or boolean that a text stands for, and a hint on how to write it."""
     plain = _TRUTH.get(text.strip().lower(), text.strip()) if wanted == "bool" else text.strip()
     kind: Any = {"int": int, "float": float, "bool": bool}[wanted]
     try:

@@ -1,4 +1,4 @@
-"""How the probable meaning of a value of another shape is written, and what other systems' keys are called here. Pure."""
+"""Hints for values of the wrong shape, and for keys that users know from other systems."""
 
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -21,23 +21,26 @@ _SAME = {
     "kind": "type",
     "tags": "labels",
 }
-"""Keys of compose files, Kubernetes, Nomad and systemd, without dashes and capitals, and the key that means the same."""
+"""Keys of Compose, Kubernetes, Nomad and systemd in lower case without dashes, each with its equivalent here."""
 _INSTEAD = {
-    "args": ("command", "arguments stand in `command`: [PROGRAM, ARGUMENT]"),
-    "image": ("command", "it runs a program of the machine: name that in `command`"),
-    "ports": ("ready", "the port on which it listens stands in `ready`: {tcp: 8080}"),
-    "port": ("ready", "the port on which it listens stands in `ready`: {tcp: 8080}"),
-    "replicas": ("like", "each instance is a role of its own, and `like` names what they share"),
-    "count": ("like", "each instance is a role of its own, and `like` names what they share"),
-    "roles": ("interfaces", "which roles a server runs stands in `structure`"),
-    "server": ("like", "where a role runs stands in `structure`"),
-    "site": ("like", "where a role runs stands in `structure`"),
-    "servers": ("domains", "which servers a site has stands in `structure`"),
+    "args": ("command", "put the arguments in `command`: [PROGRAM, ARGUMENT]"),
+    "image": ("command", "a role runs a program that is installed on the server; put its path in `command`"),
+    "ports": ("ready", "put the program's port in the readiness probe: `ready: {tcp: 8080}`"),
+    "port": ("ready", "put the program's port in the readiness probe: `ready: {tcp: 8080}`"),
+    "replicas": (
+        "like",
+        "define one role for each instance, and use `like` to share a template between them",
+    ),
+    "count": ("like", "define one role for each instance, and use `like` to share a template between them"),
+    "roles": ("interfaces", "list the roles of a server in the top-level `structure` section"),
+    "server": ("like", "place the role on a server in the `structure` section"),
+    "site": ("like", "place the role on a server in the `structure` section"),
+    "servers": ("domains", "list the servers of a site in the `structure` section"),
 }
-"""By key: another key of the same map, which tells what the map is, and how that is said here."""
+"""For each unknown key, a known key that identifies the kind of map, and the hint for that kind of map."""
 _MISSING = {
-    "schema": "write schema: tiercast/1",
-    "general": "write general: {master_domain: NAME}, with a name of `domains`",
+    "schema": "write schema: tiercast/2",
+    "general": "write general: {master_domain: NAME}, with a name from `domains`",
     "interfaces": "write interfaces: {lan: ADDRESS}",
     "command": "write command: [PROGRAM, ARGUMENT]",
     "fqdn": "write fqdn: acme.example",
@@ -47,29 +50,29 @@ _SHOWN = 3  # items of a list that a hint repeats
 
 
 def same_key(key: str, known: Collection[str]) -> str:
-    """The known key that means what `key` means elsewhere, or nothing."""
+    """Return the known key that means what `key` means in another system, or an empty string."""
     found = _SAME.get(_plain(key), "")
     return found if found in known else ""
 
 
 def unknown_key(key: str, known: Collection[str]) -> str:
-    """What to do with a key that no known one resembles."""
+    """Return the hint for a key that resembles no known key."""
     beside, hint = _INSTEAD.get(_plain(key), ("", ""))
     if beside in known:
         return hint
-    below = "; parameters of its type stand below `params`" if "params" in known else ""
-    return f"known here: {', '.join(sorted(known))}{below}" if known else ""
+    below = "; put the parameters of the role type under `params`" if "params" in known else ""
+    return f"the valid keys here are {', '.join(sorted(known))}{below}" if known else ""
 
 
 def missing_key(name: str, words: Sequence[str]) -> str:
-    """How to write a key that is missing; `words` are the values that it may have."""
-    return f"{name} is one of {', '.join(words)}" if words else _MISSING.get(name, "")
+    """Return the hint for a missing key. `words` are the values that the key may have."""
+    return f"{name} must be one of {', '.join(words)}" if words else _MISSING.get(name, "")
 
 
 def a_map(value: object, path: findings.Path) -> str:
-    """How to write, as a map, what stands there as a list or a scalar."""
+    """Return the hint for a list or scalar that must be a map."""
     if path[:1] == ("structure",):
-        return "write the site, below it each server, and the list of its roles: {central: {c1: [mic1]}}"
+        return "list each site, its servers and their roles: {central: {c1: [mic1]}}"
     if isinstance(value, list | tuple):
         return _without_dashes(value)
     if path[-1:] == ("interfaces",) and isinstance(value, str):
@@ -85,7 +88,7 @@ def _without_dashes(items: Sequence[Any]) -> str:
     first = items[0] if items else None
     if isinstance(first, Mapping) and isinstance(first.get("name"), str):
         return f"write the name as the key, without a dash: {notation.flow(first['name'])}: ..."
-    return "write KEY: VALUE in each line, without a dash" if items else "an empty map is written {}"
+    return "write KEY: VALUE on each line, without a dash" if items else "write an empty map as {}"
 
 
 def _text(value: str) -> str:
@@ -93,7 +96,7 @@ def _text(value: str) -> str:
 
 
 def braces(value: object) -> str:
-    """The text that a map is where a placeholder stands without quotes, as in `[--bind, {address}]`; else nothing."""
+    """Return the placeholder that YAML has read as a map because it lacks quotes, as in `[--bind, {address}]`."""
     if not isinstance(value, Mapping) or len(value) != 1:
         return ""
     ((word, below),) = value.items()

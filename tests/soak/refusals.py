@@ -151,8 +151,8 @@ def _third_address(plain: Plain) -> None:
 
 
 _SECOND = (
-    "place a second process role under another name on n2, leave db on n1, and apply",
-    "bring the data of db to the new one",
+    "add a second process role with another name on n2, keep db on n1, and apply",
+    "copy the data of db to the new role",
     "then remove db, and apply",
 )
 CASES: tuple[Case, ...] = (
@@ -163,7 +163,7 @@ CASES: tuple[Case, ...] = (
         (
             Act(
                 (
-                    "give db the commands `standby`, `synced` and `promote`: then `tiercast apply` moves it with its data",
+                    "give db the commands `standby`, `synced` and `promote`, so that `tiercast apply` can move it with its data",
                 ),
                 documents=(_with_standby, _both(_with_standby, _move_db)),
             ),
@@ -176,7 +176,7 @@ CASES: tuple[Case, ...] = (
         _exchanged,
         (
             Act(
-                ("give n1 an address that no server has, and apply", "then apply this document"),
+                ("give n1 an unused address, and apply", "then apply this document"),
                 documents=(_third_address, _exchanged, _both(_exchanged, _third_address)),
             ),
         ),
@@ -189,7 +189,7 @@ CASES: tuple[Case, ...] = (
             Act(("keep `id: 7`",), documents=(lambda plain: None,)),
             Act(
                 (
-                    "or give the role another name too, and apply; greet stops, and the new one begins without its data",
+                    "or rename the role as well, and apply; greet then stops, and the new role starts without its data",
                 ),
                 documents=(_other_name,),
             ),
@@ -202,7 +202,7 @@ CASES: tuple[Case, ...] = (
         (
             Act(
                 (
-                    "attach to another role: tiercast domains attach NAME --domain DOMAIN --role ROLE",
+                    "attach each of them to another role: tiercast domains attach NAME --domain DOMAIN --role ROLE",
                     "then apply this document",
                 ),
                 {"NAME": "users", "DOMAIN": "branch", "ROLE": "dc1"},
@@ -218,7 +218,7 @@ CASES: tuple[Case, ...] = (
         _other_master_domain,
         (
             Act(
-                ("keep `master_domain: acme`; what may change is its fqdn and description",),
+                ("keep `master_domain: acme`; you can change the domain's fqdn and description",),
                 documents=(
                     lambda plain: plain["domains"]["acme"].update(fqdn="head.example", description="head"),
                 ),
@@ -232,8 +232,8 @@ CASES: tuple[Case, ...] = (
         (
             Act(
                 (
-                    "keep a copy: tiercast domains export branch -o FILE",
-                    "take them out: tiercast admin remove NAME --domain branch, tiercast domains detach NAME --domain branch",
+                    "export a copy: tiercast domains export branch -o FILE",
+                    "remove its users and entities: tiercast admin remove NAME --domain branch, tiercast domains detach NAME --domain branch",
                     "delete its keys: tiercast kv del --prefix @branch/",
                     "then apply this document",
                 ),
@@ -248,7 +248,12 @@ CASES: tuple[Case, ...] = (
         ),
         world={"inhabited": {"branch": "1 person"}},
     ),
-    Case("_last_ic", "D9", _without_ic, (Act(("keep an ic on 'central'",), documents=(_only_central,)),)),
+    Case(
+        "_last_ic",
+        "D9",
+        _without_ic,
+        (Act(("keep a role of type ic on the site 'central'",), documents=(_only_central,)),),
+    ),
     Case(
         "_twice",
         "D10",
@@ -256,8 +261,8 @@ CASES: tuple[Case, ...] = (
         (
             Act(
                 (
-                    "bring n1 back, and do what D4 says",
-                    "or override D4 and D10 with a reason, where n1 is lost for good with the data of db",
+                    "bring n1 back online, then follow the steps of rule D4",
+                    "or, if n1 and the data of db are permanently lost, override D4 and D10 with a reason",
                 ),
                 documents=(_both(_move_db, _overridden("D4", "D10")),),
             ),

@@ -1,4 +1,4 @@
-"""Formats findings for people: all at once, each with its position, its line and a hint."""
+"""Formats validation errors and warnings, each with its position, its source line and a hint."""
 
 from collections.abc import Mapping, Sequence
 
@@ -24,7 +24,7 @@ class InvalidError(errors.TiercastError):
 
 
 class ForbiddenError(InvalidError):
-    """The document is valid, and a rule of change refuses it; its findings are the rules with their manual steps."""
+    """The document is valid, but a change rule rejects it. The findings are the rules with their manual steps."""
 
     code = "refused"
 
@@ -35,7 +35,7 @@ class ForbiddenError(InvalidError):
 
 
 def lines(items: Sequence[faults.Finding], texts: Mapping[str, str]) -> str:
-    """Every finding, with its line where the text is known or was sent along."""
+    """Format every finding, with its source line if the text is known or the server has sent the line."""
     return "\n".join(_rendered(finding, texts.get(finding.file, "")) for finding in items)
 
 
@@ -46,6 +46,6 @@ def _rendered(finding: faults.Finding, text: str) -> str:
 
 
 def summary(items: Sequence[faults.Finding]) -> str:
-    """A count: `invalid: 2 errors, 1 warning`."""
+    """Return a count such as `invalid: 2 errors, 1 warning`."""
     bad = sum(finding.severity == "error" for finding in items)
     return f"invalid: {printing.count(bad, 'error')}, {printing.count(len(items) - bad, 'warning')}"

@@ -10,6 +10,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config.changes import diff
+from coordinator.support import wording
 
 CHARACTERS = 200
 PATHS = 3  # of one role
@@ -69,8 +70,7 @@ def _by_server(difference: diff.Difference) -> dict[names.ServerName, list[str]]
 def _paths(change: diff.RoleChange) -> str:
     if not change.changes or change.action is diff.Action.MOVE:
         return ""
-    more = f" and {len(change.changes) - PATHS} more" if len(change.changes) > PATHS else ""
-    return f": {', '.join(one.path for one in change.changes[:PATHS])}{more}"
+    return f": {wording.listing((item.path for item in change.changes), PATHS)}"
 
 
 def _joined(parts: Iterable[str]) -> str:
@@ -80,5 +80,5 @@ def _joined(parts: Iterable[str]) -> str:
     kept = len(some)
     while len(line) > CHARACTERS and kept > 1:
         kept -= 1
-        line = "; ".join([*some[:kept], f"and {len(some) - kept} more"])
+        line = "; ".join([*some[:kept], wording.and_more(len(some) - kept)])
     return line if len(line) <= CHARACTERS else f"{line[: CHARACTERS - 3]}..."

@@ -84,10 +84,10 @@ def general_path(change: diff.Change, site: str) -> str:
     return change.path.replace(site, "*") if change.path.startswith("{") else change.path
 
 
-def essence(change: diff.Change, site: str) -> Hashable:
+def essence(change: diff.Change, site: str) -> str:
     """Return the part of a change that two roles must share for the change to count as the same."""
     if change.path in _OF_THE_PLACE or change.path.startswith("{"):
-        return None
+        return ""
     old, new = change.old, change.new
     if isinstance(old, str) and isinstance(new, str):
         return _changed_lines(old, new).replace(site, "*")
@@ -120,6 +120,6 @@ def _kind(change: diff.RoleChange) -> str:
         return change.template
     place = spot(change)
     for name in (place.server, place.site):
-        if f"-{name}-" in f"-{change.role}-" and name != change.role:
+        if f"-{name}-" in f"-{change.role}-" and name != str(change.role):
             return f"-{change.role}-".replace(f"-{name}-", "-").strip("-")
     return change.placed.type if change.placed else "role"

@@ -1,7 +1,6 @@
-"""Findings and plans as text for people; the command line and the API print the same.
+"""Formats findings and plans as plain text for both the command line and the API.
 
-Pure text, no colour, no terminal. Law: every refused rule, absent server and counted role is in the output, by name
-or in a count.
+Every violated rule, offline server and changed role appears in the output, either by name or in a count.
 """
 
 import sys
@@ -21,12 +20,12 @@ UNBOUNDED = sys.maxsize
 
 
 def render_finding(finding: findings.Finding, text: str) -> str:
-    """`file:line:column`, the sentence, the line with a caret, and the hint. `text` is that of the finding's file."""
+    """Format a finding with its position, message, source line and hint. `text` is the text of its file."""
     return render_pointed(finding, *excerpt(finding, text))
 
 
 def render_pointed(finding: findings.Finding, shown: str, caret: int) -> str:
-    """As `render_finding`, for a line that was extracted already."""
+    """Format a finding like `render_finding`, given the source line that was already extracted."""
     place = f"{finding.file}:{finding.line}:{finding.column}: " if finding.file else ""
     lines = [f"{place}{finding.severity} {finding.rule}: {finding.message}"]
     lines += _pointed(finding, shown, caret)
@@ -36,7 +35,9 @@ def render_pointed(finding: findings.Finding, shown: str, caret: int) -> str:
 
 
 def excerpt(finding: findings.Finding, text: str) -> tuple[str, int]:
-    """The finding's line of `text`, shortened, and the column in it, from 1; empty where there is none."""
+    """Return the finding's shortened line of `text` and its column in that line, or an empty line if there is
+    none.
+    """
     lines = text.split("\n", finding.line)
     if len(lines) < finding.line or not lines[finding.line - 1].strip():
         return "", 0
@@ -56,30 +57,29 @@ def _pointed(finding: findings.Finding, shown: str, caret: int) -> list[str]:
 
 
 def render_plan(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDED) -> str:
-    """The effect on each role with its reason, absent servers, warnings, refused rules with their steps, and a
-    summary.
+    """Format the changed roles, offline servers, warnings, violated rules and a summary.
 
-    The parts that need action by a person come last, where a long plan leaves them on the screen, and get their share
-    of `room` (in bytes) first.
+    The parts that require action come last, so that they stay on the screen, and get their share of `room` (in
+    bytes) first.
     """
     return plan_page(plan, full=full, room=room).text
 
 
 def render_difference(difference: diff.Difference, *, full: bool = False, room: int = UNBOUNDED) -> str:
-    """The differences, and a line of counts."""
+    """Format the differences, followed by a line of counts."""
     return difference_page(difference, full=full, room=room).text
 
 
 class Rendered(msgspec.Struct, frozen=True):
-    """Lines for people."""
+    """Formatted text."""
 
     text: str
     left_out: int
-    """Lines and items that are counted in it and not shown."""
+    """The number of lines and items that the text only counts."""
 
 
 def plan_page(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDED) -> Rendered:
-    """As `render_plan`."""
+    """Format a plan like `render_plan`, and count what was omitted."""
     page = _Page(room, full=full)
     refused = list(_refusals(plan, page))
     warned = page.first(plan.warnings, lambda item: f"warning {item.rule}: {item.message}", "warnings")
@@ -94,13 +94,15 @@ def plan_page(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDE
         "absent servers",
     )
     gone = plan.removals
-    removed = [f"removes {gone}: --allow-removals {gone.count}"] if gone.sites or gone.most else []
+    removed = (
+        [f"removes {gone}; to confirm, add --allow-removals {gone.count}"] if gone.sites or gone.most else []
+    )
     lines = [*_difference(plan.difference, page), *away, *removed, *warned, *refused, summary(plan)]
     return Rendered("\n".join(lines), page.left_out)
 
 
 def difference_page(difference: diff.Difference, *, full: bool = False, room: int = UNBOUNDED) -> Rendered:
-    """As `render_difference`."""
+    """Format a difference like `render_difference`, and count what was omitted."""
     page = _Page(room, full=full)
     lines = [*_difference(difference, page), _counts(difference)]
     return Rendered("\n".join(lines), page.left_out)
@@ -141,7 +143,7 @@ class _Page:
             self._left_out += size(item) if size(item) > 1 else 0
         left = sum(map(size, items[len(lines) :]))
         self._left_out += left
-        return [*lines, f"and {left} more {things}"] if left else lines
+        return [*lines, f"{wording.and_more(left)} {things}"] if left else lines
 
     def roles(self, changes: Sequence[diff.RoleChange]) -> list[str]:
         """Return the lines for the changed roles. A full page lists each role."""
@@ -154,7 +156,7 @@ class _Page:
         return self.first(grouped, lambda group: _items(group, noun), f"{noun}s", len)
 
     def texts(self, changes: Sequence[text_changes.Shared]) -> list[str]:
-        """The lines that differ; a text for which there is no line left is counted."""
+        """Return the changed lines of the texts that fit, and a count of the other texts."""
         lines: list[str] = []
         for change in changes:
             if self._texts.lines <= 0 and not self._texts.full:
@@ -166,11 +168,11 @@ class _Page:
             lines.append(text)
         left = len(changes) - len(lines)
         self._left_out += left
-        return [*lines, f"and {left} more changed texts"] if left else lines
+        return [*lines, wording.and_more(left, "changed text")] if left else lines
 
 
 def summary(plan: transition.Plan) -> str:
-    """One line of counts."""
+    """Return the last line of a plan, which counts the roles by action."""
     if plan.verdict == "unchanged":
         return "unchanged: the document is the active one"
     counts = _counts(plan.difference)
@@ -186,7 +188,7 @@ def _counts(difference: diff.Difference) -> str:
 
 
 def _refusals(plan: transition.Plan, page: _Page) -> Iterator[str]:
-    """The first refusals of every rule, each with its steps."""
+    """Yield the first refusals of every rule, each with its steps."""
     by_rule: dict[str, list[transition.Refusal]] = {}
     for refusal in plan.refusals:
         by_rule.setdefault(refusal.rule, []).append(refusal)
@@ -250,14 +252,14 @@ def _role(change: diff.RoleChange) -> str:
 
 
 def _kept(change: diff.RoleChange) -> str:
-    """Where the data of a removed role stays."""
+    """Describe where the data of a removed role stays."""
     if not change.keeps or change.old is None:
         return ""
-    return f"; keeps data in {change.keeps} of {change.old.server}, which stays"
+    return f"; its data stays in {change.keeps} on {change.old.server}"
 
 
 def _shown_changes(change: diff.RoleChange) -> tuple[diff.Change, ...]:
-    """The changes to print; for a move, without those that the new place implies."""
+    """Return the changes to print. For a move, omit those that follow from the new place."""
     if change.action is not diff.Action.MOVE:
         return change.changes
     return tuple(item for item in change.changes if item.path not in {"site", "server", "address", "node"})
@@ -272,7 +274,9 @@ def _why(changes: tuple[diff.Change, ...]) -> str:
 
 
 def _change(change: diff.Change) -> str:
-    """Old and new value; of a text, whose lines stand below, and of a secret, the path."""
+    """Format the old and new value. For a secret, or a text whose lines are listed separately, return only the
+    path.
+    """
     if redaction.names_secret(change.path.rpartition(".")[2]):
         return change.path
     old, new = text_changes.inline(change.old), text_changes.inline(change.new)

@@ -9,6 +9,7 @@ import unicodedata
 from collections.abc import Iterator, Sequence
 
 from coordinator.config.changes import text_changes
+from coordinator.support import wording
 
 LINES = 40  # of one text, unless everything is asked for
 LINES_ALL = 200  # of all texts together
@@ -35,7 +36,7 @@ def block(change: text_changes.TextChange, room: Room) -> str:
     left = len(change.lines) - most
     if left > 0:
         room.left_out += left
-        shown.append(f"{INDENT}and {left} more lines")
+        shown.append(INDENT + wording.and_more(left, "line"))
     return "\n".join([head, *shown])
 
 

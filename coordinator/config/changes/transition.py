@@ -1,8 +1,9 @@
-"""The plan of a change from the live documents to the target, as immutable data that a person sees beforehand.
+"""Plans a change from the live documents to a target document. The plan is data that the user sees before
+applying it.
 
-Pure: `plan(live documents, target)` with the state of the system as arguments; carrying it out involves no further
-decisions. Law: the verdict is the worst over all live documents, the active one and every one that a server still
-holds; an obstacle of `change_rules` either refuses the change or is overridden by name and reported as a warning.
+The live documents are the active one and every older one that a server still holds, and the verdict is the worst
+over all of them. Each obstacle of `change_rules` either rejects the change or is overridden and reported as a
+warning.
 """
 
 import datetime as dt
@@ -26,21 +27,21 @@ class Live(msgspec.Struct, frozen=True):
     version: names.Version | None
     document: model.Document
     servers: frozenset[names.ServerName] = frozenset()
-    """Servers that still hold it and have not acked `released`."""
+    """The servers that still hold the document and have not acknowledged `released`."""
     attached: Mapping[names.RoleName, tuple[str, ...]] = {}
     """Domain entities attached to its roles, for D7."""
     inhabited: Mapping[str, str] = {}
-    """By domain, the accounts and data kept in it, in words, for D11."""
+    """A description of the accounts and data in each domain, for D11."""
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """A rule that forbids the change, and the manual steps around it."""
+    """A rule that forbids the change, and the manual steps that resolve it."""
 
     rule: str
     message: str
     steps: tuple[str, ...]
     held_by: tuple[names.ServerName, ...] = ()
-    """Servers that still hold the older document to which it refers; empty where it refers to the active one."""
+    """The servers that hold the older document that the refusal concerns. Empty if it concerns the active one."""
 
 
 class Warned(msgspec.Struct, frozen=True):
@@ -56,12 +57,12 @@ Fate = Literal["will catch up", "would be stranded", "not enrolled yet"]
 
 
 class AbsentServer(msgspec.Struct, frozen=True):
-    """A server without a link, and what the change means for it."""
+    """An offline server, and what the change means for it."""
 
     name: names.ServerName
     outcome: Fate
     why: str = ""
-    """Of a server that would be stranded: where it will look."""
+    """For a server that could not reconnect, the addresses that it would try."""
 
     @property
     def told(self) -> str:
@@ -94,7 +95,7 @@ class _World(msgspec.Struct, frozen=True):
 
 _ANYWHERE = document_pair.Entry()
 KEEPS_DATA = 2
-"""The first protocol whose programs keep the data of a role that has left their server."""
+"""The first protocol version whose servers keep the data of a role that has been removed from them."""
 
 
 def plan(  # noqa: PLR0913 the state of the world, each part by name
@@ -111,13 +112,13 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     stepping: bool = False,
     abandoned: Sequence[Live] = (),
 ) -> Plan:
-    """Plan the change to the valid document `target`; the first of `live` is the active one.
+    """Plan the change to the valid document `target`. The first item of `live` is the active document.
 
-    `absent` names servers without a link, `unenrolled` those of them that have no identity yet, `members` those of
-    the store's members (D1), `today` is compared with the expiry of overrides; without it no override counts. `entry`
-    is how the request reached MIC (D12), `older` names linked servers with programs of an older protocol (D13).
-    `stepping`: the target is a step of a migration, which follows other steps. `abandoned` are documents held by absent
-    servers that may be stranded; they are not in `absent`.
+    `absent` lists the offline servers, and `unenrolled` those among them that have no identity yet. `members`
+    lists the servers with a member of the store (D1). Overrides apply only if `today` is given. `entry` says how
+    the request reached the coordinator (D12), and `older` lists the connected servers with an older protocol
+    (D13). `stepping` means that the target is a step of a migration. `abandoned` holds the documents of offline
+    servers that the user has chosen to skip; those servers are not in `absent`.
     """
     expanded = expansion.expand(target)
     lives = tuple((item, expansion.expand(item.document)) for item in live)
@@ -140,7 +141,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
 def _lost(
     difference: diff.Difference, older: Mapping[names.ServerName, int]
 ) -> tuple[diff.Difference, tuple[Warned, ...]]:
-    """Programs of version 0.1.0 delete the data of a role that leaves their server."""
+    """Warn about servers on version 0.1.0, which delete the data of a role that is removed from them."""
     roles, lost = list[diff.RoleChange](), dict[names.ServerName, list[str]]()
     for change in difference.roles:
         forgets = change.old is not None and older.get(change.old.server, KEEPS_DATA) < KEEPS_DATA
@@ -150,7 +151,7 @@ def _lost(
     if not lost:
         return difference, ()
     told = (
-        f"{server} runs an older program, which deletes the data of {', '.join(gone)}; upgrade {server} first to keep it"
+        f"{server} runs an older version, which deletes the data of {', '.join(gone)}; upgrade {server} first to keep the data"
         for server, gone in lost.items()
     )
     return msgspec.structs.replace(difference, roles=tuple(roles)), tuple(Warned("data", one) for one in told)
@@ -195,8 +196,10 @@ def _obstacles(
 
 
 def _of(live: Live, message: str) -> str:
-    holders = ", ".join(sorted(live.servers)[:5]) or "a server"
-    return f"{message} (relative to {live.version or 'an older document'}, still held by {holders})"
+    holders = wording.listing(sorted(live.servers)) or "a server"
+    return (
+        f"{message} (compared with {live.version or 'an older document'}, which is still held by {holders})"
+    )
 
 
 def _judged(
@@ -218,23 +221,23 @@ def _judged(
 
 
 def _override_fault(rule: str, override: model.Override | None, today: dt.date | None) -> str:
-    """Why an override does not apply; empty where it does, or where there is none."""
+    """Return why an override does not apply, or an empty string if it applies or does not exist."""
     if override is None:
         return ""
     if rule in change_rules.NOT_OVERRIDABLE:
         return f"{rule} cannot be overridden"
     if today is None:
-        return "its override does not count here, where the date is not known"
+        return "its override does not apply, because the current date is not known"
     if override.expires < today:
         return f"its override expired on {override.expires}"
     days = (override.expires - today).days
     if days > limits.OVERRIDE_DAYS:
-        return f"its override is for too long (got {days} days, have at most {limits.OVERRIDE_DAYS})"
+        return f"its override expires in {days} days (limit {limits.OVERRIDE_DAYS})"
     return ""
 
 
 def _fates(world: _World) -> tuple[AbsentServer, ...]:
-    """The outcome for every absent server that is in the target or the active document, or holds an older one."""
+    """Return the outcome for each offline server that is in the target or active document or holds an older one."""
     request = set(topology.places(world.target.document))
     request.update(*(topology.places(expanded.document) for _, expanded in world.live[:1]))
     request.update(*(live.servers for live, _ in world.live))
@@ -289,8 +292,8 @@ def _fate(
     known: Sequence[tuple[Live, Mapping[names.ServerName, names.SiteName], _Addresses]],
     answering: _Endpoints,
 ) -> AbsentServer:
-    """The outcome by the document that the server holds, else by the active one; a server of no live document joins
-    at its own addresses.
+    """Return the outcome according to the document that the server holds, or else according to the active
+    document.
     """
     held = [item for item in known if name in item[0].servers] or list(known[:1])
     for _, sites, addresses in held:
@@ -308,8 +311,9 @@ def _nowhere(tried: _Endpoints) -> str:
 
 
 def _answering(world: _World) -> _Endpoints:
-    """Every address that answers once the target is active, that of mic included even without a link to its server,
-    because mic makes this plan.
+    """Return every endpoint that listens once the target is active.
+
+    The coordinator counts even if its server is offline, because the coordinator is making this plan.
     """
     expanded = world.target
     present = [server for server in topology.places(expanded.document) if server not in world.absent]
@@ -335,16 +339,16 @@ def _stranded(fates: tuple[AbsentServer, ...]) -> tuple[change_rules.Obstacle, .
     lost = [fate.name for fate in fates if fate.outcome == "would be stranded"]
     if not lost:
         return ()
-    shown = ", ".join(lost[:5]) + (f" and {len(lost) - 5} more" if len(lost) > 5 else "")
+    shown = wording.listing(lost)
     return (
         change_rules.Obstacle(
             "D9",
             "stranded",
-            f"{shown} would be stranded: away now, and none of the addresses known there would answer afterwards",
+            f"{shown} would be stranded: offline now, and unable to reconnect because every known address would be gone",
             (
-                f"bring {shown} back and wait until it has the active revision",
-                "or keep a server, an ic or mic at an address that it knows until then",
-                f"or accept that it does not find back by itself: tiercast apply --strand {lost[0]}",
+                f"bring {shown} back online, and wait for the active revision to arrive there",
+                "or keep a server, a site relay or the coordinator at one of the known addresses until then",
+                f"or accept that the server will not reconnect automatically: tiercast apply --strand {lost[0]}",
             ),
         ),
     )

@@ -1,6 +1,6 @@
-"""The kind of rule D3: a server answers at its new address, and at the old one until every server knows the new one.
+"""The migration for rule D3: a server listens on its old and new address until every server knows the new one.
 
-The nodes of a server restart under new names when its address changes, so many servers change a few at a time.
+The worker processes of a server restart when its address changes, so the servers change in batches.
 """
 
 import math
@@ -13,12 +13,14 @@ from coordinator.config import core_params, expansion, model, networks, topology
 from coordinator.config.migration import kinds, mic
 
 A_FEW, PARTS = 5, 10
-"""Servers that change at once: at least so many, or else a tenth of all; their nodes restart."""
+"""A batch has `A_FEW` servers, or one of `PARTS` parts of all changing servers if that is more."""
 _Former = Mapping[str, tuple[str, ...]]
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Change a few addresses at a time, and keep an old one in `former` while a server holds a document that has it."""
+    """Change the next batch of addresses. Keep an old address in `former` while a server holds a document with
+    it.
+    """
     active = turn.active.document.servers
     old = {
         name: tuple(_old(active[name], goal))
@@ -54,7 +56,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         if name in changing:
             notes += [_note(name, draft.servers[name], *item) for item in sorted(kept.items())]
         elif some and not kept:
-            notes.append(f"{name} leaves {', '.join(address for _, address in some)}")
+            notes.append(f"{name} stops listening on {', '.join(address for _, address in some)}")
     if any(some and name not in changing for name, some in old.items()):  # it is under way
         gates += kinds.running(turn.observed) if changing else kinds.settled(turn.observed)
     if servers != draft.servers:
@@ -63,7 +65,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def _is_in_use(active: model.Server, goal: model.Server, old: Iterable[tuple[str, str]]) -> bool:
-    """Whether the server still has one of these as its present address; one that stays, as that of `control`."""
+    """Return whether one of the old addresses is still current. An address that stays counts only as `control`."""
     used = {*active.interfaces.values()} - {*goal.interfaces.values()} | {expansion.control_address(active)}
     return any(address in used for _, address in old)
 
@@ -91,7 +93,7 @@ def _first(changing: Sequence[names.ServerName], total: int, turn: kinds.Turn) -
 
 
 def _old(active: model.Server, goal: model.Server) -> Iterator[tuple[str, str]]:
-    """Addresses of the active document that the goal does not have, by the interface that takes their place."""
+    """Yield each address of the active document that the goal lacks, with the interface that replaces it."""
     stays = set(goal.interfaces.values())
     control = expansion.control_interface(goal)
     before = expansion.control_address(active)
@@ -111,7 +113,7 @@ def _old(active: model.Server, goal: model.Server) -> Iterator[tuple[str, str]]:
 def _held(
     turn: kinds.Turn, name: names.ServerName, old: Iterable[tuple[str, str]]
 ) -> Iterator[tuple[str, str]]:
-    """Those of the old addresses that a document in force has as an address, not as a former one."""
+    """Yield the old addresses that some live document still has as a current address."""
     known = {
         address
         for live in turn.observed.live
@@ -123,13 +125,15 @@ def _held(
 
 
 def _known(before: model.Server, active: model.Server) -> Iterator[str]:
-    """Addresses at which the holder of a document looks for the server; one that the server keeps, as that of `control`."""
+    """Yield the addresses at which a holder of the older document connects to the server."""
     yield expansion.control_address(before)
     yield from {*before.interfaces.values()} - {*active.interfaces.values()}
 
 
 def _of_store(observed: kinds.Observed, name: names.ServerName) -> Iterator[str]:
-    """The address at which the others find this member of a store of several; the kind `mic` moves it to the new one."""
+    """Yield the address at which the other store members reach this one. The migration `mic` changes that
+    address.
+    """
     members = [item.partition("=")[::2] for item in observed.facts.get(mic.FACT, "").split(",")]
     if len(members) > 1:
         yield from (address for server, address in members if server == name and address)
@@ -150,4 +154,4 @@ def _joined(first: _Former, second: _Former) -> _Former:
 
 
 def _note(name: names.ServerName, goal: model.Server, alias: str, old: tuple[str, ...]) -> str:
-    return f"{name} answers at {goal.interfaces[alias]} ({alias}), and still at {', '.join(old)}"
+    return f"{name} listens on {goal.interfaces[alias]} ({alias}) and still on {', '.join(old)}"

@@ -112,17 +112,19 @@ def _texts(sources: Sequence[Source], collector: findings.Findings) -> dict[str,
     size = sum(len(file.data) for file in sources)
     if size > limits.DOCUMENT_BYTES:
         collector.error(
-            "S19", (), f"the document is too large (got {size} bytes, have {limits.DOCUMENT_BYTES})"
+            "S19", (), f"the document is too large: {size:,} bytes (limit {limits.DOCUMENT_BYTES:,})"
         )
         return {}
     if not sources:
-        collector.error("S00", (), "there is no document", "name a file, or a folder that holds some")
+        collector.error(
+            "S00", (), "there is no document", "specify a file, or a folder that contains YAML or JSON files"
+        )
     texts = {}
     for file in sources:
         try:
             texts[file.name] = decoding.document(file.data)
         except decoding.NotTextError as error:
-            message = f"not {error.wanted} (the byte 0x{error.byte:02x})"
+            message = f"the file is not {error.wanted}: it contains the byte 0x{error.byte:02x}"
             place = (file.name, error.line, error.column)
             collector.add(findings.Finding("S00", "error", (), message, error.hint, *place))
     return texts
@@ -227,7 +229,7 @@ def _placed(known: Sequence[merge.Part], finding: findings.Finding, *, key: bool
     )
     message, hint = finding.message, finding.hint
     if not hint and _TYPOGRAPHIC.search(message):
-        hint = "the quotes are part of the text: write straight ones"
+        hint = "typographic quotes count as part of the text; use straight quotes"
     written = part.written(finding.path)
     if written:
         read = notation.shown(scalars.resolve(written))

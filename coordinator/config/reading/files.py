@@ -57,8 +57,8 @@ class _Reader:
         below = sorted(self._below(place))
         if not below:
             raise errors.UsageError(
-                f"no *.yaml, *.yml or *.json in the folder {path}",
-                hint="name a file, or a folder that holds some",
+                f"the folder {path} contains no *.yaml, *.yml or *.json file",
+                hint="specify a file, or a folder that contains YAML or JSON files",
             )
         for item in below:
             self._file(item)
@@ -120,5 +120,5 @@ def _named(place: Path) -> Iterator[None]:
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise errors.UsageError(
-            f"cannot read {_shown(place)}: {reason}", hint="name a file, a folder, or - for stdin"
+            f"cannot read {_shown(place)}: {reason}", hint="specify a file, a folder, or - for standard input"
         ) from error

@@ -1,7 +1,8 @@
-"""JSON reader: plain data at once, seventy times faster than YAML; positions only where a finding needs one.
+"""A strict JSON reader. It is seventy times faster than the YAML reader, and finds positions only when they are
+needed.
 
-Strict: keys are unique, numbers are those of `scalars`, half a surrogate pair is refused. Law: `parse` gives a value
-exactly where `marked` reports no fault, and the same one.
+Keys must be unique, numbers must be in the range of `scalars`, and lone surrogates are rejected. `parse` returns
+a value exactly if `marked` reports no error, and both return the same value.
 """
 
 import bisect
@@ -16,12 +17,23 @@ _HEAD = re.compile(r"(?:(?:---)?[ \t]*(?:#[^\n]*)?\n)*+[ \t]*(?=\{)")
 _QUOTED = re.compile(r'\{\s*["}]')
 _NOT_FINITE = frozenset(("NaN", "Infinity", "-Infinity"))
 _SPACE = re.compile(r"[ \t\n\r]*")
+_PROBLEMS = {
+    "Invalid \\": "the escape sequence is not valid",
+    "Invalid control": "a JSON string cannot contain a control character",
+    "Unterminated": "a string does not end",
+    "Extra data": "there is more text after the end of the document",
+    "Expecting property": "a key in double quotes is expected here",
+    "Expecting value": "a value is expected here",
+    "Expecting ','": "a comma or a closing bracket is expected here",
+    "Expecting ':'": "a colon is expected here",
+    "Illegal trailing comma": "JSON does not allow a comma before a closing bracket",
+}
 _HINTS = {
-    "Invalid \\": "\\ begins an escape: write \\\\",
-    "Invalid control": "write a line end as \\n, a tab as \\t",
+    "Invalid \\": "a backslash starts an escape sequence; write \\\\ for the backslash itself",
+    "Invalid control": "write a line break as \\n and a tab as \\t",
     "Unterminated": "the quote that opens here is not closed",
-    "Extra data": "one document is one object",
-    "Expecting property": "a key stands in double quotes, and no comma before }",
+    "Extra data": "a document must be a single JSON object; remove the text after it",
+    "Expecting property": "put each key in double quotes, and remove a comma before }",
 }
 
 
@@ -30,20 +42,30 @@ class NotStrictError(ValueError):
 
 
 def start(text: str) -> int:
-    """Where the object of a text begins, after comments that name its file; -1 where there is none."""
+    """Return the offset of the JSON object after any leading comments, or -1 if the text does not start with one."""
     match = _HEAD.match(text)
     return match.end() if match else -1
 
 
 def has_quoted_keys(text: str, begin: int) -> bool:
-    """Whether it is meant as JSON: `{a: 1}` is YAML."""
+    """Return whether the text is meant as JSON. For example, `{a: 1}` is YAML."""
     return _QUOTED.match(text, begin) is not None
 
 
+def problem(error: json.JSONDecodeError) -> str:
+    """Describe an error of Python's JSON parser."""
+    return next(
+        (text for start, text in _PROBLEMS.items() if error.msg.startswith(start)),
+        "the text is not valid JSON",
+    )
+
+
 def hint(error: json.JSONDecodeError) -> str:
-    """How to correct a text that is not valid JSON."""
+    """Return how to correct a text that is not valid JSON."""
     if error.doc[error.pos : error.pos + 2] in {"//", "/*"}:
-        return "JSON has no comments; in YAML they begin with #"
+        return (
+            "JSON does not allow comments; remove the comment, or use YAML, in which a comment starts with #"
+        )
     return next((text for begin, text in _HINTS.items() if error.msg.startswith(begin)), "")
 
 
@@ -72,7 +94,7 @@ def parse(text: str) -> dict[str, Any]:
 def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     value = dict(pairs)
     if len(value) != len(pairs):
-        raise NotStrictError("a key stands twice")
+        raise NotStrictError("a key appears twice")
     return value
 
 
@@ -123,7 +145,7 @@ class _Marker:
             written = "" if first == '"' else self._text[position:end]
             return self._judged(value, written, place), positions.Mark(*place, *key, None, written), end
         if len(self._path) >= limits.NESTING:
-            message = f"nested too deeply (have {limits.NESTING} levels)"
+            message = f"the document is nested too deeply (limit {limits.NESTING} levels)"
             self._source.wrong(place, message, path=tuple(self._path[:4]))
             raise NotStrictError(message)
         result: Any
@@ -153,8 +175,8 @@ class _Marker:
             value, mark, end = self.value(self._after(end, ":"), place)
             if name in values:
                 first = self._source.line(below[name].key_line)
-                message = f"the key {name!r} stands here a second time (first in {first})"
-                self._wrong(place, message, "a key stands once in a map")
+                message = f"the key {name!r} appears a second time (first in {first})"
+                self._wrong(place, message, "remove or rename one of them")
                 self._source.lost.parts.append(tuple(self._path))
             else:
                 values[name], below[name] = value, mark
@@ -198,7 +220,11 @@ class _Marker:
             elif isinstance(value, str):
                 return _number(written)
         except UnicodeEncodeError:
-            self._wrong(place, "half a character (a lone surrogate)", "write the character itself")
+            self._wrong(
+                place,
+                "the text contains an incomplete Unicode character (a lone surrogate)",
+                "write the character itself instead of the escape sequence",
+            )
             value = ""
         except scalars.ScalarError as error:
             self._wrong(place, str(error), f'write it in quotes: "{written[:60]}"')

@@ -61,7 +61,7 @@ class Part:
         return start
 
     def depth(self, path: findings.Path) -> int:
-        """How many steps of a path this text contains."""
+        """Return how many steps of a path this text contains."""
         value: Any = self.value
         for depth, part in enumerate(path):
             inside = (
@@ -76,7 +76,7 @@ class Part:
 
 
 def read(text: document_stream.Text) -> Part | None:
-    """The part in a text, or None where it cannot be parsed."""
+    """Parse a text, or return None if it has a syntax error."""
     begin = json_text.start(text.text)
     if begin < 0:
         return _yaml(text)
@@ -97,7 +97,7 @@ def _yaml(text: document_stream.Text) -> Part | None:
     value, mark = parsed
     if isinstance(value, dict):
         return Part(text, value, lambda: mark)
-    text.wrong((1, 1), "a document is a map", "its first line is usually schema: tiercast/1")
+    text.wrong((1, 1), "a document must be a map of sections", "start it with the line `schema: tiercast/2`")
     return None
 
 
@@ -108,9 +108,7 @@ def _marked(text: document_stream.Text) -> positions.Mark:
 
 
 def _json_or_yaml(text: document_stream.Text, begin: int) -> Part | None:
-    """JSON with a fault, or YAML in braces (for instance JSON with comments). Where it is neither, the error of the
-    JSON reader is reported.
-    """
+    """Read faulty JSON, or YAML in braces such as JSON with comments. If it is neither, report the JSON error."""
     of_json, of_yaml = text.again(), text.again()
     try:
         value, mark = json_text.marked(of_json, begin)
@@ -121,7 +119,7 @@ def _json_or_yaml(text: document_stream.Text, begin: int) -> Part | None:
         part = _yaml(of_yaml)
         if of_yaml.findings.result() and json_text.has_quoted_keys(text.text, begin):
             place = text.text.count("\n", 0, error.pos) + 1, error.colno
-            message = f"syntax: {error.msg[:1].lower()}{error.msg[1:]}"
+            message = f"syntax: {json_text.problem(error)}"
             text.wrong(place, message, json_text.hint(error))
             return None
         text.take(of_yaml)
@@ -131,7 +129,7 @@ def _json_or_yaml(text: document_stream.Text, begin: int) -> Part | None:
 
 
 def joined(parts: Sequence[Part], collector: findings.Findings, lost: document_stream.Lost) -> dict[str, Any]:
-    """The joined value of all parts."""
+    """Join the sections of all parts into one value."""
     if len(parts) == 1:
         return parts[0].value
     value: dict[str, Any] = {}
@@ -156,10 +154,10 @@ def joined(parts: Sequence[Part], collector: findings.Findings, lost: document_s
 
 
 def _tell_of_two(first: Part, part: Part, collector: findings.Findings) -> None:
-    """One finding for two whole documents, such as a file and its copy, and not one for each of their names."""
+    """Report two complete documents, such as a file and its copy, once instead of once for each name in them."""
     here, there = part.place(()), first.place(())
-    message = f"a second whole document stands here, beside {there.file}"
-    hint = "name one of the two, or move the other one out of the folder"
+    message = f"this is a second complete document in addition to {there.file}"
+    hint = "pass only one of the two files, or move the other out of the folder"
     collector.add(
         findings.Finding("S00", "error", ("schema",), message, hint, here.file, here.line, here.column)
     )
@@ -176,7 +174,9 @@ def _tell_of(
     for path in twice[: max(0, limits.FINDINGS - len(lost.parts))]:
         first = next(item for item in parts if item.depth(path) == len(path)).place(path, key=True)
         here = part.place(path, key=True)
-        message = f"{findings.dotted(path)} stands here and in {first}"
+        message = f"{findings.dotted(path)} is defined both here and in {first}"
         place = (here.file, here.line, here.column)
-        collector.add(findings.Finding("S00", "error", path, message, "a key stands in one file", *place))
+        collector.add(
+            findings.Finding("S00", "error", path, message, "remove one of the definitions", *place)
+        )
         lost.parts.append(path)

@@ -49,7 +49,7 @@ def integer(text: str) -> int:
     base = {"0o": 8, "0x": 16}.get(text[:2], 10)
     value = int(text, base) if len(text) <= _DIGITS else INT_MAX + 1
     if not INT_MIN <= value <= INT_MAX:
-        raise ScalarError(f"the number {text[:_DIGITS]} does not fit 64 bits")
+        raise ScalarError(f"the number {text[:_DIGITS]} does not fit into 64 bits")
     return value
 
 

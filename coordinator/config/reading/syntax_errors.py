@@ -8,25 +8,45 @@ import msgspec
 import yaml
 
 _FORBIDDEN = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-_ESCAPES = "in double quotes \\ begins an escape: write \\\\, or put the text in single quotes"
-_INDENTATION = "check the indentation: what belongs together starts in one column, after spaces"
+_ESCAPES = (
+    "in double quotes, a backslash starts an escape sequence; write \\\\, or put the text in single quotes"
+)
+_INDENTATION = "indent the keys of one map, or the items of one list, by the same number of spaces"
 _TABS = "indent with spaces"
 _SHOWN = 60  # characters of a value that a hint repeats
 _INDICATORS = "@`%*&!|>[]{}"
 _NOT_HERE = "mapping values are not allowed in this context"
+_INVALID = "the text is not valid YAML at this point"
+_PROBLEMS = {
+    "found unknown escape character": "the escape sequence is not valid",
+    "did not find expected hexdecimal number": "the escape sequence is not valid",
+    "found invalid Unicode character escape code": "the escape sequence is not a Unicode character",
+    _NOT_HERE: "a colon is not allowed here",
+    "found unexpected ':'": "a colon is not allowed here",
+    "did not find expected key": "a key is expected here",
+    "did not find expected '-' indicator": "a list item is expected here",
+    "did not find expected node content": "a value is expected here",
+    "block sequence entries are not allowed in this context": "a list item cannot start here",
+    "did not find expected ',' or '}'": "a comma or } is expected here",
+    "did not find expected ',' or ']'": "a comma or ] is expected here",
+    "did not find expected <document start>": "there is more text after the end of the document",
+    "could not find expected ':'": "a key has no colon",
+    "found character that cannot start any token": "a value cannot start with this character",
+}
+"""Our wording for each problem that libyaml reports."""
 _HINTS = {
     "found unknown escape character": _ESCAPES,
     "did not find expected hexdecimal number": _ESCAPES,
     "found invalid Unicode character escape code": _ESCAPES,
-    _NOT_HERE: "put text that holds ': ' in quotes, and check the indentation",
-    "found unexpected ':'": "put text that holds a colon in quotes, an address with :: too",
+    _NOT_HERE: "if the text contains ': ', put it in quotes; otherwise check the indentation",
+    "found unexpected ':'": "put text that contains a colon, such as an IPv6 address, in quotes",
     "did not find expected key": _INDENTATION,
     "did not find expected '-' indicator": _INDENTATION,
-    "block sequence entries are not allowed in this context": "a list starts in a line of its own, below its key",
-    "did not find expected ',' or '}'": "a comma is missing before this, or the closing }",
-    "did not find expected ',' or ']'": "a comma is missing before this, or the closing ]",
-    "did not find expected <document start>": "a second document begins with ---",
-    "could not find expected ':'": "write a key with a colon after it, and text of several lines in quotes",
+    "block sequence entries are not allowed in this context": "start the list on a new line below its key",
+    "did not find expected ',' or '}'": "add a comma before this point, or add the closing }",
+    "did not find expected ',' or ']'": "add a comma before this point, or add the closing ]",
+    "did not find expected <document start>": "start a second document with a line that contains only ---",
+    "could not find expected ':'": "write a key with a colon after it, and put text that spans several lines in quotes",
 }
 
 
@@ -44,7 +64,7 @@ _OTHER_LANGUAGE = re.compile(r"\s*(?:(?P<fence>```|~~~)|(?P<comment>//|/\*))")
 
 
 def explained(error: yaml.YAMLError, text: str, lines_before: int) -> Told:
-    """The most useful message for an error; `lines_before` is the number of lines before the text in its file."""
+    """Return the most useful message for an error. `lines_before` counts the lines of the file before the text."""
     forbidden = _FORBIDDEN.search(text)
     if isinstance(error, yaml.reader.ReaderError) and forbidden:
         line, column = (
@@ -52,63 +72,72 @@ def explained(error: yaml.YAMLError, text: str, lines_before: int) -> Told:
             forbidden.start() - text.rfind("\n", 0, forbidden.start()),
         )
         return Told(
-            (line + 1, column), f"a character that may not stand in a document (U+{ord(forbidden[0]):04X})"
+            (line + 1, column),
+            f"the control character U+{ord(forbidden[0]):04X} is not allowed in a document",
         )
-    problem, context = getattr(error, "problem", None) or str(error), getattr(error, "context", None)
+    problem = getattr(error, "problem", None) or str(error)
     mark, start = getattr(error, "problem_mark", None), getattr(error, "context_mark", None)
     if mark is None:
-        return Told((1, 1), f"syntax: {problem}")
+        return Told((1, 1), f"syntax: {_INVALID}")
     if problem == "found unexpected end of stream" and start is not None:
         return Told(
             _place(start),
             "syntax: the quote that opens here is not closed",
-            "close it, or write '' for one quote in the text",
+            "add the closing quote; inside single quotes, write '' for a quote character",
         )
     foreign = _OTHER_LANGUAGE.match(text)
     if foreign is not None:
         return _foreign(foreign)
     quoted = _opened_before(text, mark.line)
     if quoted is not None:
-        message = f"syntax: the quote that opens here ends in line {mark.line + 1 + lines_before} only"
-        return Told(_place(quoted), message, "close it where the text ends")
+        message = f"syntax: the quote that opens here is not closed until line {mark.line + 1 + lines_before}"
+        return Told(_place(quoted), message, "add the closing quote at the end of the text")
     where = (
         ""
         if start is None or start.line == mark.line
-        else f", which began in line {start.line + 1 + lines_before}"
+        else f" (in the entry that starts on line {start.line + 1 + lines_before})"
     )
-    message = f"syntax: {problem}" + (f" ({context}{where})" if context else "")
+    message = f"syntax: {_PROBLEMS.get(problem, _INVALID)}{where}"
     lines = text.split("\n", mark.line + 1)[: mark.line + 1]
     odd = _ODD_BLANK.search("\n".join(lines[-2:]))
     if odd is not None:
-        return Told(_place(mark), message, f"a blank here is none (U+{ord(odd[0]):04X}): type it anew")
+        return Told(
+            _place(mark),
+            message,
+            f"the line contains the character U+{ord(odd[0]):04X}, which looks like a space; replace it with a normal space",
+        )
     joined = _without_colon(lines, mark.line) if problem == _NOT_HERE else None
     if joined is not None:
         return joined
     hint = _HINTS.get(problem) or _by_character(lines, mark, problem)
     if hint == _TABS:
-        message = "syntax: a tab stands where YAML takes spaces alone"
+        message = "syntax: YAML does not allow a tab here"
     return Told(_place(mark), message, hint)
 
 
 def _without_colon(lines: Sequence[str], line: int) -> Told | None:
-    """The line above, where it is `key:value` or `key value`: YAML reads it and the key below as one text."""
+    """Detect `key:value` or `key value` on the previous line, which YAML joins with the next key into one text."""
     above = next((number for number in range(line - 1, -1, -1) if lines[number].strip()), None)
     found = None if above is None else _NO_COLON.fullmatch(lines[above].rstrip())
     below = lines[line]
     if above is None or found is None or len(below) - len(below.lstrip(" ")) != len(found["indent"]):
         return None
     hint = f"write {found['key']}: {found['value'][:_SHOWN]}"
-    return Told((above + 1, len(found["indent"]) + 1), "syntax: no colon and blank after a key", hint)
+    return Told(
+        (above + 1, len(found["indent"]) + 1), "syntax: a key must be followed by a colon and a space", hint
+    )
 
 
 def _foreign(begun: re.Match[str]) -> Told:
-    """A line before the document that belongs to another language."""
+    """Describe a first line that belongs to another language."""
     line = begun.string.count("\n", 0, begun.end()) + 1
     if begun["fence"]:
         return Told(
-            (line, 1), "syntax: this line is of Markdown", "remove it, and the one that ends the block"
+            (line, 1),
+            "syntax: this line is a Markdown code fence",
+            "remove it and the matching line at the end of the block",
         )
-    return Told((line, 1), "syntax: no comment begins so", "begin it with #")
+    return Told((line, 1), "syntax: YAML does not allow this kind of comment", "start the comment with #")
 
 
 def _place(mark: Any) -> tuple[int, int]:  # noqa: ANN401 PyYAML's, which counts from 0
@@ -116,7 +145,9 @@ def _place(mark: Any) -> tuple[int, int]:  # noqa: ANN401 PyYAML's, which counts
 
 
 def _opened_before(text: str, line: int) -> Any:  # noqa: ANN401 a mark of PyYAML's
-    """The start of the last quoted text before a fault, if it begins in an earlier line and ends in this one."""
+    """Return the start of the last quoted text before an error, if it starts on an earlier line and ends on this
+    one.
+    """
     last: Any = None
     try:
         for event in yaml.parse(text, Loader=yaml.CSafeLoader):
@@ -132,7 +163,7 @@ def _by_character(lines: Sequence[str], mark: Any, problem: str) -> str:  # noqa
     if character == "\t" or "tab character" in problem:
         return _TABS
     if character in {":", ","}:
-        return "put text that starts so in quotes, an address with :: too"
+        return "put text that starts with a colon or comma, such as an IPv6 address, in quotes"
     return (
         f"put text that starts with {character} in quotes" if character and character in _INDICATORS else ""
     )

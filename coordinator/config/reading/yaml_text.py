@@ -1,7 +1,7 @@
-"""Strict YAML reader with positions, event by event: each value is checked before it is built.
+"""A strict YAML reader that records positions and checks each value before it builds the value.
 
-Anchors, aliases, tags, merge keys, duplicate keys and keys that are not text are findings; so no text grows while it
-is read. Law: memory and time are linear in the text, depth is bounded.
+Anchors, aliases, tags, merge keys, duplicate keys and keys that are not text are errors. A text therefore cannot
+grow while it is read: memory and time are linear in its size, and the depth is limited.
 """
 
 import re
@@ -14,7 +14,7 @@ from coordinator.config.reading import document_stream, positions, scalars, synt
 
 _Event = Any  # one of PyYAML's, whose stubs have no common base with anchor, tag and style
 
-_TEMPLATES = "what roles share stands in `templates`, and a role says `like: NAME`"
+_TEMPLATES = "put shared settings in `templates`, and refer to a template with `like: NAME`"
 
 _TAB = "\U0010f900"
 _BREAKS = {"\x85": "\U0010f901", "\u2028": "\U0010f902", "\u2029": "\U0010f903"}
@@ -34,7 +34,7 @@ Text = document_stream.Text
 
 
 def parse(source: Text) -> tuple[Any, positions.Mark] | None:
-    """The document of a text with its positions, or None where it cannot be parsed."""
+    """Return the document of a text with its positions, or None if the text cannot be parsed."""
     text = source.text
     may_hide = text.isascii() or not any(chr(char) in text for char in _SHOWN)
     if may_hide and any(char in text for char in _BREAKS):
@@ -58,8 +58,8 @@ def parse(source: Text) -> tuple[Any, positions.Mark] | None:
 
 
 def _without_blank_tabs(text: str, error: yaml.YAMLError) -> tuple[str, yaml.YAMLError | None]:
-    """The text without the tabs of empty lines and before comments, which YAML allows and libyaml does not; and the
-    error that is left.
+    """Remove tabs on empty lines and before comments, which YAML allows and libyaml rejects. Return the new text
+    and the remaining error.
     """
     found: yaml.YAMLError | None = error
     for _ in range(_BLANK_TABS):
@@ -126,7 +126,7 @@ class _Composer:
                 break
             result = self._value(self._next(), 0, 0)
         if result is None:
-            hint = "write {} for one without content, or start from what `tiercast example small` prints"
+            hint = "create a first document with `tiercast example small`"
             self._source.wrong((1, 1), "the document is empty", hint)
         return result
 
@@ -136,16 +136,16 @@ class _Composer:
         line, column = start.line + 1, start.column + 1
         if event.anchor is not None:
             what = "aliases" if kind is yaml.AliasEvent else "anchors"
-            self._wrong(event, f"YAML {what} are not read", _TEMPLATES)
+            self._wrong(event, f"YAML {what} are not supported", _TEMPLATES)
             if kind is yaml.AliasEvent:
                 self._source.lost.stand_ins.append(tuple(self._path))
                 return None, positions.Mark(line, column, key_line, key_column)
         if event.tag is not None:
-            self._wrong(event, f"YAML tags ({event.tag}) are not read", "remove it")
+            self._wrong(event, f"YAML tags ({event.tag}) are not supported", "remove it")
         if kind is yaml.ScalarEvent:
             return self._scalar(event, key_line, key_column)
         if len(self._path) >= limits.NESTING:
-            message = f"nested too deeply (have {limits.NESTING} levels)"
+            message = f"the document is nested too deeply (limit {limits.NESTING} levels)"
             self._source.wrong((line, column), message, path=tuple(self._path[:4]))
             raise _StopError
         value: Any
@@ -195,19 +195,21 @@ class _Composer:
 
     def _twice(self, key: str, start: Any, first: positions.Mark) -> None:  # noqa: ANN401 a mark of PyYAML's
         where = self._source.line(first.key_line)
-        message = f"the key {key!r} stands here a second time (first in {where})"
+        message = f"the key {key!r} appears a second time (first in {where})"
         place, path = (start.line + 1, start.column + 1), tuple(self._path)
-        self._source.wrong(place, message, "a key stands once in a map", path=path)
+        self._source.wrong(place, message, "remove or rename one of them", path=path)
         self._source.lost.parts.append(path)
 
     def _key(self, event: _Event) -> str | None:
-        """A key's text; None where the key is invalid, and its value is then read and dropped."""
+        """Return the text of a key, or None if the key is invalid. The value of an invalid key is read and
+        dropped.
+        """
         self._path[-1] = "?"
         value, _ = self._value(event, 0, 0)
         self._path.pop()
         scalar = type(event) is yaml.ScalarEvent
         if scalar and not event.style and event.value == "<<":
-            self._wrong(event, "YAML merge keys are not read", _TEMPLATES)
+            self._wrong(event, "YAML merge keys are not supported", _TEMPLATES)
         elif not isinstance(value, str):
             hint = f'write it in quotes: "{event.value[:60]}"' if scalar else ""
             self._wrong(event, "a key must be text", hint)

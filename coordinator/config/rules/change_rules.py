@@ -1,7 +1,7 @@
-"""The rules of change D1-D13: each names the obstacles between a live document and the next.
+"""The change rules D1 to D13, which find the obstacles between a live document and the next one.
 
-One function per rule, each reading a `document_pair.Pair`; overrides and verdicts belong to `transition`. Law: an
-obstacle depends only on the two documents and the given state of the system, never on memory.
+Each rule is a function of a `document_pair.Pair`; `transition` applies overrides and decides the verdict. An
+obstacle depends only on the two documents and the given state of the system.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -20,23 +20,24 @@ from coordinator.config import (
     references,
     taken_addresses,
 )
+from coordinator.support import wording
 
 Rule = Literal["D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8", "D9", "D10", "D11", "D12", "D13"]
 RULES: tuple[Rule, ...] = get_args(Rule)
 NOT_OVERRIDABLE: frozenset[str] = frozenset({"D8", "D13"})
 BY_ABSENCE: frozenset[str] = frozenset({"D9", "D10", "D12"})
-"""Those that look at which servers have no link."""
+"""The rules that depend on which servers are offline."""
 
 Steps = tuple[str, ...]
 
 IN_STEPS: Steps = (
-    "`tiercast apply` makes this change in steps, without --prepare, --stages and --confirm, once nothing else is refused",
+    "`tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare, --stages and --confirm cannot be used for it",
 )
-"""Of an obstacle that a kind of `config.migration` gets around."""
+"""The advice for an obstacle that a migration resolves."""
 
 
 class Obstacle(msgspec.Struct, frozen=True):
-    """One change that cannot be made in one step, and what to do; tests/soak/refusals.py performs it."""
+    """A change that cannot be made in one step, with the steps that resolve it. tests/soak/refusals.py runs them."""
 
     rule: Rule
     subject: str
@@ -44,15 +45,15 @@ class Obstacle(msgspec.Struct, frozen=True):
     message: str
     steps: Steps
     forbids: bool = True
-    """False for a warning."""
+    """False if the obstacle is only a warning."""
     held_by: tuple[names.ServerName, ...] = ()
-    """Servers that hold the live document, where that is not the active one."""
+    """The servers that hold the live document, if that document is not the active one."""
     lifted: bool = True
-    """Whether an override of the rule lets it pass."""
+    """Whether an override of the rule allows the change."""
 
 
 def obstacles(between: document_pair.Pair) -> Iterator[Obstacle]:
-    """The obstacles of every rule, in the order of the rules."""
+    """Yield the obstacles of every rule, in the order of the rules."""
     for rule in _CHECKS:
         yield from rule(between)
 
@@ -66,13 +67,13 @@ def _mic_servers(between: document_pair.Pair) -> Iterator[Obstacle]:
     yield Obstacle(
         "D1",
         "mic",
-        f"mic would run on {_listed(new)} (now {_listed(old)}), but the store's members stay where they are",
+        f"the coordinator would move from {_listed(old)} to {_listed(new)}, but the store's members would not move with it",
         IN_STEPS,
     )
 
 
 def _mic_without_store(between: document_pair.Pair) -> Iterator[Obstacle]:
-    """Without a majority of the store's members no MIC could take office, and none could be placed elsewhere."""
+    """Without a majority of the store's members, no coordinator could become the leader or be moved again."""
     old, new = document_pair.servers_of_mic(between.old), document_pair.servers_of_mic(between.new)
     members = between.members
     if members is None or old == new or not old or 2 * len(members.intersection(new)) > len(members):
@@ -80,8 +81,7 @@ def _mic_without_store(between: document_pair.Pair) -> Iterator[Obstacle]:
     yield Obstacle(
         "D1",
         "store",
-        f"mic would run on {_listed(new)} without the store, which is on {_listed(members)}: there would be no "
-        "coordinator, and no override lifts that",
+        f"the coordinator would run on {_listed(new)} without the store, which is on {_listed(members)}, so it could not start; an override does not allow this",
         IN_STEPS,
         lifted=False,
     )
@@ -96,7 +96,7 @@ def _mic_site(between: document_pair.Pair) -> Iterator[Obstacle]:
     yield Obstacle(
         "D2",
         "mic",
-        f"the master site would move from {old!r} to {new!r}; servers that are away would look for mic at the old one",
+        f"the master site would move from {old!r} to {new!r}, and offline servers would keep connecting to the old site",
         IN_STEPS,
     )
 
@@ -111,8 +111,8 @@ def _exchanged_addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle(
             "D3",
             ", ".join(servers),
-            f"{', '.join(servers)} would exchange their addresses, and none of them can leave its own first",
-            (f"give {servers[0]} an address that no server has, and apply", "then apply this document"),
+            f"{', '.join(servers)} would exchange their addresses, so each would have to wait for another to release its address",
+            (f"give {servers[0]} an unused address, and apply", "then apply this document"),
         )
 
 
@@ -140,9 +140,8 @@ def _address(name: names.ServerName, alias: str, before: str, after: str) -> Obs
     return Obstacle(
         "D3",
         f"{name}.{alias}",
-        f"the address of {name} ({alias}) would change from {before} to {after}; "
-        "other servers look for it at the old one, and its nodes would restart under new names",
-        (f"give the machine {name} both addresses until the change has ended", *IN_STEPS),
+        f"the address of {name} ({alias}) would change from {before} to {after}; other servers still connect to the old address, and its worker processes would restart",
+        (f"configure both addresses on the machine {name} until the change is complete", *IN_STEPS),
     )
 
 
@@ -152,8 +151,7 @@ def _old_addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle(
             "D3",
             f"{left.role} {left.address}",
-            f"the parameters of {left.role} name {left.address}, where {left.moved} would not answer any more; "
-            f"{reference} would follow it",
+            f"the parameters of {left.role} contain {left.address}, where {left.moved} would no longer listen; write {reference} to follow the role",
             (),
             forbids=False,
         )
@@ -165,17 +163,17 @@ def _stateful_moves(between: document_pair.Pair) -> Iterator[Obstacle]:
             continue
         if document_pair.replaced_in_place(between, new) or document_pair.stood_by(old, new):
             continue
-        message = f"{old.name} is stateful ({old.type}) and would move from {old.server} to {new.server} without its state"
+        message = f"{old.name} is stateful ({old.type}) and would move from {old.server} to {new.server} without its data"
         if old.type in core_params.MIRRORS or "standby" in new.params:
             yield Obstacle("D4", old.name, message, IN_STEPS)
             continue
         steps: Steps = (
-            f"place a second {old.type} role under another name on {new.server}, leave {old.name} on {old.server}, and apply",
-            f"bring the data of {old.name} to the new one",
+            f"add a second {old.type} role with another name on {new.server}, keep {old.name} on {old.server}, and apply",
+            f"copy the data of {old.name} to the new role",
             f"then remove {old.name}, and apply",
         )
         if old.type == references.PROCESS:
-            way = f"give {old.name} the commands `standby`, `synced` and `promote`: then `tiercast apply` moves it with its data"
+            way = f"give {old.name} the commands `standby`, `synced` and `promote`, so that `tiercast apply` can move it with its data"
             steps = (way, f"or {steps[0]}", *steps[1:])
         yield Obstacle("D4", old.name, message, steps)
 
@@ -187,7 +185,7 @@ def _site_names(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle(
             "D5",
             old,
-            f"the site {old!r} would be called {new!r}; servers that are away know it by the old name only",
+            f"the site {old!r} would be renamed to {new!r}, but offline servers know only the old name",
             IN_STEPS,
         )
 
@@ -201,10 +199,10 @@ def _ids(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle(
             "D6",
             name,
-            f"the id of {name} would change from {before} to {'none' if after is None else after}; an id is for life",
+            f"the id of {name} would change from {before} to {'none' if after is None else after}, but an id is permanent",
             (
                 f"keep `id: {before}`",
-                f"or give the role another name too, and apply; {name} stops, and the new one begins without its data",
+                f"or rename the role as well, and apply; {name} then stops, and the new role starts without its data",
             ),
         )
 
@@ -222,7 +220,7 @@ def _entities(between: document_pair.Pair) -> Iterator[Obstacle]:
             name,
             f"{name} would {where}, but {_listed(entities)} {'is' if len(entities) == 1 else 'are'} attached to it",
             (
-                "attach to another role: tiercast domains attach NAME --domain DOMAIN --role ROLE",
+                "attach each of them to another role: tiercast domains attach NAME --domain DOMAIN --role ROLE",
                 "then apply this document",
             ),
         )
@@ -236,10 +234,10 @@ def _inhabited_domains(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle(
             "D11",
             domain,
-            f"the domain {domain} would go, with {inside} in it; none of them could log in any more",
+            f"the domain {domain} would be removed although it contains {inside}; its users could no longer log in",
             (
-                f"keep a copy: tiercast domains export {domain} -o FILE",
-                f"take them out: tiercast admin remove NAME --domain {domain}, tiercast domains detach NAME --domain {domain}",
+                f"export a copy: tiercast domains export {domain} -o FILE",
+                f"remove its users and entities: tiercast admin remove NAME --domain {domain}, tiercast domains detach NAME --domain {domain}",
                 f"delete its keys: tiercast kv del --prefix @{domain}/",
                 "then apply this document",
             ),
@@ -253,8 +251,8 @@ def _master_domain(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle(
             "D8",
             "master_domain",
-            f"the master domain would be called {new!r} (now {old!r}); its name can never change, with no override",
-            (f"keep `master_domain: {old}`; what may change is its fqdn and description",),
+            f"the master domain would be renamed from {old!r} to {new!r}, but its name is permanent, even with an override",
+            (f"keep `master_domain: {old}`; you can change the domain's fqdn and description",),
         )
 
 
@@ -266,7 +264,7 @@ def _other_site(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle(
             "D9",
             name,
-            f"the server {name} would go from site {old!r} to {new!r} and lose its parent on the way",
+            f"the server {name} would move from the site {old!r} to {new!r} and lose the connection to its site relay",
             IN_STEPS,
         )
 
@@ -281,8 +279,8 @@ def _last_ic(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle(
             "D9",
             site,
-            f"the last ic of the site {site!r} would go, and leave {_listed(document_pair.servers_on(between.new_places, now))} without one",
-            (f"keep an ic on {site!r}",),
+            f"the last site relay of {site!r} would be removed, although the site still has {_listed(document_pair.servers_on(between.new_places, now))}",
+            (f"keep a role of type ic on the site {site!r}",),
         )
 
 
@@ -291,23 +289,23 @@ def _twice(between: document_pair.Pair) -> Iterator[Obstacle]:
         if old.server not in between.silent or document_pair.replaced_in_place(between, new):
             continue
         if document_pair.stood_by(old, new):
-            message = f"{old.name} stays standby on {new.server} until {old.server} returns: it may still be active there"
+            message = f"{old.name} remains a standby on {new.server} until {old.server} reconnects, because it may still be active there"
             yield Obstacle("D10", old.name, message, (), forbids=False)
             continue
         if old.type in core_params.MIRRORS:
             steps: Steps = (
                 *IN_STEPS,
-                f"`--strand {old.server}` does not wait for {old.server}, where it is lost for good",
+                f"if {old.server} is permanently lost, add `--strand {old.server}` to continue without it",
             )
         else:
             steps = (
-                f"bring {old.server} back, and do what D4 says",
-                f"or override D4 and D10 with a reason, where {old.server} is lost for good with the data of {old.name}",
+                f"bring {old.server} back online, then follow the steps of rule D4",
+                f"or, if {old.server} and the data of {old.name} are permanently lost, override D4 and D10 with a reason",
             )
         yield Obstacle(
             "D10",
             old.name,
-            f"{old.name} would move from {old.server} to {new.server}; it may run twice until {old.server} returns",
+            f"{old.name} would move from {old.server} to {new.server}; it may run twice until {old.server} reconnects",
             steps,
             forbids=document_pair.stateful(between, old),
         )
@@ -323,9 +321,10 @@ def _way_in(between: document_pair.Pair) -> Iterator[Obstacle]:
 def unreadable(
     target: expansion.Expanded, catalogue: role.Catalogue, older: Mapping[names.ServerName, int]
 ) -> Iterator[Obstacle]:
-    """`older`: linked servers whose programs, or whose IC's, speak an older protocol.
+    """D13: yield the parts of the document that an older version cannot read.
 
-    Each of them reads the keys of the whole document, and the parameters of its own roles.
+    `older` maps the connected servers whose agent or site relay is older to its protocol version. Such a server
+    reads all keys of the document and the parameters of its own roles.
     """
     for protocol in sorted(set(older.values())):
         holders = [name for name, speaks in older.items() if speaks == protocol]
@@ -351,10 +350,10 @@ def _too_new(key: str, named: str, holders: Collection[names.ServerName]) -> Obs
     return Obstacle(
         "D13",
         key,
-        f"{named} cannot be read by the programs on {_listed(holders)}, which are older",
+        f"{named} cannot be read by the older version of Tiercast on {_listed(holders)}",
         (
-            "upgrade them (`tiercast servers -o wide` names their programs), then apply",
-            f"or leave {key} out",
+            "upgrade these servers, then apply; `tiercast servers -o wide` shows their versions",
+            f"or remove {key} from the document",
         ),
     )
 
@@ -380,6 +379,4 @@ _CHECKS: tuple[Callable[[document_pair.Pair], Iterator[Obstacle]], ...] = (
 
 
 def _listed(some: Collection[str]) -> str:
-    ordered = sorted(some)
-    shown = ", ".join(ordered[:5])
-    return shown if len(ordered) <= 5 else f"{shown} and {len(ordered) - 5} more"
+    return wording.listing(sorted(some))

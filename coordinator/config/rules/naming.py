@@ -1,4 +1,4 @@
-"""Static rules about names, references and bounds: S01, S02, S03, S05, S06, S13, S19."""
+"""Static rules about names, references and limits: S01, S02, S03, S05, S06, S13, S19."""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -36,7 +36,7 @@ def master_domain(judged: rule_input.Scope, collector: findings.Findings) -> Non
     name, domains = judged.document.general.master_domain, judged.document.domains
     if name not in domains and not judged.doubt.names_of("domains"):
         hint = collector.near(name, domains, "add it to `domains`")
-        collector.error("S02", ("general", "master_domain"), f"no domain is called {name!r}", hint)
+        collector.error("S02", ("general", "master_domain"), f"there is no domain named {name!r}", hint)
 
 
 def names_of_things(judged: rule_input.Scope, collector: findings.Findings) -> None:
@@ -46,15 +46,17 @@ def names_of_things(judged: rule_input.Scope, collector: findings.Findings) -> N
             collector.error(
                 "S03",
                 path,
-                f"{name[:80]!r} is not a name",
-                "a name is letters, digits, - and _, and starts with a letter",
+                f"{name[:80]!r} is not a valid name",
+                "a name must start with a letter and contain only letters, digits, - and _",
             )
         elif len(name) > limits.NAME_CHARACTERS:
-            have = f"(got {len(name)} characters, have {limits.NAME_CHARACTERS})"
-            collector.error("S03", path, f"the name {name[:40]!r}... is too long {have}")
+            amount = f"{len(name)} characters (limit {limits.NAME_CHARACTERS})"
+            collector.error("S03", path, f"the name {name[:40]!r}... is too long: {amount}")
     for name, domain in judged.document.domains.items():
         if not _FQDN.fullmatch(domain.fqdn):
-            collector.error("S03", ("domains", name, "fqdn"), f"{domain.fqdn[:80]!r} is not a domain name")
+            collector.error(
+                "S03", ("domains", name, "fqdn"), f"{domain.fqdn[:80]!r} is not a valid domain name"
+            )
 
 
 def _named(document: model.Document) -> Iterator[tuple[findings.Path, str]]:
@@ -88,14 +90,14 @@ def structure(judged: rule_input.Scope, collector: findings.Findings) -> None:
     for site, servers in document.structure.items():
         if site not in document.sites and not doubt.names_of("sites"):
             hint = collector.near(site, document.sites, "add it to `sites`")
-            collector.error("S05", ("structure", site), f"no site is called {site!r}", hint)
+            collector.error("S05", ("structure", site), f"there is no site named {site!r}", hint)
         for server, placed in servers.items():
             path = ("structure", site, server)
             if server not in document.servers and not doubt.names_of("servers"):
                 hint = collector.near(server, document.servers, "add it to `servers`")
-                collector.error("S05", path, f"no server is called {server!r}", hint)
+                collector.error("S05", path, f"there is no server named {server!r}", hint)
             if site_of.setdefault(server, site) != site:
-                collector.error("S05", path, f"the server {server} is on site {site_of[server]} already")
+                collector.error("S05", path, f"the server {server} is already on the site {site_of[server]}")
             _placed(judged, path, placed, server_of, collector)
 
 
@@ -111,9 +113,11 @@ def _placed(
         if name not in roles:
             if not judged.doubt.names_of("roles"):
                 hint = collector.near(name, roles, "add it to `roles`")
-                collector.error("S05", (*path, index), f"no role is called {name!r}", hint)
+                collector.error("S05", (*path, index), f"there is no role named {name!r}", hint)
         elif name in server_of:
-            collector.error("S05", (*path, index), f"the role {name} is on server {server_of[name]} already")
+            collector.error(
+                "S05", (*path, index), f"the role {name} is already on the server {server_of[name]}"
+            )
         server_of.setdefault(name, path[2])
 
 
@@ -123,11 +127,17 @@ def unused(judged: rule_input.Scope, collector: findings.Findings) -> None:
     for name, placed in judged.expanded.roles.items():
         if placed.server is None and placed.enabled and "roles" not in misnamed:
             collector.warn(
-                "S06", ("roles", name), f"the role {name} is on no server", "place it in `structure`"
+                "S06",
+                ("roles", name),
+                f"the role {name} is not placed on any server",
+                "place it in `structure`",
             )
     for server in () if "servers" in misnamed else document.servers.keys() - judged.places.keys():
         collector.warn(
-            "S06", ("servers", server), f"the server {server} is on no site", "place it in `structure`"
+            "S06",
+            ("servers", server),
+            f"the server {server} is not placed on any site",
+            "place it in `structure`",
         )
     for site in () if "sites" in misnamed else document.sites.keys() - document.structure.keys():
         collector.warn(
@@ -135,7 +145,7 @@ def unused(judged: rule_input.Scope, collector: findings.Findings) -> None:
         )
     liked = {role.like for role in document.roles.values() if role.like is not None}
     for template in () if liked - document.templates.keys() else document.templates.keys() - liked:
-        collector.warn("S06", ("templates", template), f"no role is like {template}")
+        collector.warn("S06", ("templates", template), f"no role uses the template {template}")
 
 
 def ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
@@ -146,9 +156,11 @@ def ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
             continue
         path = ("roles", name, "id")
         if not 1 <= role.id <= _ID_MAX:
-            collector.error("S13", path, f"an id is a number from 1 to {_ID_MAX} (got {role.id})")
+            collector.error(
+                "S13", path, f"the id {role.id} is out of range: it must be from 1 to {_ID_MAX:,}"
+            )
         elif owner.setdefault(role.id, name) != name:
-            collector.error("S13", path, f"the id {role.id} belongs to the role {owner[role.id]}")
+            collector.error("S13", path, f"the id {role.id} is already used by the role {owner[role.id]}")
 
 
 def bounds(judged: rule_input.Scope, collector: findings.Findings) -> None:
@@ -156,20 +168,23 @@ def bounds(judged: rule_input.Scope, collector: findings.Findings) -> None:
     document, size = judged.document, len(judged.body)
     if size > limits.DOCUMENT_BYTES:
         collector.error(
-            "S19", (), f"the document is too large (got {size} bytes, have {limits.DOCUMENT_BYTES})"
+            "S19", (), f"the document is too large: {size:,} bytes (limit {limits.DOCUMENT_BYTES:,})"
         )
     elif size > limits.DOCUMENT_WARN_BYTES:
         collector.warn(
-            "S19", (), f"the document is large (got {size} bytes)", "share by templates what roles repeat"
+            "S19",
+            (),
+            f"the document is large: {size:,} bytes (limit {limits.DOCUMENT_BYTES:,})",
+            "move the settings that roles repeat into templates",
         )
     counts = (
         ("sites", len(document.sites), limits.SITES),
         ("servers", len(document.servers), limits.SERVERS),
         ("roles", len(document.roles), limits.ROLES),
     )
-    for section, got, have in counts:
-        if got > have:
-            collector.error("S19", (section,), f"too many {section} (got {got}, have {have})")
+    for section, count, limit in counts:
+        if count > limit:
+            collector.error("S19", (section,), f"too many {section}: {count:,} (limit {limit:,})")
     for section in model.Document.__struct_fields__:
         value = getattr(document, section)
         if isinstance(value, Mapping):
@@ -189,15 +204,15 @@ def _measure(thing: object, path: findings.Path, collector: findings.Findings) -
 def _measure_parts(value: object, path: findings.Path, depth: int, collector: findings.Findings) -> None:
     if isinstance(value, str):
         if len(value) > limits.STRING_BYTES // 4 and len(value.encode()) > limits.STRING_BYTES:
-            have = f"(got {len(value.encode())} bytes, have {limits.STRING_BYTES})"
+            amount = f"{len(value.encode()):,} bytes (limit {limits.STRING_BYTES:,})"
             collector.error(
-                "S19", path, f"the text is too long {have}", "keep large content outside the document"
+                "S19", path, f"the text is too long: {amount}", "keep large content outside the document"
             )
         return
     if not isinstance(value, Mapping | list | tuple):
         return
     if depth > limits.NESTING:
-        collector.error("S19", path, f"nested too deeply (have {limits.NESTING} levels)")
+        collector.error("S19", path, f"the value is nested too deeply (limit {limits.NESTING} levels)")
         return
     for key, item in value.items() if isinstance(value, Mapping) else enumerate(value):
         if isinstance(key, str):

@@ -2,7 +2,7 @@
 
 import itertools
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -19,16 +19,19 @@ def overrides(judged: rule_input.Scope, collector: findings.Findings) -> None:
         path = ("overrides", rule)
         if rule not in change_rules.RULES:
             hint = collector.near(
-                rule, change_rules.RULES, f"rules of change are {', '.join(change_rules.RULES)}"
+                rule, change_rules.RULES, f"the change rules are {', '.join(change_rules.RULES)}"
             )
-            collector.error("S00", path, f"unknown key {rule!r}", hint)
+            collector.error("S00", path, f"there is no change rule named {rule!r}", hint)
         elif rule in change_rules.NOT_OVERRIDABLE:
-            collector.error(
-                "S00", path, f"{rule} has no override", "the name of the master domain never changes"
-            )
+            collector.error("S00", path, f"the rule {rule} cannot be overridden", "remove the override")
         for field in ("reason", "author"):
             if not getattr(override, field).strip():
-                collector.error("S00", (*path, field), f"the {field} is empty", "write it for later readers")
+                collector.error(
+                    "S00",
+                    (*path, field),
+                    f"the {field} of the override is empty",
+                    "fill it in; it is recorded in the history",
+                )
 
 
 def types(judged: rule_input.Scope, collector: findings.Findings) -> None:
@@ -38,16 +41,16 @@ def types(judged: rule_input.Scope, collector: findings.Findings) -> None:
         given = judged.document.roles[placed.name]
         if given.like is None:
             if not given.type:
-                hint = "write its `type`, or `like` and a template's name"
+                hint = "set `type`, or set `like` to the name of a template"
                 collector.error("S08", ("roles", placed.name), f"the role {placed.name} has no type", hint)
         elif given.like not in templates and not judged.doubt.names_of("templates"):
             hint = collector.near(given.like, templates, "add it to `templates`")
             collector.error(
-                "S08", ("roles", placed.name, "like"), f"no template is called {given.like!r}", hint
+                "S08", ("roles", placed.name, "like"), f"there is no template named {given.like!r}", hint
             )
         elif given.like in templates and given.type not in {None, templates[given.like].type}:
-            message = f"the type is {given.type}, but that of its template is {templates[given.like].type}"
-            collector.error("S08", ("roles", placed.name, "type"), message, "leave it out")
+            message = f"the role has the type {given.type}, but its template has the type {templates[given.like].type}"
+            collector.error("S08", ("roles", placed.name, "type"), message, "remove `type` from the role")
 
 
 def aliases(judged: rule_input.Scope, collector: findings.Findings) -> None:
@@ -61,11 +64,14 @@ def aliases(judged: rule_input.Scope, collector: findings.Findings) -> None:
             hint = (
                 collector.near(match[1], known, "add it to `aliases.paths`")
                 if match
-                else "known: alias://paths/NAME"
+                else "write an alias as alias://paths/NAME"
             )
             shown = match[0] if match else text[:80]
             collector.error(
-                "S08", rule_input.written_at(judged, placed, "params", below), f"no alias {shown!r}", hint
+                "S08",
+                rule_input.written_at(judged, placed, "params", below),
+                f"the alias {shown!r} is not defined",
+                hint,
             )
 
 
@@ -98,7 +104,7 @@ def _left(value: object, path: findings.Path) -> Iterator[tuple[findings.Path, s
 
 
 def nothing(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S18: a parameter without a value removes the template's value; a warning where the template has none."""
+    """S18: warn about a parameter without a value, unless it removes a value of the template."""
     if b"null" not in judged.body:
         return
     templates = judged.document.templates
@@ -121,7 +127,7 @@ def _warn_of_nothing(
             collector.warn(
                 "S18",
                 (*path, key),
-                f"{key} has no value, and is left out",
+                f"the parameter {key} has no value and is ignored",
                 'remove the key, or write "" for an empty text',
             )
 
@@ -129,7 +135,7 @@ def _warn_of_nothing(
 def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """S18: parameters fit their type; S15: no two roles of a server use the same port."""
     taken: dict[tuple[str, int], str] = {
-        (server, limits.PORT_SHELL): "its ServerShell" for server in judged.document.servers
+        (server, limits.PORT_SHELL): "the server agent" for server in judged.document.servers
     }
     checks: dict[tuple[str, int], _Check] = {}  # the roles of a template share their parameters
     for placed in rule_input.enabled(judged):
@@ -165,12 +171,14 @@ class _Check(msgspec.Struct, frozen=True, gc=False):
 
 
 def _unknown(judged: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings) -> None:
-    otherwise = f"the server that runs {placed.name} may refuse it"
+    otherwise = (
+        f"install the role type on the server that runs {placed.name}; otherwise that server rejects the role"
+    )
     hint = collector.near(placed.type, judged.catalogue, otherwise)
     collector.warn(
         "S18",
         rule_input.written_at(judged, placed, "type"),
-        f"no role type {placed.type!r} is known here",
+        f"the role type {placed.type!r} is not installed here, so its parameters cannot be checked",
         hint,
     )
 
@@ -179,15 +187,14 @@ def _checked(given: expansion.Params, known: role.RoleType) -> _Check:
     try:
         fitting = known.read(given)
     except msgspec.ValidationError as error:
-        faults: Iterable[shape.Fault] = shape.faults(given, known.params)
         if isinstance(error, pydantic_params.ParamsError):
-            faults = (shape.Fault(item.path, item.message) for item in error.faults)
+            return _Check([shape.Fault(item.path, item.message) for item in error.faults[: limits.FINDINGS]])
         return _Check(
             [
                 fault
                 if fault.path or fault.missing
                 else msgspec.structs.replace(fault, path=_cause(given, known, str(error)))
-                for fault in itertools.islice(faults, limits.FINDINGS)
+                for fault in itertools.islice(shape.faults(given, known.params), limits.FINDINGS)
             ]
         )
     return _Check((), known.doubts(fitting), known.ports(fitting))
@@ -220,12 +227,14 @@ def _ports(
     for port in ports:
         if taken.setdefault((placed.server, port), placed.name) != placed.name:
             path = ("roles", placed.name, "params", *_where(placed, port))
-            message = f"the port {port} on {placed.server} is taken by {taken[placed.server, port]}"
-            collector.error("S15", path, message, "every role of a server has ports of its own")
+            message = f"the port {port} on {placed.server} is already used by {taken[placed.server, port]}"
+            collector.error(
+                "S15", path, message, "choose another port, or move one of the roles to another server"
+            )
 
 
 def _where(placed: expansion.PlacedRole, port: int) -> findings.Path:
-    """Path of a port among a role's parameters; the parameters themselves where it is a default."""
+    """Return the path of a port within a role's parameters, or an empty path if the port is a default."""
     ready = placed.params.get("ready")
     if placed.params.get("port") == port:
         return ("port",)

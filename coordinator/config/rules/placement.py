@@ -8,13 +8,14 @@ import msgspec
 from coordinator import names
 from coordinator.config import core_params, findings, model, networks
 from coordinator.config.rules import rule_input
+from coordinator.support import wording
 
 _MIC_COUNTS = (1, 3, 5)
 _Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 def masters(document: model.Document) -> list[names.SiteName]:
-    """Sites of type `master`, sorted."""
+    """Return the sorted names of the sites that are declared as the master site."""
     return sorted(name for name, site in document.sites.items() if site.type != "communication")
 
 
@@ -23,11 +24,19 @@ def one_master(judged: rule_input.Scope, collector: findings.Findings) -> None:
     have = masters(judged.document)
     if not have and not judged.doubt.fields("sites", "type"):
         collector.error(
-            "S04", ("sites",), "no site is the master site", "give one the type master_communication"
+            "S04",
+            ("sites",),
+            "the document has no master site",
+            "set `type: master_communication` on one site",
         )
     for name in have[1:]:
         path = ("sites", name, "type")
-        collector.error("S04", path, f"{have[0]} is the master site already", "there is exactly one")
+        collector.error(
+            "S04",
+            path,
+            f"{have[0]} is already the master site",
+            "a system has exactly one master site; set `type: communication` on the others",
+        )
 
 
 def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
@@ -37,17 +46,28 @@ def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
         if not server.interfaces:
             collector.error("S07", ("servers", name, "interfaces"), f"the server {name} has no interface")
         elif server.control is None and len(server.interfaces) > 1:
-            hint = f"add control: {min(server.interfaces)}"
-            collector.error("S07", ("servers", name), f"which interface is its control? (have {have})", hint)
-        elif server.control is not None and server.control not in server.interfaces:
-            hint = collector.near(server.control, server.interfaces, f"it has {have}")
+            hint = f"add `control: {min(server.interfaces)}`"
             collector.error(
-                "S07", ("servers", name, "control"), f"no interface is called {server.control!r}", hint
+                "S07",
+                ("servers", name),
+                f"the server {name} has several interfaces ({have}), so `control` must name the one for the server agent",
+                hint,
+            )
+        elif server.control is not None and server.control not in server.interfaces:
+            hint = collector.near(server.control, server.interfaces, f"the server's interfaces are {have}")
+            collector.error(
+                "S07",
+                ("servers", name, "control"),
+                f"the server {name} has no interface named {server.control!r}",
+                hint,
             )
         for alias in server.former.keys() - server.interfaces.keys():
             hint = collector.near(alias, server.interfaces)
             collector.error(
-                "S07", ("servers", name, "former", alias), f"no interface is called {alias!r}", hint
+                "S07",
+                ("servers", name, "former", alias),
+                f"the server {name} has no interface named {alias!r}",
+                hint,
             )
     for placed in rule_input.enabled(judged):
         known = judged.document.servers.get(placed.server) if placed.server else None
@@ -58,50 +78,68 @@ def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
             and placed.interface != known.control
         ):
             hint = collector.near(
-                placed.interface, known.interfaces, f"it has {', '.join(sorted(known.interfaces))}"
+                placed.interface,
+                known.interfaces,
+                f"the server's interfaces are {', '.join(sorted(known.interfaces))}",
             )
             path = rule_input.written_at(judged, placed, "interface")
             collector.error(
-                "S07", path, f"the server {placed.server} has no interface {placed.interface!r}", hint
+                "S07", path, f"the server {placed.server} has no interface named {placed.interface!r}", hint
             )
 
 
 def mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S09: mic runs on the master site only, with a number of instances that allows a majority."""
+    """S09: the coordinator runs only on the master site, with a number of instances that allows a majority."""
     allowed = masters(judged.document)[:1]
     have = judged.expanded.by_type.get(core_params.MIC, ())
     for placed in have:
         if allowed and placed.site in judged.document.sites and placed.site not in allowed:
-            hint = f"place it on {allowed[0]}"
+            hint = f"place it on a server of the site {allowed[0]}"
             collector.error(
-                "S09", _spot(judged, placed.name), f"{placed.name} is a mic away from the master site", hint
+                "S09",
+                _spot(judged, placed.name),
+                f"the coordinator {placed.name} must run on the master site",
+                hint,
             )
     if len(have) not in _MIC_COUNTS and not judged.doubt.sites.intersection(allowed or judged.document.sites):
-        hint = "an even number of them survives no more than one less" if have else "add a role of type mic"
+        hint = (
+            "add or remove an instance; an even number tolerates no more failures than the odd number below it"
+            if have
+            else "add a role of type mic"
+        )
         path = ("roles", max(placed.name for placed in have)) if have else ("roles",)
         missing = findings.Finding(
-            "S09", "error", path, f"mic runs as 1, 3 or 5 instances (got {len(have)})", hint
+            "S09",
+            "error",
+            path,
+            f"the document has {wording.count(len(have), 'coordinator')} (role type mic), but must have 1, 3 or 5",
+            hint,
         )
         collector.add(_or_misspelt(judged, core_params.MIC, missing))
 
 
 def ics(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S10: every site has an ic, unless the system has only mic."""
+    """S10: every site has a site relay, unless the only site is of type `master`."""
     sites = judged.document.sites
     if len(sites) == 1 and all(site.type == "master" for site in sites.values()):
         return
     with_ic = {placed.site for placed in judged.expanded.by_type.get(core_params.IC, ())}
     for name in sites.keys() - with_ic - judged.doubt.sites:
         hint = "add a role of type ic and place it on one of its servers"
-        missing = findings.Finding("S10", "error", ("sites", name), f"the site {name} has no ic", hint)
+        missing = findings.Finding(
+            "S10", "error", ("sites", name), f"the site {name} has no site relay (role type ic)", hint
+        )
         collector.add(_or_misspelt(judged, core_params.IC, missing, name))
 
 
 def dcs(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S11: the master site has a dc."""
+    """S11: the master site has a domain centre."""
     for name in masters(judged.document)[:1]:
         if name not in judged.doubt.sites and not rule_input.of_type(judged, core_params.DC, name):
-            message, hint = f"the master site {name} has no dc", "add a role of type dc"
+            message, hint = (
+                f"the master site {name} has no domain centre (role type dc)",
+                "add a role of type dc",
+            )
             missing = findings.Finding("S11", "error", ("sites", name), message, hint)
             collector.add(_or_misspelt(judged, core_params.DC, missing, name))
 
@@ -112,11 +150,11 @@ def _or_misspelt(
     missing: findings.Finding,
     site: names.SiteName | None = None,
 ) -> findings.Finding:
-    """The finding that a type is missing (on a site); placed at a role with a misspelt type, if there is one."""
+    """Return the finding about a missing role type, moved to a role whose type is probably a misspelling of it."""
     for placed in judged.doubt.misspelt.get(kind, ()):
         if site in {None, placed.site}:
             path = rule_input.written_at(judged, placed, "type")
-            message = f"no role type {placed.type!r} is known, and {missing.message}"
+            message = f"the role type {placed.type!r} is unknown, and {missing.message}"
             return msgspec.structs.replace(
                 missing, path=path, message=message, hint=f"did you mean {kind!r}?"
             )
@@ -131,7 +169,7 @@ def orders(judged: rule_input.Scope, collector: findings.Findings) -> None:
             continue
         key = (placed.site, placed.type, placed.group or "", placed.order)
         if owner.setdefault(key, placed.name) != placed.name:
-            message = f"order {placed.order} is that of {owner[key]} already ({placed.type} on {placed.site})"
+            message = f"order {placed.order} is already used by {owner[key]}, another {placed.type} role on the site {placed.site}"
             collector.error("S12", ("roles", placed.name, "order"), message)
 
 
@@ -147,10 +185,16 @@ def addresses(judged: rule_input.Scope, collector: findings.Findings) -> None:
         if owner.setdefault(key, where) != where:
             collector.error("S14", path, f"the address {address} is already used by {owner[key]}")
         if mixed and address.is_loopback:
-            hint = "loopback is for trying out, and then for every server"
-            collector.error("S14", path, f"{address} is loopback and others are not", hint)
+            hint = (
+                "use loopback addresses either for all servers, to try Tiercast on one machine, or for none"
+            )
+            collector.error(
+                "S14", path, f"{address} is a loopback address, so the other servers cannot reach it", hint
+            )
         elif address.is_unspecified or address.is_multicast:
-            collector.error("S14", path, f"{address} is no address of one server")
+            collector.error(
+                "S14", path, f"{address} is a wildcard or multicast address, which cannot identify a server"
+            )
 
 
 def _addresses(
@@ -171,7 +215,10 @@ def _address(text: str, path: findings.Path, collector: findings.Findings) -> _A
         return ipaddress.ip_address(text)
     except ValueError:
         collector.error(
-            "S14", path, f"{text[:80]!r} is not an address", "write it as numbers: 10.1.0.11 or fd00::11"
+            "S14",
+            path,
+            f"{text[:80]!r} is not an IP address",
+            "write an IPv4 or IPv6 address such as 10.1.0.11 or fd00::11; host names are not supported",
         )
         return None
 
@@ -189,19 +236,23 @@ def domains(judged: rule_input.Scope, collector: findings.Findings) -> None:
             path = ("sites", site, "domains", index)
             if domain not in known:
                 hint = collector.near(domain, known, "add it to `domains`")
-                collector.error("S16", path, f"no domain is called {domain!r}", hint)
+                collector.error("S16", path, f"there is no domain named {domain!r}", hint)
                 whole = False
                 continue
             served.add(known[domain].fqdn.lower())
             if site not in master_sites and known[domain].fqdn.lower() in above_master:
                 collector.error(
-                    "S16", path, f"{domain} holds the master domain, which the master site serves alone"
+                    "S16",
+                    path,
+                    f"only the master site may serve {domain}, because it includes the master domain",
                 )
     _served(known, served if whole else {""}, collector)
 
 
 def _served(known: Mapping[str, model.Domain], served: Collection[str], collector: findings.Findings) -> None:
-    """S16: every domain is served once; where `served` is incomplete, the master domain stands for the missing names."""
+    """S16: a site serves every domain, and each fqdn is unique. If `served` contains the root, all count as
+    served.
+    """
     owner: dict[str, str] = {}
     for name, domain in known.items():
         fqdn = domain.fqdn.lower()
@@ -209,11 +260,15 @@ def _served(known: Mapping[str, model.Domain], served: Collection[str], collecto
             hint = "list it in a site's `domains`"
             collector.error("S16", ("domains", name), f"no site serves the domain {name}", hint)
         if owner.setdefault(fqdn, name) != name:
-            collector.error("S16", ("domains", name, "fqdn"), f"{fqdn} is the domain {owner[fqdn]} already")
+            collector.error(
+                "S16",
+                ("domains", name, "fqdn"),
+                f"the fqdn {fqdn} is already used by the domain {owner[fqdn]}",
+            )
 
 
 def _upwards(fqdn: str) -> Iterator[str]:
-    """The name and its parent domains: a site that serves a domain also serves those below it."""
+    """Yield the name and its parent domains. A site that serves a domain also serves its subdomains."""
     labels = fqdn.lower().split(".")
     return (".".join(labels[start:]) for start in range(len(labels) + 1))
 
@@ -226,7 +281,9 @@ def requirements(judged: rule_input.Scope, collector: findings.Findings) -> None
                 continue
             if not rule_input.of_type(judged, kind, name):
                 collector.error(
-                    "S17", ("sites", name), f"the site {name} has no {kind}, which every one must have"
+                    "S17",
+                    ("sites", name),
+                    f"the site {name} has no role of type {kind}, which `requirements` demands of every communication site",
                 )
 
 

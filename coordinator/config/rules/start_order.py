@@ -1,6 +1,7 @@
-"""S08 for `start_after`: it names other roles of the document, and no role waits for itself, through others either.
+"""Rule S08 for `start_after`: it lists other roles of the document, and the roles do not wait for each other in a
+cycle.
 
-A role that is disabled or on another server is a warning: it may be so for a while.
+A listed role that is disabled or on another server is only a warning, because that state may be temporary.
 """
 
 import graphlib
@@ -12,7 +13,7 @@ from coordinator.config.rules import rule_input
 
 
 def possible(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Every role can become ready at some time, as far as the others let it."""
+    """S08: no role waits for a role that can never become ready."""
     if b'"start_after"' not in judged.body:
         return
     waiting = {
@@ -28,11 +29,11 @@ def possible(judged: rule_input.Scope, collector: findings.Findings) -> None:
     if circle := _circle(waiting):
         path = rule_input.written_at(judged, judged.expanded.roles[circle[0]], "params", ("start_after",))
         order = " after ".join((*circle, circle[0]))
-        collector.error("S08", path, f"none of these would start: {order}")
+        collector.error("S08", path, f"these roles wait for each other, so none of them would start: {order}")
 
 
 def _names(value: object) -> tuple[str | None, ...]:
-    """The names of the list by their place; what is no text is a fault of S18."""
+    """Return the names in the list, with None for an item that is not text. Rule S18 reports such items."""
     return tuple(one if isinstance(one, str) else None for one in value) if isinstance(value, list) else ()
 
 
@@ -48,15 +49,15 @@ def _named(
     if meant is None:
         if not judged.doubt.names_of("roles"):
             hint = collector.near(other, judged.expanded.roles)
-            collector.error("S08", path, f"no role is called {other!r}, which start_after names", hint)
+            collector.error("S08", path, f"start_after lists the role {other!r}, which does not exist", hint)
     elif other == placed.name:
-        collector.error("S08", path, "start_after names the role itself: it would never start")
+        collector.error("S08", path, "start_after lists the role itself, so the role would never start")
     elif not meant.enabled:
         collector.warn("S08", path, f"{placed.name} does not start while {other} is disabled")
     elif meant.server != placed.server and not judged.doubt.misnamed:
-        where = f"on {meant.server}" if meant.server else "on no server"
+        where = f"on {meant.server}" if meant.server else "not placed on a server"
         message = f"{placed.name} does not start on {placed.server} while {other} is {where}"
-        collector.warn("S08", path, message, "start_after names roles of the same server")
+        collector.warn("S08", path, message, "start_after can list only roles on the same server")
     elif meant.type == references.PROCESS and _is_ready_while_running(meant.params):
         message = f"{placed.name} may start before {other} has finished, because {other} counts as ready while it runs"
         hint = f"if {other} is a one-off program, set `ready: {{done: true}}` on it"
@@ -71,7 +72,7 @@ def _is_ready_while_running(params: Mapping[str, object]) -> bool:
 
 
 def _circle(waiting: Mapping[names.RoleName, Sequence[str | None]]) -> Sequence[names.RoleName]:
-    """Roles that wait for one another, each for the next and the last for the first; none where all can start."""
+    """Return the roles of a cycle in which each waits for the next, or nothing if there is no cycle."""
     known = {
         name: [one for one in before if one in waiting and one != name] for name, before in waiting.items()
     }

@@ -29,27 +29,27 @@ class Verdict(msgspec.Struct, frozen=True):
 def validate(files: tuple[str, ...], form: str) -> int:
     """Report all errors of a document, without contacting a server.
 
-    FILES are one file, several, a folder, or - for stdin.
+    FILES can be one or more files, a folder, or - for standard input.
     """
-    shown = session.current()
-    judged = reading.check(sources.read(files), shown.catalogue())
-    body = msgspec.json.encode(Verdict(judged.valid, judged.findings))
+    console = session.current()
+    result = reading.check(sources.read(files), console.catalogue())
+    body = msgspec.json.encode(Verdict(result.valid, result.findings))
     structured = printing.structured(form, body)
-    shown.say(structured if structured is not None else _report(judged))
-    return exits.Exit.OK if judged.valid else exits.Exit.INVALID
+    console.say(structured if structured is not None else _report(result))
+    return exits.Exit.OK if result.valid else exits.Exit.INVALID
 
 
-def _report(judged: reading.Reading) -> str:
-    text, document = findings.lines(judged.findings, judged.texts), judged.document
+def _report(result: reading.Reading) -> str:
+    text, document = findings.lines(result.findings, result.texts), result.document
     if document is None:
-        return f"{text}\n{findings.summary(judged.findings)}"
+        return f"{text}\n{findings.summary(result.findings)}"
     counts = (
         f"{printing.count(len(document.sites), 'site')}, {printing.count(len(document.servers), 'server')}, "
         f"{printing.count(len(document.roles), 'role')}"
     )
-    if not judged.valid:
-        return f"{text}\n{findings.summary(judged.findings)} in {counts}"
-    warned = f", {printing.count(len(judged.findings), 'warning')}" if judged.findings else ""
+    if not result.valid:
+        return f"{text}\n{findings.summary(result.findings)} in {counts}"
+    warned = f", {printing.count(len(result.findings), 'warning')}" if result.findings else ""
     return f"{text}\nvalid: {counts}{warned}".lstrip("\n")
 
 
@@ -114,9 +114,9 @@ def compile_(files: tuple[str, ...], form: str) -> int:
 @click.command()
 def schema() -> int:
     """Print the JSON Schema of the document, for editors."""
-    shown = session.current()
-    body = msgspec.json.encode(schemas.json_schema(shown.catalogue()))
-    shown.say(msgspec.json.format(body, indent=2).decode())
+    console = session.current()
+    body = msgspec.json.encode(schemas.json_schema(console.catalogue()))
+    console.say(msgspec.json.format(body, indent=2).decode())
     return exits.Exit.OK
 
 
@@ -126,30 +126,34 @@ def schema() -> int:
 @options.system
 @printing.output("table", "json", "yaml", "name")
 def upload(files: tuple[str, ...], message: str, form: str) -> int:
-    """Save a document as a draft on the server; nothing becomes active."""
-    shown = session.current()
+    """Save a document as a draft on the coordinator without applying it."""
+    console = session.current()
     texts = sources.files(files)
     body = msgspec.json.encode({"files": texts, "message": message})
-    answer = shown.client().call(api_client.post(f"{api_client.CFG}/revisions", body, shown.random.token(16)))
+    answer = console.client().call(
+        api_client.post(f"{api_client.CFG}/revisions", body, console.random.token(16))
+    )
     uploaded = answer.as_(base.Uploaded)
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif form == "name":
-        shown.say(uploaded.draft)
+        console.say(uploaded.draft)
     else:
-        shown.say(
+        console.say(
             f"{uploaded.draft}: {'valid' if uploaded.valid else 'invalid'}, {printing.size(uploaded.size_bytes)}, "
             f"digest {printing.short(uploaded.digest)}"
         )
-    _tell_of(shown, uploaded, {file.name: file.text for file in texts})
+    _report_upload(console, uploaded, {file.name: file.text for file in texts})
     return exits.Exit.OK if uploaded.valid else exits.Exit.INVALID
 
 
-def _tell_of(shown: session.Session, uploaded: base.Uploaded, texts: dict[str, str]) -> None:
+def _report_upload(console: session.Session, uploaded: base.Uploaded, texts: dict[str, str]) -> None:
     if uploaded.findings:
-        shown.message(findings.lines(uploaded.findings, texts))
+        console.message(findings.lines(uploaded.findings, texts))
     if uploaded.valid:
-        shown.message(f"next: tiercast plan {uploaded.draft}")
+        console.message(f"to see what it would change, run: tiercast plan {uploaded.draft}")
     else:
-        shown.message(f"{findings.summary(uploaded.findings)}; it is saved, and cannot be applied")
+        console.message(
+            f"{findings.summary(uploaded.findings)}; the draft was saved, but it cannot be applied"
+        )

@@ -127,15 +127,15 @@ def test_a_file_that_is_not_utf8_is_shown_where(folder: pathlib.Path) -> None:
     (folder / "bad.yaml").write_bytes(b"schema: tiercast/1\nx: \xff\n")
     done = driven.run("upload", "bad.yaml")
     assert done.exit == 3
-    assert "bad.yaml:2:4: error S00: not UTF-8" in done.talk
+    assert "bad.yaml:2:4: error S00: the file is not UTF-8" in done.talk
     assert driven.system.asked == []
 
 
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        (("plan",), "name files, a draft or a revision"),
-        (("apply", "a.yaml", "--draft", "d-1", "--yes"), "name files, a draft or a revision"),
+        (("plan",), "specify exactly one document"),
+        (("apply", "a.yaml", "--draft", "d-1", "--yes"), "specify exactly one document"),
         (("plan", "nowhere.yaml"), "cannot read nowhere.yaml"),
         (("upload",), "FILES is missing"),
         (("apply", "42", "--yes", "--timeout", "soon"), "not a duration"),

@@ -207,7 +207,7 @@ def test_a_stateless_role_that_leaves_an_absent_server_is_warned_of() -> None:
     made = plan(move("g1", "north.n2", "north.n1"), absent=frozenset({N2}))
     assert made.verdict == "direct"
     assert [warned.rule for warned in made.warnings] == ["D10"]
-    assert "may run twice until n2 returns" in made.warnings[0].message
+    assert "may run twice until n2 reconnects" in made.warnings[0].message
 
 
 def test_the_verdict_is_the_worst_over_all_documents_still_held() -> None:
@@ -218,7 +218,7 @@ def test_the_verdict_is_the_worst_over_all_documents_still_held() -> None:
     older = transition.Live(names.Version(1, 1), base(), frozenset({N1}))
     made = transition.plan([newest, older], target, builders.CATALOGUE, absent=frozenset({N1}))
     assert rules(made) == ["D4", "D10"]
-    assert "relative to r1, still held by n1" in made.refusals[0].message
+    assert "compared with r1, which is still held by n1" in made.refusals[0].message
 
 
 def test_a_server_removed_while_away_may_still_run_what_moved_from_it() -> None:
@@ -271,7 +271,7 @@ def test_an_override_by_name_turns_a_refusal_into_a_warning() -> None:
     ("rule", "expires", "change", "said"),
     [
         ("D3", "2026-11-21", other_address, "expired"),
-        ("D3", "2026-12-23", other_address, "too long"),
+        ("D3", "2026-12-23", other_address, "(limit 30)"),
         ("D8", "2026-12-01", other_master_domain, "cannot be overridden"),
         ("D4", "2026-12-01", other_address, "the address of n1"),
     ],
@@ -409,7 +409,7 @@ def test_a_plan_is_rendered_with_refusals_absent_servers_reasons_and_a_summary()
     text = rendering.render_plan(made)
     assert "refused D3: the address of n1 (lan) would change from 10.2.0.11 to 10.2.0.99" in text
     assert f"  2. {change_rules.IN_STEPS[0]}" in text
-    assert "warning D10: g1 would move from n2 to n1; it may run twice until n2 returns" in text
+    assert "warning D10: g1 would move from n2 to n1; it may run twice until n2 reconnects" in text
     assert "absent n2: will catch up" in text
     assert "move    g1 on n2 -> n1 (north)" in text
     assert "restart ws1 on c1 (central): params.admin none -> true" in text
@@ -468,7 +468,7 @@ def test_a_parameter_that_a_linked_program_cannot_read_is_refused_where_its_role
     (refusal,) = plan(checked, older={N1: 1, N2: 1}).refusals
     assert refusal.rule == "D13"
     assert (
-        "the parameter check of roles of type process cannot be read by the programs on n1,"
+        "the parameter check of roles of type process cannot be read by the older version of Tiercast on n1"
         in refusal.message
     )
     assert plan(checked, older={N2: 1}).refusals == ()
@@ -488,4 +488,4 @@ def test_a_plan_says_where_an_older_program_deletes_data(monkeypatch: pytest.Mon
     assert [one.keeps for one in lost.difference.roles if one.role == "web1"] == [""]
     assert [one.rule for one in kept.warnings] == []
     (warning,) = lost.warnings
-    assert warning.message.startswith("n1 runs an older program, which deletes the data of web1;")
+    assert warning.message.startswith("n1 runs an older version, which deletes the data of web1;")

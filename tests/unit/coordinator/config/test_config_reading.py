@@ -58,8 +58,8 @@ def test_the_examples_are_valid(name: str) -> None:
 BAD_TEXTS: list[tuple[str | bytes, int, int, str]] = [
     ("", 1, 1, "empty"),
     ("# only a comment\n", 1, 1, "empty"),
-    ("- a\n- b\n", 1, 1, "a document is a map"),
-    ("just text", 1, 1, "a document is a map"),
+    ("- a\n- b\n", 1, 1, "a document must be a map"),
+    ("just text", 1, 1, "a document must be a map"),
     ("a: &x [1]\n", 1, 4, "anchors"),
     ("a: *x\n", 1, 4, "aliases"),
     ("a: !!python/object:os.system x\n", 1, 4, "tags"),
@@ -70,20 +70,20 @@ BAD_TEXTS: list[tuple[str | bytes, int, int, str]] = [
     ("1: 2\n", 1, 1, "a key must be text"),
     ("true: 2\n", 1, 1, "a key must be text"),
     ("? [a]\n: 1\n", 1, 3, "a key must be text"),
-    ("a: 1\n...\nb: 2\n", 3, 1, "expected <document start>"),
+    ("a: 1\n...\nb: 2\n", 3, 1, "after the end of the document"),
     ("a: \U0010f900\n---\x85b: 2\n", 2, 1, "a second document"),
     ("a: [1\n", 2, 1, "syntax"),
     ("a:\n\tb: 1\n", 2, 1, "syntax"),
     ("a: b: c\n", 1, 5, "syntax"),
-    (b"a: x\nb: \xff\n", 2, 4, "not UTF-8 (the byte 0xff)"),
-    ("a: \x01\n", 1, 4, "a character that may not stand"),
-    ("a: 99999999999999999999\n", 1, 4, "does not fit 64 bits"),
-    ("a: " + "9" * 100_000, 1, 4, "does not fit 64 bits"),
+    (b"a: x\nb: \xff\n", 2, 4, "not UTF-8: it contains the byte 0xff"),
+    ("a: \x01\n", 1, 4, "is not allowed in a document"),
+    ("a: 99999999999999999999\n", 1, 4, "does not fit into 64 bits"),
+    ("a: " + "9" * 100_000, 1, 4, "does not fit into 64 bits"),
     ("a: 1e999\n", 1, 4, "too large"),
     ("a: .nan\n", 1, 4, "not a finite number"),
     ('{"a": 1, "a": 2}', 1, 10, "a second time"),
     ('{"a": NaN2}', 1, 2, "unknown key"),
-    ('{"a": "\\ud800"}', 1, 7, "half a character"),
+    ('{"a": "\\ud800"}', 1, 7, "incomplete Unicode character"),
     ('{"a": 1', 1, 8, "syntax"),
 ]
 
@@ -123,7 +123,7 @@ SHAPES: list[tuple[str, str, str, tuple[str, str, str]]] = [
         "S00",
         ("type: comunication", "comunication", "must be one of"),
     ),
-    ("- icn1", "- icn2", "S05", ("- icn2", "icn2", "no role is called 'icn2'")),
+    ("- icn1", "- icn2", "S05", ("- icn2", "icn2", "there is no role named 'icn2'")),
     ("tcp: 8080", "tcp: x", "S18", ("tcp: x", "x", "process ready.tcp: must be a whole number")),
     (
         "schema: tiercast/1",
@@ -262,7 +262,7 @@ def test_a_key_in_two_files_names_both_places() -> None:
         0
     ].count("\n")
     assert (found.file, found.line, found.column) == ("b.yaml", 3, 3)
-    assert found.message == f"sites.north stands here and in a.yaml:{line + 1}:3"
+    assert found.message == f"sites.north is defined both here and in a.yaml:{line + 1}:3"
 
 
 def test_findings_of_several_files_name_their_file() -> None:
@@ -296,7 +296,7 @@ def test_a_finding_is_rendered_with_its_line_a_caret_and_the_hint() -> None:
     line, text = found.line, read.texts[found.file]
     margin = " " * len(str(line))
     assert rendering.render_finding(found, text).splitlines() == [
-        f"a.yaml:{line}:7: error S05: no role is called 'icn2'",
+        f"a.yaml:{line}:7: error S05: there is no role named 'icn2'",
         f"  {line} |     - icn2",
         f"  {margin} |       ^",
         "  hint: did you mean 'icn1'?",
@@ -334,7 +334,7 @@ def test_what_only_the_struct_itself_can_judge_and_forms_of_text_are_told_too() 
                 raise ValueError("low is above high")
 
     assert [one.message for one in shape.faults({"delay": "x"}, Own)] == [
-        "does not have the form that this field requires: 'x'; `tiercast schema` describes the field"
+        "does not have the required format; see the documentation of this parameter (got 'x')"
     ]
     assert [(one.path, one.message) for one in shape.faults({"a": {"low": 10}}, dict[str, Own])] == [
         (("a",), "low is above high")

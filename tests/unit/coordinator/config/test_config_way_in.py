@@ -99,24 +99,24 @@ def by(server: names.ServerName, role: str) -> document_pair.Entry:
 
 
 GONE = {
-    "its port is another": (nothing, port(9443), "would have to work at the first try"),
-    "the role is removed": (nothing, removed, "no ws with the administration API would be left"),
-    "the role is disabled": (nothing, disabled, "no ws with the administration API would be left"),
-    "it is on another server": (nothing, moved, "ws1 at https://10.1.0.12:8443 would have to work"),
+    "its port is another": (nothing, port(9443), "before its replacement has been tested"),
+    "the role is removed": (nothing, removed, "no web server would serve the administration API"),
+    "the role is disabled": (nothing, disabled, "no web server would serve the administration API"),
+    "it is on another server": (nothing, moved, "tested (ws1 at https://10.1.0.12:8443)"),
     "its server has another address": (
         nothing,
         lambda plain: plain["servers"]["c1"]["interfaces"].update(lan="10.1.0.99"),
-        "https://10.1.0.11:8443; ws1 at https://10.1.0.99:8443 would have to work",
+        "https://10.1.0.11:8443) before its replacement has been tested (ws1 at https://10.1.0.99:8443)",
     ),
     "what is left serves no administration": (
         north(admin=False),
         removed,
-        "no ws with the administration API would be left",
+        "no web server would serve the administration API",
     ),
     "both move at once": (
         second,
         both(port(9443), lambda plain: plain["roles"]["ws2"].update(params={"port": 9443})),
-        "every way in that answers now would go: ws1 at https://10.1.0.11:8443, ws2 at https://10.1.0.12:8443",
+        "every working admin endpoint would be removed (ws1 at https://10.1.0.11:8443, ws2 at https://10.1.0.12:8443",
     ),
 }
 
@@ -154,7 +154,7 @@ def test_where_a_way_in_stays_the_rule_is_silent(
 
 def test_a_way_in_to_a_server_that_is_away_is_none() -> None:
     made = plan(document(second), document(second, removed), absent=frozenset({C2}))
-    assert "every way in that answers now would go: ws1" in refusals(made)[0].message
+    assert "every working admin endpoint would be removed (ws1" in refusals(made)[0].message
 
 
 def test_the_one_by_which_a_request_came_answers_whatever_is_known_of_its_server() -> None:
@@ -165,9 +165,11 @@ def test_the_one_by_which_a_request_came_answers_whatever_is_known_of_its_server
 def test_nobody_takes_away_the_way_by_which_they_came() -> None:
     made = plan(document(second), document(second, removed), entry=by(C1, "ws1"))
     (found,) = refusals(made)
-    assert found.message.startswith("this request came through ws1 at https://10.1.0.11:8443, which would go")
+    assert found.message.startswith(
+        "this request came through ws1 at https://10.1.0.11:8443, which would be removed"
+    )
     assert found.steps == (
-        "ask through another one, which shows that it works: --server https://10.1.0.12:8443",
+        "send the request through an endpoint that remains: --server https://10.1.0.12:8443",
     )
 
 
@@ -195,9 +197,9 @@ def test_the_plan_tells_the_steps() -> None:
 
 
 GOLDEN = """\
-refused D12: every way in that answers now would go: ws1 at https://10.1.0.11:8443; \
-ws1 at https://10.1.0.11:9443 would have to work at the first try
-  1. `tiercast apply` makes this change in steps, without --prepare, --stages and --confirm, once nothing else is refused
+refused D12: every working admin endpoint would be removed (ws1 at https://10.1.0.11:8443) \
+before its replacement has been tested (ws1 at https://10.1.0.11:9443)
+  1. `tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare, --stages and --confirm cannot be used for it
 """
 
 KINDS = st.fixed_dictionaries(

@@ -154,7 +154,7 @@ def test_of_a_folder_everything_is_read_or_named(tmp_path: pathlib.Path) -> None
 def test_a_command_names_what_it_does_not_read(tmp_path: pathlib.Path) -> None:
     done = terminal.Terminal(tmp_path).run("validate", str(folder(tmp_path)))
     assert (done.exit, done.out) == (0, "valid: 2 sites, 2 servers, 6 roles\n")
-    assert "note: not read: " in done.talk
+    assert "note: skipped " in done.talk
     assert "README.md" in done.talk
 
 
@@ -186,6 +186,6 @@ def test_a_text_that_is_broken_hides_no_fault_of_others_and_makes_none() -> None
     ]
     found = reading.check(sources, builders.CATALOGUE).findings
     assert [(one.file, one.message[:18]) for one in found] == [
-        ("a.yaml", "syntax: could not "),
+        ("a.yaml", "syntax: a key has "),
         ("b.yaml", "unknown key 'typo'"),
     ]

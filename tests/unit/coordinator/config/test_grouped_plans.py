@@ -28,7 +28,7 @@ def test_stops_and_rare_changes_come_before_one_line_for_the_rest():
     )
     page = rendering.plan_page(result)
     assert [line.partition(": params")[0] for line in page.text.splitlines()[:3]] == [
-        "stop    b017-shop2 on b017-b (b017); keeps data in state/b017-shop2/ of b017-b, which stays",
+        "stop    b017-shop2 on b017-b (b017); its data stays in state/b017-shop2/ on b017-b",
         "restart b009-shop1 on b009-a (b009)",
         "restart shop: 36 roles on 19 sites",
     ]

@@ -116,4 +116,4 @@ def test_no_override_leaves_mic_without_the_store() -> None:
 
     made = world.plan(overridden, members=frozenset({C1}))
     assert [refusal.rule for refusal in made.refusals] == ["D1"]
-    assert "no override lifts that" in made.refusals[0].message
+    assert "an override does not allow this" in made.refusals[0].message

@@ -171,7 +171,7 @@ def test_a_server_with_an_older_program_is_named_where_a_program_refers_to_a_rol
     (refusal, other) = transition.plan([live], document(), role_types.load(), older={N1: 1, N2: 1}).refusals
     assert (refusal.rule, other.rule) == ("D13", "D13")
     assert (
-        "the reference {address:redis1} cannot be read by the programs on n2, which are older"
+        "the reference {address:redis1} cannot be read by the older version of Tiercast on n2"
         in refusal.message
     )
     assert not transition.plan([live], document(), role_types.load(), older={N1: 1}).refusals
@@ -208,8 +208,8 @@ def test_a_program_with_the_old_address_in_its_text_is_named_in_the_plan() -> No
     given = {"command": ["app", "-h", "10.2.0.11", "-p", "6379"]}
     (warned,) = warnings(document(**given), document("10.2.0.99", **given))
     assert warned == (
-        "the parameters of app1 name 10.2.0.11, where redis1 would not answer any more; "
-        "{address:redis1} would follow it"
+        "the parameters of app1 contain 10.2.0.11, where redis1 would no longer listen; "
+        "write {address:redis1} to follow the role"
     )
     near = {"command": ["app", "110.2.0.11", "10.2.0.110", "10.2.0.11.example"]}
     assert not warnings(document(**near), document("10.2.0.99", **near))
@@ -223,6 +223,6 @@ def test_an_address_that_its_server_keeps_counts_beside_the_port_of_the_role_tha
         return warnings(old, builders.document(**plain))
 
     (warned,) = moved(["app", "10.2.0.11:6379"])
-    assert "of app1 name 10.2.0.11, where redis1 would not answer" in warned
-    assert "{address:redis1} would follow it" in warned
+    assert "of app1 contain 10.2.0.11, where redis1 would no longer listen" in warned
+    assert "write {address:redis1} to follow the role" in warned
     assert not moved(["app", "10.2.0.11:8080"])

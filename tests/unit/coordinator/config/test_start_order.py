@@ -28,10 +28,16 @@ def found(**after: list[Any]) -> list[findings.Finding]:
 @pytest.mark.parametrize(
     ("after", "message"),
     [
-        ({"app1": ["db2"]}, "no role is called 'db2', which start_after names"),
-        ({"app1": ["db1", "app1"]}, "start_after names the role itself: it would never start"),
-        ({"app1": ["db1"], "db1": ["app1"]}, "none of these would start: "),
-        ({"app1": ["db1"], "db1": ["far1"], "far1": ["app1"]}, "none of these would start: "),
+        ({"app1": ["db2"]}, "start_after lists the role 'db2', which does not exist"),
+        ({"app1": ["db1", "app1"]}, "start_after lists the role itself, so the role would never start"),
+        (
+            {"app1": ["db1"], "db1": ["app1"]},
+            "these roles wait for each other, so none of them would start: ",
+        ),
+        (
+            {"app1": ["db1"], "db1": ["far1"], "far1": ["app1"]},
+            "these roles wait for each other, so none of them would start: ",
+        ),
     ],
 )
 def test_an_order_in_which_a_role_never_starts_is_refused(after: dict[str, list[str]], message: str) -> None:

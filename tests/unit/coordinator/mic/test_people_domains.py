@@ -119,7 +119,7 @@ async def test_a_domain_with_people_in_it_stays_in_the_document() -> None:
     assert code == "refused"
     assert "D11" in answer["detail"]
     assert (
-        "the domain branch would go, with 2 accounts and 1 entity and keys under /kv/@branch/ in it"
+        "the domain branch would be removed although it contains 2 accounts and 1 entity and keys under /kv/@branch/"
         in answer["detail"]
     )
     assert "tiercast domains export branch" in answer["hint"]

@@ -78,7 +78,7 @@ def test_renewed_files_are_taken_and_broken_ones_leave_what_was_read(own, params
     "given", [{"certificate": "/a"}, {"certificate_key": "/a"}, {"certificate": "a", "certificate_key": "/b"}]
 )
 def test_half_of_a_pair_is_refused_in_the_document(given):
-    with pytest.raises(msgspec.ValidationError, match="together, as absolute paths"):
+    with pytest.raises(msgspec.ValidationError, match="must be set together"):
         msgspec.convert(given, core_params.WsParams)
 
 
