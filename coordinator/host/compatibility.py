@@ -20,8 +20,8 @@ MODE: Final = "0.1"
 """The value of the variable, the header and the fields while the mode is on."""
 VARIABLE: Final = "TIERCAST_COMPAT"
 HEADER: Final = "Tiercast-Compat"
-MARKER: Final = "compat-0.1"
-"""This file exists in the directory of a server while the mode is on there."""
+MARKER: Final = "compatibility"
+"""In the directory of a server. It contains `MODE` while the mode is on, or `off` to overrule a target of release 0.1.0."""
 _PLACEHOLDERS = ("files", "server", "address", "role", "site")
 _BRACED = rf"\{{(?:{'|'.join(_PLACEHOLDERS)})\}}"
 _DIFFERING = re.compile(rf"(?<![{{$%])\{{state\}}|[$%]{_BRACED}|\{{{_BRACED}\}}")
@@ -37,24 +37,41 @@ def requested(environment: Mapping[str, str]) -> bool:
     return bool(value)
 
 
+def recorded(directory: str | pathlib.Path) -> bool | None:
+    """Return the mode that the server agent has recorded for the server in this directory, or None."""
+    try:
+        return pathlib.Path(directory, MARKER).read_bytes() == MODE.encode()
+    except OSError:
+        return None
+
+
 def on_server(directory: str | pathlib.Path) -> bool:
     """Return whether the mode is on for the server in this directory."""
-    return pathlib.Path(directory, MARKER).exists()
+    return recorded(directory) is True
 
 
 def update_server(layout: settings.Layout, *, explicit: bool, published: bool | None) -> bool:
     """Decide and record the mode of a server, and return whether it is on. Raises `OSError`.
 
-    `published` is None while the server's target is one that 0.1.0 issued. The mode is then on, unless the state folder of a
-    program shows that the server has already run programs in the way of 0.2.0.
+    `published` is None while the server's target is one that 0.1.0 issued. The server then keeps its recorded mode. If it has
+    none, the mode is on, unless the server has already run 0.2.0.
     """
-    if published is None:
-        published = on_server(layout.root) or not any(layout.state.glob("*/files/*"))
-    if explicit or published:
-        (layout.root / MARKER).touch(mode=0o600)
-    else:
-        (layout.root / MARKER).unlink(missing_ok=True)
-    return explicit or published
+    marker, before = layout.root / MARKER, recorded(layout.root)
+    kept = not _ran_later_release(layout) if published is None and before is None else before
+    enabled = bool(explicit or (kept if published is None else published))
+    if not enabled and published is not None:
+        marker.unlink(missing_ok=True)
+    elif enabled != before:
+        fresh = marker.with_suffix(".new")
+        fresh.write_text(MODE if enabled else "off", encoding="utf-8")
+        fresh.replace(marker)
+    return enabled
+
+
+def _ran_later_release(layout: settings.Layout) -> bool:
+    """Return whether the server has files that 0.1.0 never wrote: a program's files in `state/`, or a role's readiness mark."""
+    marks = (node / "ready" / node.name.partition("@")[0].split("+")[0] for node in layout.nodes.glob("*@*"))
+    return any(layout.state.glob("*/files/*")) or any(mark.is_file() for mark in marks)
 
 
 def fill(text: str, values: Mapping[str, str]) -> str:

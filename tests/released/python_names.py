@@ -1,18 +1,22 @@
 """Checks that the modules, classes and functions of the releases can still be imported.
 
 `modules.txt` in the folder of a release lists its modules. `names.json` lists the public classes and functions of each module.
-`--freeze COMMIT` writes both. `--retire REASON` records internal names that were deleted and have no successor.
+`documented.txt` lists what the release's documentation offered, with parameters; a colon marks a keyword-only one.
+`--freeze COMMIT` writes the first two. `--retire REASON` records internal names that were deleted and have no successor.
 """
 
 import argparse
 import ast
+import functools
 import importlib
+import inspect
 import json
 import pathlib
 import subprocess
 import tempfile
 import warnings
 from collections.abc import Iterator
+from typing import Any
 
 from tests.released import formats, releases
 from tests.support import released_program
@@ -41,9 +45,8 @@ def promised() -> list[str]:
 def retired() -> set[str]:
     """Return the names that were recorded as deleted, except for those that must stay."""
     recorded = {name for file in RETIRED.glob("*.json") for name in json.loads(file.read_bytes())["names"]}
-    files = releases.HERE.glob("*/documented.txt")
-    documented = {line.partition("(")[0] for file in files for line in file.read_text("utf-8").splitlines()}
-    return {name for name in recorded - documented if name.partition(":")[0] not in DOCUMENTED}
+    protected = {line.partition("(")[0] for line in documented()}
+    return {name for name in recorded - protected if name.partition(":")[0] not in DOCUMENTED}
 
 
 def find(place: str) -> object | None:
@@ -52,8 +55,8 @@ def find(place: str) -> object | None:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)
         try:
-            return getattr(importlib.import_module(module), name, None)
-        except ModuleNotFoundError:
+            return functools.reduce(getattr, name.split("."), importlib.import_module(module))
+        except (ModuleNotFoundError, AttributeError):
             return None
 
 
@@ -61,6 +64,36 @@ def missing() -> list[str]:
     """Return the names that can no longer be imported and were not retired."""
     excused = retired()
     return [place for place in promised() if place not in excused and find(place) is None]
+
+
+def documented() -> list[str]:
+    """Return the lines `module:name(parameters)` of every release's `documented.txt`. A default is written as `=`."""
+    files = sorted(releases.HERE.glob("*/documented.txt"))
+    return [line for file in files for line in file.read_text(encoding="utf-8").splitlines()]
+
+
+def parameters(function: Any) -> list[str]:
+    """Return the parameters of a function or class in the notation of `documented.txt`."""
+    marks = {
+        inspect.Parameter.KEYWORD_ONLY: ":",
+        inspect.Parameter.VAR_POSITIONAL: "*",
+        inspect.Parameter.VAR_KEYWORD: "**",
+    }
+    return [
+        f"{marks.get(one.kind, '')}{one.name}{'' if one.default is one.empty else '='}"
+        for one in inspect.signature(function).parameters.values()
+    ]
+
+
+def accepts(current: list[str], released: list[str]) -> bool:
+    """Return whether every call that was valid for the `released` parameters is valid for the `current` ones."""
+    before, now = ([name.rstrip("=") for name in names if name[0] != ":"] for names in (released, current))
+    kept = all(
+        {name, f"{name}=", name.lstrip(":"), f"{name.lstrip(':')}="}.intersection(current)
+        for name in released
+    )
+    required = {name.lstrip(":") for name in current if name[-1] != "=" and name[0] != "*"}
+    return kept and now[: len(before)] == before and required <= {name.lstrip(":") for name in released}
 
 
 def _public(file: pathlib.Path) -> Iterator[str]:

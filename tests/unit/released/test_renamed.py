@@ -32,6 +32,34 @@ def test_every_public_class_and_function_of_0_2_0_can_be_imported():
     assert not missing, "\n".join((*missing, python_names.HOW_TO_KEEP))
 
 
+def test_everything_that_a_release_documented_keeps_its_signature():
+    broken = []
+    for line in python_names.documented():
+        place, called, released = line.removesuffix(")").partition("(")
+        found = python_names.find(place)
+        if found is None or (
+            called and not python_names.accepts(python_names.parameters(found), released.split())
+        ):
+            broken.append(line)
+    assert not broken
+
+
+@pytest.mark.parametrize(
+    ("current", "compatible"),
+    [
+        ("a b= :c", True),
+        ("a b= d= :c=", True),
+        ("a b :c", False),
+        ("x b= :c", False),
+        ("a d= b= :c", False),
+        ("a b=", False),
+        ("a b= :c :d", False),
+    ],
+)
+def test_a_signature_may_only_gain_optional_parameters_at_its_end(current, compatible):
+    assert python_names.accepts(current.split(), ["a", "b=", ":c"]) is compatible
+
+
 def test_every_former_attribute_is_the_current_object():
     for former, current in renamed.ATTRIBUTES.items():
         assert python_names.find(former) is python_names.find(current) is not None, former

@@ -24,6 +24,14 @@ def test_under_a_coordinator_of_0_1_a_server_keeps_the_behaviour_that_it_had(tmp
     assert compatibility.update_server(layout, explicit=False, published=None) is not ran_0_2
 
 
+def test_a_server_without_programs_shows_by_its_readiness_marks_that_it_ran_0_2(tmp_path):
+    layout = settings.Layout(tmp_path)
+    (layout.nodes / "dc1+ws1@10.0.0.1" / "ready").mkdir(parents=True)
+    (layout.nodes / "dc1+ws1@10.0.0.1" / "ready" / "dc1").touch()
+    assert not compatibility.update_server(layout, explicit=False, published=None)
+    assert compatibility.recorded(tmp_path) is False
+
+
 @pytest.mark.parametrize(("explicit", "published"), [(False, False), (False, True), (True, False)])
 def test_a_server_follows_its_environment_or_else_the_system(tmp_path, explicit, published):
     layout = settings.Layout(tmp_path)

@@ -1,0 +1,83 @@
+"""The coordinator keeps a system that comes directly from 0.1.0 in the compatibility mode, until it is turned off."""
+
+import msgspec
+import pytest
+
+from coordinator.apitypes import base, compatibility
+from coordinator.config.changes import removal_guard
+from coordinator.mic.state import keys
+from coordinator.propagation import signed_revision
+from coordinator.store import commands
+from coordinator.store.backends import memory
+from tests.support import builders, mic_world, released_office
+
+pytestmark = pytest.mark.anyio
+
+
+def without_north():
+    def change(plain):
+        for section in ("sites", "structure"):
+            del plain[section]["north"]
+        del plain["servers"]["n1"], plain["roles"]["web1"], plain["roles"]["icn1"]
+        plain["sites"]["central"]["domains"] += ["branch"]
+
+    return builders.bent(change)
+
+
+async def lead(world):
+    served, tree = await world.open()
+    tree.connect(mic_world.FIRST)
+    tree.ack(mic_world.FIRST)
+    return served
+
+
+async def after_0_1(world, served, *, only_0_1):
+    """Issue the target as 0.1.0 does, and return the next coordinator. With `only_0_1`, no later release has led before."""
+    target = served.ctx.state.content.target.content
+    target = msgspec.structs.replace(target, seq=target.seq + 1, compatible=False)
+    writes = [commands.put(keys.TARGET, signed_revision.sign_target(served.ctx.signer, target, None).raw)]
+    writes += [commands.delete_prefix(prefix) for prefix in released_office.UNKNOWN if only_0_1]
+    await served.ctx.may_change().release()
+    # The world's store checks that a target names its record, which is not true of 0.1.0.
+    await memory.MemoryStore.commit(world.store, commands.Txn((), tuple(writes), ()))
+    return await lead(world)
+
+
+async def mode(world, served):
+    _, status = await world.ask(served, base.Verb.STATUS, base.Status())
+    assert served.ctx.state.content.target.content.published_mode is bool(status["compatibility"])
+    return status["compatibility"]
+
+
+async def test_the_mode_waives_the_guard_and_survives_a_downgrade_until_it_is_turned_off():
+    world = mic_world.World()
+    served = await lead(world)
+    assert await mode(world, served) == ""
+    await world.apply(served, builders.document())
+    served = await after_0_1(world, served, only_0_1=True)
+    assert await mode(world, served) == "0.1"
+    assert (await world.apply(served, without_north(), allow_removals=0))[0] == "refused"
+    assert (await world.apply(served, without_north(), allow_removals=removal_guard.NO_SITE))[0] == ""
+    assert await mode(world, served) == "0.1"
+    served = await after_0_1(world, served, only_0_1=False)
+    assert await mode(world, served) == "0.1"
+    await world.ask(served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=False))
+    assert await mode(world, served) == ""
+    assert await mode(world, await after_0_1(world, served, only_0_1=True)) == ""
+
+
+async def test_a_system_that_has_run_a_later_release_is_not_in_the_mode():
+    world = mic_world.World()
+    served = await lead(world)
+    await world.apply(served, builders.document())
+    assert await mode(world, await after_0_1(world, served, only_0_1=False)) == ""
+
+
+async def test_a_rollback_may_remove_a_site_unless_a_lower_number_is_stated():
+    world = mic_world.World()
+    served = await lead(world)
+    await world.apply(served, without_north())
+    await world.apply(served, builders.document())
+    for allowed, code in ((0, "refused"), (removal_guard.NO_SITE, "")):
+        request = base.Rollback(to=2, allow_removals=allowed)
+        assert (await world.ask(served, base.Verb.ROLLBACK, request))[0] == code
