@@ -227,7 +227,7 @@ def test_a_key_without_a_value_is_an_empty_map_or_list(there: str, instead: str,
 
 
 WRITE = re.compile(r"(?:quotes|list): (.*)|did you mean '(.*)'|write it as (\w+)$")
-GOT = re.compile(r"(?:got|key|type|called|signal) '?([^')]*)'?")
+GOT = re.compile(r"(?:got|key|type|named|signal) '?([^')]*)'?")
 
 
 def followed(found: findings.Finding, mistake: str) -> str:
