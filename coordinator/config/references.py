@@ -1,8 +1,7 @@
-"""References of programs to other roles: `{address:redis1}` and `{port:redis1}` in the commands, the environment and the
-files of roles of type `process`. Pure.
+"""References to other roles, `{address:redis1}` and `{port:redis1}`, in the commands, environment and files of a program. Pure.
 
-Laws: a text without a known reference is returned unchanged; inserted text is not searched again; `{{port:redis1}}`,
-`${port:redis1}`, `%{port:redis1}` and files with `placeholders: false` stay unchanged.
+Only references with a known value are replaced, and inserted text is not searched again. `{{port:redis1}}`, `${port:redis1}`,
+`%{port:redis1}` and files with `placeholders: false` are left unchanged. This meaning is frozen for `tiercast/1`.
 """
 
 import functools
@@ -17,7 +16,7 @@ from coordinator.config import core_params
 
 PROCESS = names.RoleTypeName("process")
 PROTOCOL: Final = 2
-"""Programs with an older protocol leave references unchanged (rule D13)."""
+"""Servers with an older protocol leave references unchanged (rule D13)."""
 COMMANDS = ("command", "check", "applied", "pre_start", "post_stop", "standby", "synced", "promote")
 PROBES = ("ready", "health")
 _REFERENCE = re.compile(r"\{((?:address|port):[A-Za-z][A-Za-z0-9_-]*)\}")
@@ -29,8 +28,8 @@ _CORE_PORTS = {
 _OF_PROGRAMS = re.compile(
     r"[a-zA-Z]|addr|address|any|hostname|host|int|integer|num|number|port|str|string|text|undefined|unknown"
 )
-"""What stands in such braces in programs: `{port:d}` is a format of Python, `{port:number}` a type, `{port:port}` an
-object. Where no role has that name, it is no reference."""
+"""Words that programs commonly put in such braces: `{port:d}` is a Python format and `{port:number}` is a type. They cause no
+warning if there is no role of that name."""
 _encode = msgspec.json.Encoder().encode
 
 Path = tuple[str | int, ...]
@@ -38,12 +37,12 @@ Params = Mapping[str, Any]
 
 
 def in_body(body: bytes) -> bool:
-    """Whether a document with these canonical bytes may have references."""
+    """Return whether a document with these canonical bytes may contain references."""
     return b"{address:" in body or b"{port:" in body
 
 
 def found(text: str) -> Iterator[str]:
-    """The references of a text, such as `address:redis1`."""
+    """Return the references in a text, such as `address:redis1`."""
     return iter(_found(text))
 
 
@@ -53,27 +52,27 @@ def _found(text: str) -> tuple[str, ...]:
 
 
 def role_of(reference: str) -> names.RoleName:
-    """The role that a reference names."""
+    """Return the role that a reference refers to."""
     return names.RoleName(reference.partition(":")[2])
 
 
 def is_text(reference: str) -> bool:
-    """Whether a reference to an unknown role is a text of the program itself."""
+    """Return whether a reference to an unknown role looks like the program's own syntax."""
     return _OF_PROGRAMS.fullmatch(role_of(reference)) is not None
 
 
 def of(params: Params) -> frozenset[str]:
-    """All references in the parameters of a program."""
+    """Return all references in the parameters of a program."""
     try:
-        if not in_body(_encode(params)):  # ten times faster than a look at each text
+        if not in_body(_encode(params)):  # ten times faster than searching each text
             return frozenset()
-    except (ValueError, OverflowError):  # no document with these can be carried; S19 names the cause
+    except (ValueError, OverflowError):  # these parameters cannot be encoded; S19 reports why
         return frozenset()
     return frozenset(reference for _path, text in texts(params) for reference in found(text))
 
 
 def texts(params: Params) -> Iterator[tuple[Path, str]]:
-    """The texts in which references are replaced, each with its path."""
+    """Yield the texts in which references are replaced, each with its path."""
     for name in COMMANDS:
         if name in params:
             yield from _words((name,), params[name])
@@ -93,7 +92,7 @@ def texts(params: Params) -> Iterator[tuple[Path, str]]:
 
 
 def filled(params: Params, values: Mapping[str, str]) -> Params:
-    """The parameters with the references in `values` replaced."""
+    """Return the parameters with the references in `values` replaced."""
     result: Any = params
     for path, text in texts(params) if values else ():
         changed = _REFERENCE.sub(
@@ -105,7 +104,7 @@ def filled(params: Params, values: Mapping[str, str]) -> Params:
 
 
 def port(kind: names.RoleTypeName, params: Params) -> int | None:
-    """The port of a role as its document has it: `port`, or that of a probe; of a core type also its default."""
+    """Return the port of a role: its parameter `port`, the port of a probe, or the default of a core role type."""
     given = [params.get("port")]
     for name in PROBES:
         probe = params.get(name)
@@ -122,13 +121,13 @@ def _words(path: Path, words: object) -> Iterator[tuple[Path, str]]:
 
 
 def _alone(match: re.Match[str]) -> bool:
-    """As for the other placeholders: neither `${...}`, `%{...}` nor `{{...}}`."""
+    """Return whether the match is not part of `${...}`, `%{...}` or `{{...}}`."""
     before, after = match.string[: match.start()][-1:], match.string[match.end() :][:1]
     return before not in {"$", "%"} and (before, after) != ("{", "}")
 
 
 def _with(value: Any, path: Path, text: str) -> Any:  # noqa: ANN401 plain data of any shape
-    """A copy of `value` with `text` at `path`."""
+    """Return a copy of `value` with `text` at `path`."""
     if not path:
         return text
     key, *below = path

@@ -30,26 +30,26 @@ class _Node(msgspec.Struct):
 
 
 class _Status(msgspec.Struct):
-    """The part of the ServerShell's answer that is needed here."""
+    """The part of the server agent's response that is needed here."""
 
     nodes: tuple[_Node, ...]
 
 
 def kept(layout: settings.Layout) -> dict[str, pathlib.Path]:
-    """Data folders of programs, by role; Tiercast's own roles are left out."""
+    """Return the data folders of programs by role; Tiercast's own roles are left out."""
     result = sorted(layout.state.iterdir()) if layout.state.is_dir() else []
     return {path.name: path for path in result if (path / "files" / path.name).is_dir()}
 
 
 def running(status: bytes) -> frozenset[str]:
-    """The roles that the server runs or is going to run, according to its ServerShell."""
+    """Return the roles that the server runs or is about to run, according to its server agent."""
     answer = msgspec.json.decode(status, type=_Status)
     ending = {role for node in answer.nodes for role in node.node.partition("@")[0].split("+")}
     return frozenset(ending.union(role.role for node in answer.nodes for role in node.roles))
 
 
 def size_bytes(folder: pathlib.Path) -> int:
-    """The size of all files in the folder."""
+    """Return the size of all files in the folder."""
     result = 0
     for below, _folders, files in os.walk(folder):
         result += sum(os.lstat(pathlib.Path(below, name)).st_size for name in files)
@@ -57,7 +57,7 @@ def size_bytes(folder: pathlib.Path) -> int:
 
 
 def describe(size: float) -> str:
-    """For people."""
+    """Format a size in bytes with a binary unit."""
     for unit in _UNITS:
         if size < 1024 or unit == _UNITS[-1]:
             return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
@@ -69,7 +69,7 @@ def table(layout: settings.Layout, present: frozenset[str]) -> str:
     """List the data that can be deleted."""
     left = {role: path for role, path in kept(layout).items() if role not in present}
     if not left:
-        return "no role that has gone has left data here"
+        return "no removed role has left data on this server"
     return "\n".join(f"{role:<24}{describe(size_bytes(path)):>12}  {path}" for role, path in left.items())
 
 
@@ -77,8 +77,8 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
     """Delete the data of a role. Raises `NotFoundError`, `InUseError`, and `click.Abort` if the user declines."""
     folder = kept(layout).get(role)
     if folder is None:
-        hint = "`tiercast server clean` lists what there is"
-        raise errors.NotFoundError(f"no program has kept data here as {role[:64]!r}", hint=hint)
+        hint = "run `tiercast server clean` to list the data of removed roles"
+        raise errors.NotFoundError(f"there is no data of a role {role[:64]!r} on this server", hint=hint)
     if role in present:
         hint = "remove or disable the role in the document, and apply that first"
         raise errors.InUseError(f"the role {role} runs on this server", hint=hint)

@@ -1,7 +1,7 @@
-"""Placeholders for a role's place: `{files} {state} {server} {address} {role} {site}`. Pure.
+"""The placeholders `{files} {state} {server} {address} {role} {site}` of a program. Pure.
 
-Law: only these six are replaced, and only with single braces: `{{site}}` of a template engine, `${site}` of a shell
-and `%{site}` of a log format stay unchanged.
+Only these six are replaced, and only in single braces: a template's `{{site}}`, a shell's `${site}` and a log format's `%{site}`
+are left unchanged. This set is frozen for `tiercast/1`. `coordinator.host.compatibility` has the rules of release 0.1.0.
 """
 
 import difflib
@@ -35,7 +35,7 @@ def _alone(match: re.Match[str]) -> bool:
 
 
 def unknown(texts: Iterable[str]) -> tuple[str, ...]:
-    """Words in braces that look like a placeholder but are none, sorted."""
+    """Return the words in braces that look like placeholders but are not, sorted."""
     braced = [text for text in texts if "{" in text]
     if not braced:
         return ()
@@ -49,11 +49,11 @@ def _unknown(text: str) -> frozenset[str]:
 
 @functools.lru_cache(1024)
 def near(word: str) -> str:
-    """The placeholder that was probably meant, or an empty text."""
+    """Return the placeholder that was probably meant, or an empty string."""
     return _OTHERWISE.get(word) or next(iter(difflib.get_close_matches(word, NAMES, 1, 0.8)), "")
 
 
 @functools.lru_cache(1024)
 def mistyped(word: str) -> str:
-    """As `near`, for the text of a file: words that programs often use in braces themselves give an empty text."""
+    """Like `near`, for the text of a file. Words that programs often put in braces give an empty string."""
     return "" if word in _OTHERWISE or word in _OF_PROGRAMS else near(word)

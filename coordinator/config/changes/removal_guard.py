@@ -42,7 +42,7 @@ class Removals(msgspec.Struct, frozen=True):
 
 
 def removals(old: model.Document, new: model.Document, difference: diff.Difference) -> Removals:
-    """From `old` to `new`, whose difference is known."""
+    """Count what the change from `old` to `new` removes."""
     before, after = topology.places(old), topology.places(new)
     gone = before.keys() - after.keys()
     staying = {name for servers in new.structure.values() for name in servers}
@@ -69,7 +69,7 @@ def _stays(
     new: model.Document,
     staying: set[names.ServerName],
 ) -> bool:
-    """Under its name, or under another one with a server of its own."""
+    """Return whether the site keeps its name, or one of its servers remains under another site name."""
     return site in new.structure or any(server in staying for server in servers)
 
 
@@ -87,9 +87,10 @@ def check(gone: Removals, allowed: int, *, waived: bool = False) -> None:
         return
     if gone.count <= allowed or (unsaid and not (gone.most or (allowed == NO_SITE and gone.sites))):
         return
-    what = "most of the system" if gone.most else "a whole site"
-    said = f"{what}, and no number was said" if unsaid else f"{allowed} allowed"
+    if unsaid:
+        reason = f"removing {'most of the system' if gone.most else 'a whole site'} requires a confirmation"
+    else:
+        reason = f"that is {wording.count(gone.count, 'removal')} (limit {allowed})"
     raise errors.RefusedError(
-        f"this removes {gone} (got {gone.count}, {said})",
-        hint=f"if that is meant, say so: --allow-removals {gone.count}",
+        f"this change removes {gone}; {reason}", hint=f"if you intend that, add --allow-removals {gone.count}"
     )

@@ -53,7 +53,7 @@ def test_most_of_a_large_system_goes_only_where_the_number_is_said() -> None:
     with pytest.raises(errors.RefusedError, match="the sites s1, s2 and 200 servers") as refused:
         removal_guard.check(most, -1)
     assert refused.value.hint.endswith("--allow-removals 200")
-    with pytest.raises(errors.RefusedError, match="got 100, 99 allowed"):
+    with pytest.raises(errors.RefusedError, match=r"100 removals \(limit 99\)"):
         removal_guard.check(less, 99)
 
 
@@ -63,7 +63,7 @@ def test_a_site_wants_its_number_of_programs_that_ask_for_it() -> None:
     removal_guard.check(site, removal_guard.UNSAID)  # as programs of 0.1.0 do
     removal_guard.check(role, removal_guard.NO_SITE)
     removal_guard.check(site, 1)
-    with pytest.raises(errors.RefusedError, match="a whole site, and no number was said") as refused:
+    with pytest.raises(errors.RefusedError, match="a whole site requires a confirmation") as refused:
         removal_guard.check(site, removal_guard.NO_SITE)
     assert refused.value.hint.endswith("--allow-removals 1")
 

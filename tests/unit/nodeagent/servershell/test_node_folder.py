@@ -136,7 +136,7 @@ def test_a_person_removes_the_data_of_one_role_that_has_gone(
         clean.clean(layout, "redis", frozenset(), sure=False)
     assert "removed" in clean.clean(layout, "redis", frozenset(), sure=True)
     assert not (layout.state / "redis").exists()
-    assert clean.table(layout, frozenset()) == "no role that has gone has left data here"
+    assert clean.table(layout, frozenset()) == "no removed role has left data on this server"
 
 
 def test_the_version_before_finds_data_that_was_taken_along(tmp_path: pathlib.Path) -> None:
