@@ -99,7 +99,7 @@ async def test_more_than_the_number_that_was_said_is_not_taken_away(world: mic_w
     assert served.ctx.state.version.revision == 2
     code, answer = await world.apply(served, without_north())
     assert code == ""
-    assert "removes the site north and 1 server: --allow-removals 1" in answer["plan_text"]
+    assert "removes the site north and 1 server; to confirm, add --allow-removals 1" in answer["plan_text"]
     code, _ = await world.ask(served, base.Verb.ROLLBACK, base.Rollback(to=2, allow_removals=0))
     assert code == ""
 
