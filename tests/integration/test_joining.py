@@ -194,7 +194,7 @@ def test_the_server_of_mic_is_neither_expelled_nor_leaves(system: joinworld.Syst
     assert system.world.run("server", "expel", "c1", "--yes").code == 4
     left = system.world.run("server", "leave", "--dir", system.dir("c1"), "--yes")
     assert left.code == 4, left
-    assert "MIC runs on c1" in left.talk
+    assert "the coordinator runs on it" in left.talk
 
 
 def test_without_mic_a_machine_waits_at_an_ic_and_joins_when_mic_is_back(system: joinworld.System) -> None:

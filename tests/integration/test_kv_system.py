@@ -165,7 +165,7 @@ def test_keys_are_exported_and_imported_and_a_lock_is_held_by_one_at_a_time(pair
     pair.good("kv", "put", "copy/a", "other")
     pair.good("kv", "del", "copy/b")
     refused = pair.world.run("kv", "import", str(file))
-    assert (refused.code, "1 new, 1 to be overwritten, 0 the same" in refused.talk) == (64, True), refused
+    assert (refused.code, "1 new, 1 to be overwritten, 0 unchanged" in refused.talk) == (64, True), refused
     pair.good("kv", "import", str(file), "--yes")
     assert pair.good("kv", "export", "copy/") == file.read_text(encoding="utf-8")
     order = pair.world.root / "order"

@@ -60,7 +60,7 @@ def with_mic_away(house: House) -> None:
     assert (refused.returncode, "no coordinator is running on this machine" in refused.stderr) == (8, True)
     local = house.world.run("domains", "list", "--local", "--dir", str(house.directory))
     assert (local.code, "acme (master)" in local.out) == (0, True), local
-    assert "as of" in local.talk
+    assert "copy from" in local.talk
 
 
 def test_the_first_login_tokens_a_lost_password_and_no_secret_anywhere(house: House) -> None:

@@ -89,6 +89,9 @@ def _last_known(view: base.Described) -> Iterator[str]:
         yield "The server did not respond. This is its last reported state."
     else:
         yield f"The server is offline. This is its last known state, from {durations.written(server.since_s)} ago."
+    if view.last_roles:
+        rows = [(role.role, role.health, role.type, role.revision, role.detail) for role in view.last_roles]
+        yield from printing.table(("ROLE", "LAST STATE", "TYPE", "REVISION", "DETAIL"), rows)
 
 
 def _roles(console: session.Session, nodes: Sequence[base.NodeView]) -> Iterator[str]:

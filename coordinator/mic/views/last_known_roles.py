@@ -4,6 +4,7 @@ from coordinator import names
 from coordinator.apitypes import base
 from coordinator.config import expansion
 from coordinator.mic.request import context
+from coordinator.propagation import role_states
 from coordinator.propagation.protocol import messages
 
 
@@ -32,9 +33,11 @@ def _view(role: expansion.PlacedRole, ack: messages.AckState) -> base.RoleView:
     revision = str(ack.version)
     problem = next((reported for reported in ack.roles if reported.role == role.name), None)
     if problem is not None:
-        health = problem.health or "unknown"
+        health = role_states.of(problem).health.value
         return base.RoleView(
             role.name, role.type, health, problem.level.word, revision, problem.code, problem.detail
         )
-    health = "healthy" if ack.level is messages.Level.READY else "unknown"
+    # An ack that was restored from the store reports a problem without naming the roles.
+    unnamed_problem = bool(ack.code) and not ack.roles
+    health = "healthy" if ack.level is messages.Level.READY and not unnamed_problem else "unknown"
     return base.RoleView(role.name, role.type, health, ack.level.word, revision, "", "")

@@ -140,4 +140,5 @@ def test_an_offline_server_is_described_by_the_revision_that_it_last_reported(dr
     assert last["shop-n"] == ("healthy", described["server"]["revision"])
     assert "shop-n" not in described["server"]["roles"]
     text = driven.run("describe", "n1").out
+    assert "shop-n" in text
     assert " ago" in text
