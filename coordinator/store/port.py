@@ -26,12 +26,18 @@ class KeyValue(msgspec.Struct, frozen=True, array_like=True):
     lease: int = 0
 
 
+KeyRange = tuple[bytes, bytes]
+"""The keys from the first value up to, but not including, the second."""
+
+
 class Scan(msgspec.Struct, frozen=True):
     """Keys in order, as of `revision` of the store; `more` if a limit omitted some."""
 
     items: tuple[KeyValue, ...]
     revision: int
     more: bool = False
+    count: int = 0
+    """The number of keys in the range, including those that the limit omitted. Set only for a scan with `between`."""
 
 
 class PutDone(msgspec.Struct, frozen=True):
@@ -181,8 +187,18 @@ class Store(Protocol):
         """The present value of a key. Raises NoQuorumError."""
         ...
 
-    async def scan(self, prefix: bytes, *, limit: int = 0, revision: int = 0, after: bytes = b"") -> Scan:
-        """Every key with the prefix, and greater than `after`, at present or as of an older `revision`.
+    async def scan(
+        self,
+        prefix: bytes,
+        *,
+        limit: int = 0,
+        revision: int = 0,
+        after: bytes = b"",
+        between: KeyRange | None = None,
+    ) -> Scan:
+        """Read the keys that have the prefix and are greater than `after`, currently or at an older `revision`.
+
+        `between` narrows the scan to a range of keys, and makes the result include their `count`.
 
         Raises NoQuorumError, and ConflictError where that revision is compacted or in the future.
         """

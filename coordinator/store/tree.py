@@ -71,6 +71,10 @@ class Tree(Generic[V]):
             if last < len(leaf.keys):
                 return
 
+    def count(self, start: bytes, end: bytes) -> int:
+        """Return the number of keys with start <= key < end, without visiting each key."""
+        return _count(self._root, start, end) if start < end else 0
+
 
 def build(pairs: Iterable[tuple[bytes, V]]) -> Tree[V]:
     """A tree from pairs in strictly rising order of their keys; raises ValueError if they are not."""
@@ -88,6 +92,18 @@ def build(pairs: Iterable[tuple[bytes, V]]) -> Tree[V]:
         groups = [level[position : position + FAN_OUT] for position in range(0, len(level), FAN_OUT)]
         level = [_Branch(tuple(_first(child) for child in group[1:]), tuple(group)) for group in groups]
     return Tree(level[0], size) if level else Tree()
+
+
+def _count(node: _Node[V], start: bytes, end: bytes) -> int:
+    if isinstance(node, _Leaf):
+        return bisect_left(node.keys, end) - bisect_left(node.keys, start)
+    first, last = bisect_right(node.bounds, start), bisect_right(node.bounds, end)
+    edges = sum(_count(node.children[position], start, end) for position in {first, last})
+    return edges + sum(map(_size, node.children[first + 1 : last]))
+
+
+def _size(node: _Node[V]) -> int:
+    return len(node.keys) if isinstance(node, _Leaf) else sum(map(_size, node.children))
 
 
 def _first(node: _Node[V]) -> bytes:

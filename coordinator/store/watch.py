@@ -145,6 +145,16 @@ class Wanted(msgspec.Struct, frozen=True):
     prefix: bytes
     limit: int = 0
     after: bytes = b""
+    between: port.KeyRange | None = None
+
+    @property
+    def bounds(self) -> port.KeyRange:
+        """The range of keys that satisfies all restrictions."""
+        start = max(self.prefix, self.after + b"\0") if self.after else self.prefix
+        end = commands.prefix_end(self.prefix) or commands.EVERY_KEY_END
+        return (
+            (start, end) if self.between is None else (max(start, self.between[0]), min(end, self.between[1]))
+        )
 
 
 def scan(state: mvcc.State, wanted: Wanted) -> port.Scan:
@@ -154,7 +164,6 @@ def scan(state: mvcc.State, wanted: Wanted) -> port.Scan:
 
 def scan_keys(keys: tree.Tree[port.KeyValue], revision: int, wanted: Wanted) -> port.Scan:
     """The keys as of `revision`."""
-    start = max(wanted.prefix, wanted.after + b"\0") if wanted.after else wanted.prefix
-    end = commands.prefix_end(wanted.prefix) or commands.EVERY_KEY_END
+    start, end = wanted.bounds
     items, more = mvcc.select(keys, start, end, wanted.limit)
-    return port.Scan(items, revision, more)
+    return port.Scan(items, revision, more, 0 if wanted.between is None else keys.count(start, end))

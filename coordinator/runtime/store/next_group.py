@@ -52,10 +52,16 @@ class Ended:
         return self._source.state.keys.get(key)
 
     async def scan(
-        self, prefix: bytes, *, limit: int = 0, revision: int = 0, after: bytes = b""
+        self,
+        prefix: bytes,
+        *,
+        limit: int = 0,
+        revision: int = 0,
+        after: bytes = b"",
+        between: port.KeyRange | None = None,
     ) -> port.Scan:
         assert not revision, "a sealed state has only one revision"
-        return watch.scan(self._source.state, watch.Wanted(prefix, limit, after))
+        return watch.scan(self._source.state, watch.Wanted(prefix, limit, after, between))
 
 
 def seat_of(members: Iterable[str], server: names.ServerId) -> membership.Seat | None:

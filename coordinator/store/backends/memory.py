@@ -32,10 +32,16 @@ class MemoryStore:
         return self._replica.state.keys.get(key)
 
     async def scan(
-        self, prefix: bytes, *, limit: int = 0, revision: int = 0, after: bytes = b""
+        self,
+        prefix: bytes,
+        *,
+        limit: int = 0,
+        revision: int = 0,
+        after: bytes = b"",
+        between: port.KeyRange | None = None,
     ) -> port.Scan:
         self.tick()
-        return self._replica.scan(watch.Wanted(prefix, limit, after), revision)
+        return self._replica.scan(watch.Wanted(prefix, limit, after, between), revision)
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         commands.check(txn)

@@ -13,12 +13,12 @@ from typing import Final
 
 import msgspec
 
-from coordinator import errors, limits
+from coordinator import errors
 from coordinator.store import commands
 
 INLINE_BYTES: Final = 1024 * 1024  # keys, values and their envelopes; etcd refuses 1.5 MiB
 SMALL_BYTES: Final = 256  # smaller values are stored inline
-PIECE_BYTES: Final = limits.STORE_VALUE_BYTES
+PIECE_BYTES: Final = 1024 * 1024  # a larger value gets a piece of its own
 GROUP_BYTES: Final = 8
 OPERATION_BYTES: Final = 32  # per operation in etcd's log, besides its key and value
 _MARK: Final = b"\x00\xff"

@@ -25,6 +25,7 @@ class Wanted(msgspec.Struct, frozen=True):
     end: bytes
     limit: int = 0
     revision: int = 0
+    counted: bool = False
 
 
 class Reader:
@@ -57,26 +58,35 @@ class Reader:
 
     async def _scan(self, wanted: Wanted) -> port.Scan:
         result: list[port.KeyValue] = []
-        start, revision, page = wanted.start, wanted.revision, FIRST_PAGE
+        start, revision, page, count = wanted.start, wanted.revision, FIRST_PAGE, 0
         while True:
             left = wanted.limit - len(result) if wanted.limit else page
             request = {
                 "key": start, "range_end": wanted.end, "limit": min(page, left), "revision": revision,
             }  # fmt: skip
             got = await self._range(request)
-            revision = revision or got.header.revision
+            revision, count = revision or got.header.revision, count or got.count
             result += await self.items(got.kvs, revision)
             if not got.more or len(result) == wanted.limit:
-                return port.Scan(tuple(result), revision, got.more)
+                return port.Scan(tuple(result), revision, got.more, count if wanted.counted else 0)
             start = got.kvs[-1].key + b"\0"
             size = sum(len(item.value) for item in result[-len(got.kvs) :]) // len(got.kvs) + 1
             page = max(1, min(PAGE_KEYS, PAGE_BYTES // size))
 
-    def of_prefix(self, prefix: bytes, after: bytes = b"", limit: int = 0, revision: int = 0) -> Wanted:
+    def of_prefix(
+        self,
+        prefix: bytes,
+        after: bytes = b"",
+        limit: int = 0,
+        revision: int = 0,
+        between: port.KeyRange | None = None,
+    ) -> Wanted:
         """The range of a scan of our keys."""
         start = max(prefix, after + b"\0") if after else prefix
         end = self._root.end(commands.prefix_end(prefix))
-        return Wanted(self._root.data(start), end, limit, revision)
+        if between is not None:
+            start, end = max(start, between[0]), min(end, self._root.end(between[1]))
+        return Wanted(self._root.data(start), end, limit, revision, counted=between is not None)
 
     async def items(self, items: tuple[messages.Item, ...], revision: int) -> tuple[port.KeyValue, ...]:
         """Our keys, with their complete values as of `revision`. Raises `ConflictError` if that is compacted."""

@@ -106,10 +106,16 @@ class EtcdStore:
         return await (await self.connected()).reader.get(key)
 
     async def scan(
-        self, prefix: bytes, *, limit: int = 0, revision: int = 0, after: bytes = b""
+        self,
+        prefix: bytes,
+        *,
+        limit: int = 0,
+        revision: int = 0,
+        after: bytes = b"",
+        between: port.KeyRange | None = None,
     ) -> port.Scan:
         reader = (await self.connected()).reader
-        return await reader.scan(reader.of_prefix(prefix, after, limit, revision))
+        return await reader.scan(reader.of_prefix(prefix, after, limit, revision, between))
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         try:

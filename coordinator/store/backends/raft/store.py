@@ -81,11 +81,17 @@ class RaftStore:
         return self._state.keys.get(key)
 
     async def scan(
-        self, prefix: bytes, *, limit: int = 0, revision: int = 0, after: bytes = b""
+        self,
+        prefix: bytes,
+        *,
+        limit: int = 0,
+        revision: int = 0,
+        after: bytes = b"",
+        between: port.KeyRange | None = None,
     ) -> port.Scan:
         if not 0 < revision <= self._state.revision:  # the state is unchanged
             await self._calls.barrier()
-        return self._member.machine.replica.scan(watch.Wanted(prefix, limit, after), revision)
+        return self._member.machine.replica.scan(watch.Wanted(prefix, limit, after, between), revision)
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         commands.check(txn)
