@@ -57,6 +57,29 @@ async def test_bytes_go_both_ways_until_either_end_closes() -> None:
             tasks.cancel_scope.cancel()
 
 
+async def test_a_silent_connection_to_a_former_leader_is_closed(monkeypatch):
+    monkeypatch.setattr(etcd_relay, "LEADER_CHECK_S", 0.01)
+    old, new, standby = ports.several(3)
+    leader = [endpoints.Endpoint(HOST, old)]
+
+    async def find():
+        return leader[0]
+
+    async with (
+        await anyio.create_tcp_listener(local_host=HOST, local_port=old) as listener,
+        anyio.create_task_group() as tasks,
+    ):
+        tasks.start_soon(listener.serve, echo)
+        tasks.start_soon(etcd_relay.Relay(find, None).run, HOST, standby)
+        async with await connected(standby) as client:
+            await client.send(b"watch")
+            assert await client.receive() == b"WATCH"
+            leader[0] = endpoints.Endpoint(HOST, new)
+            with anyio.fail_after(mic_world.DEADLINE_S), pytest.raises(anyio.EndOfStream):
+                await client.receive()
+        tasks.cancel_scope.cancel()
+
+
 @pytest.mark.parametrize("known", ["none", "away", "no quorum"])
 async def test_a_client_is_not_kept_waiting_for_a_mic_that_is_not_there(known: str) -> None:
     async def find() -> endpoints.Endpoint | None:

@@ -1,10 +1,10 @@
-"""Forwards TCP connections from a standby coordinator's `etcd_port` to the active coordinator.
+"""Forwards connections from the `etcd_port` of a standby coordinator to the leader, byte for byte.
 
-etcd clients spread their requests over all members and treat one that does not respond as broken. TLS and
-authentication are between the client and the active coordinator, so nothing is decrypted or decided here.
+Clients of etcd spread their requests over all members, and treat a member that does not respond as broken. TLS and tokens
+are handled between the client and the leader; nothing is decrypted here.
 
-Invariant: if the active coordinator is unknown or unreachable, the connection is closed instead of being left
-waiting.
+A connection never waits indefinitely. It is closed if no leader is known, if the leader is unreachable, or if the leader
+changes, because a frozen former leader would otherwise leave its watches silent.
 """
 
 import contextlib
@@ -16,13 +16,14 @@ import anyio.abc
 
 from coordinator import errors, limits, names
 from coordinator.config import core_params, expansion
-from coordinator.host import logs
+from coordinator.host import descriptors, logs
 from coordinator.mic.state import keys, leadership, state
 from coordinator.store import port
 from coordinator.support import endpoints, redaction
 
 CONNECT_S: Final = 5.0
 CLOSED_S: Final = 1.0
+LEADER_CHECK_S: Final = 0.5
 _LOG = logs.Log("etcd_api")
 
 Find = Callable[[], Awaitable[endpoints.Endpoint | None]]
@@ -71,7 +72,8 @@ class Relay:
         self._local_host = local_host
         self._scope = anyio.CancelScope()
         self._over = anyio.Event()
-        self._room = anyio.CapacityLimiter(limits.KV_ETCD_CONNECTIONS)
+        self._room = anyio.CapacityLimiter(descriptors.connections(limits.KV_ETCD_CONNECTIONS, 2))
+        self._forwarded: dict[anyio.CancelScope, endpoints.Endpoint] = {}
 
     async def run(self, address: str, number: int) -> None:
         """Listen until closed. An error is only logged, because the coordinator can be a standby without this
@@ -79,13 +81,15 @@ class Relay:
         """
         try:
             with self._scope:
-                async with await anyio.create_tcp_listener(local_host=address, local_port=number) as listener:
+                listener = await anyio.create_tcp_listener(local_host=address, local_port=number)
+                async with listener, anyio.create_task_group() as tasks:
+                    tasks.start_soon(self._follow_leader)
                     await listener.serve(self._taken)
-        except OSError as problem:
+        except* OSError as problems:
             _LOG.error(
                 "cannot forward the etcd API to the active coordinator",
                 port=number,
-                reason=redaction.reason(problem),
+                reason=redaction.reason(problems.exceptions[0]),
             )
         finally:
             self._over.set()
@@ -95,6 +99,20 @@ class Relay:
         self._scope.cancel()
         with anyio.move_on_after(CLOSED_S):  # it may never have begun
             await self._over.wait()
+
+    async def _follow_leader(self) -> None:
+        """Close the connections to a coordinator that is no longer the leader, so that their clients reconnect."""
+        while True:
+            await anyio.sleep(LEADER_CHECK_S)
+            if not (forwarded := dict(self._forwarded)):
+                continue
+            try:
+                leader = await self._find()
+            except errors.TiercastError:
+                leader = None  # without a quorum, this member cannot know that its leader is still alive
+            for connection, target in forwarded.items():
+                if target != leader:
+                    connection.cancel()
 
     async def _taken(self, client: anyio.abc.SocketStream) -> None:
         async with client:
@@ -119,8 +137,12 @@ class Relay:
                 return
             active = await anyio.connect_tcp(found.host, found.port, local_host=self._local_host)
         async with active, anyio.create_task_group() as tasks:
-            for source, target in ((client, active), (active, client)):
-                tasks.start_soon(_copied, source, target, tasks.cancel_scope)
+            self._forwarded[tasks.cancel_scope] = found
+            try:
+                tasks.start_soon(_copied, client, active, tasks.cancel_scope)
+                await _copied(active, client, tasks.cancel_scope)
+            finally:
+                del self._forwarded[tasks.cancel_scope]
 
 
 async def _copied(
