@@ -149,7 +149,7 @@ def of_server(
         (x509.SubjectAlternativeName([uri]), False),
         (x509.ExtendedKeyUsage(purposes), False),
     ]
-    return _leaf(issuer, server_id, public, extensions, Span(wall_s))
+    return _leaf(issuer, _name(server_id), public, extensions, Span(wall_s))
 
 
 def of_web(
@@ -165,7 +165,7 @@ def of_web(
         (x509.SubjectAlternativeName(result), False),
         (x509.ExtendedKeyUsage([oid.ExtendedKeyUsageOID.SERVER_AUTH]), False),
     ]
-    return _leaf(issuer, f"{SCHEME} web", public, extensions, Span(wall_s))
+    return _leaf(issuer, _name(f"{SCHEME} web"), public, extensions, Span(wall_s))
 
 
 def of_program(issuer: Issuer, program: peers.ProgramIdentity, name: str, public: bytes, span: Span) -> bytes:
@@ -173,12 +173,14 @@ def of_program(issuer: Issuer, program: peers.ProgramIdentity, name: str, public
 
     Raises `IdentityError` if the key is not ECDSA P-256.
     """
+    # `etcd grpc-proxy` rejects a client certificate that has a common name.
+    subject = x509.Name([x509.NameAttribute(oid.NameOID.ORGANIZATIONAL_UNIT_NAME, name)])
     uri = x509.UniformResourceIdentifier(f"{SCHEME}:{program.cluster}{_TOKEN}{program.token}/{program.mark}")
     extensions: _Extensions = [
         (x509.SubjectAlternativeName([uri]), False),
         (x509.ExtendedKeyUsage([oid.ExtendedKeyUsageOID.CLIENT_AUTH]), False),
     ]
-    return _leaf(issuer, name, public, extensions, span)
+    return _leaf(issuer, subject, public, extensions, span)
 
 
 def program(certificate: x509.Certificate) -> peers.ProgramIdentity | None:
@@ -288,7 +290,7 @@ def issued_after(cert_pem: bytes) -> float:
     return x509.load_pem_x509_certificate(cert_pem).not_valid_before_utc.timestamp()
 
 
-def _leaf(issuer: Issuer, common: str, public: bytes, extensions: _Extensions, span: Span) -> bytes:
+def _leaf(issuer: Issuer, subject: x509.Name, public: bytes, extensions: _Extensions, span: Span) -> bytes:
     key = public_key(public)
     ca = x509.load_pem_x509_certificate(issuer.ca_pem)
     ca_key = private_key(issuer.key_pem)
@@ -298,9 +300,7 @@ def _leaf(issuer: Issuer, common: str, public: bytes, extensions: _Extensions, s
         (x509.SubjectKeyIdentifier.from_public_key(key), False),
         (x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), False),
     ]
-    builder = (
-        _dated(span.wall_s, span.days).subject_name(_name(common)).issuer_name(ca.subject).public_key(key)
-    )
+    builder = _dated(span.wall_s, span.days).subject_name(subject).issuer_name(ca.subject).public_key(key)
     return _signed(builder, usual + extensions, ca_key)
 
 

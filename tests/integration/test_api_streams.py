@@ -488,5 +488,7 @@ async def test_away_from_the_master_site_nothing_is_administered_unless_a_role_s
     async with serving(fake_mic.FakeUpstream(), admin=False) as session:
         async with session.get(f"{CFG}/status", headers=bearer()) as response:
             assert response.status == 404
+        async with session.get(f"{routes.KV}/usage", headers=bearer()) as response:
+            assert response.status == 200
         async with session.get(f"{routes.MONITOR}/system/state", headers=bearer()) as response:
             assert response.status == 200

@@ -237,7 +237,7 @@ async def test_health_and_status_are_answered(tmp_path: pathlib.Path) -> None:
     async with opened(tmp_path) as shop:
         assert "is healthy" in "".join((await shop.etcdctl("endpoint", "health"))[1:])
         (status,) = await shop.json("endpoint", "status")
-        assert status["Status"]["version"] == "3.4.0"
+        assert status["Status"]["version"] == "3.4.31"
         assert status["Status"]["header"]["member_id"] == status["Status"]["leader"]
         (member,) = (await shop.json("member", "list"))["members"]
         assert (member["name"], member["clientURLs"]) == ("c1", [f"https://127.0.0.1:{shop.port}"])

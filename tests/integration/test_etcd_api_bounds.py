@@ -92,6 +92,27 @@ async def test_what_would_answer_too_much_is_not_begun(
         assert await shop.good("del", "big", "--prefix") == "3\n"
 
 
+async def test_a_scoped_token_reads_its_prefix_in_pages_that_are_cut_by_size(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "KV_ETCD_ANSWER_BYTES", 1100)
+    async with shops.opened(tmp_path) as shop:
+        user, _ = known(shop, "ann", accounts.Rank.OPERATOR, "kv:/kv/app/:rw")
+        lease = (await shop.good("lease", "grant", "600")).split()[1]
+        for key in ("app/a", "app/b", "app/c", "apq"):
+            await shop.good("put", key, "x" * 400, "--lease", lease)
+        pages = []
+        for start in ("app/", "app/c"):
+            _code, out, _error = await shop.etcdctl(
+                "get", start, "app0", "--limit=100", "-w", "json", user=user
+            )
+            page = msgspec.json.decode(out)
+            pages.append((len(page["kvs"]), page.get("more", False), page["count"]))
+        assert pages == [(2, True, 3), (1, False, 1)]
+        code, _out, error = await shop.etcdctl("get", "app/c", "app1", user=user)
+        assert (code, "permission denied" in error) == (1, True)
+        _code, out, _error = await shop.etcdctl("lease", "timetolive", lease, "--keys", user=user)
+        assert "[app/a app/b app/c]" in out
+
+
 async def test_a_token_that_reaches_some_keys_does_not_forget_the_history_of_all(
     tmp_path: pathlib.Path,
 ) -> None:
@@ -99,7 +120,18 @@ async def test_a_token_that_reaches_some_keys_does_not_forget_the_history_of_all
         await shop.good("put", "a", "1")
         revision = (await shop.json("put", "a", "2"))["header"]["revision"]
         user, _ = known(shop, "ann", accounts.Rank.ADMINISTRATOR, "kv:/kv/app/:rw")
-        code, _out, error = await shop.etcdctl("compact", str(revision), user=user)
+        assert await shop.etcdctl("compact", str(revision), user=user) == (
+            0,
+            f"compacted revision {revision}\n",
+            "",
+        )
+        older = f"--rev={revision - 1}"
+        assert await shop.good("get", "a", older) == "a\n1\n"
+        for command in (("get", "app/x", older), ("compact", str(revision)), ("watch", "app/x", older)):
+            code, _out, error = await shop.etcdctl(*command, user=user)
+            assert (code != 0, "compacted" in error) == (True, True), command
+        viewer, _ = known(shop, "vic", accounts.Rank.VIEWER)
+        code, _out, error = await shop.etcdctl("compact", str(revision), user=viewer)
         assert (code, "permission denied" in error) == (1, True)
         assert "compacted revision" in await shop.good("compact", str(revision))
 

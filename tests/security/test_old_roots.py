@@ -278,7 +278,7 @@ async def test_etcds_api_asks_with_every_request_for_the_key_and_the_ca_of_the_m
             await asked.certificates.token_id(Context(pem))
 
         await ask(world.authority, key)
-        with pytest.raises(errors.NotAllowedError, match="another key"):
+        with pytest.raises(errors.NotAllowedError, match="key does not match"):
             await ask(world.authority, certificates.new_key())
         later = world.authority.with_new_ca(WALL)
         with pytest.raises(errors.NotAllowedError, match="a retired CA"):

@@ -1,5 +1,5 @@
-"""etcd's v3 API for the users' keys, for etcdctl and existing clients: an optional listener of the active MIC.
+"""Serves the users' keys through etcd's v3 API, so that etcdctl and existing etcd clients work with Tiercast.
 
-This package only translates; `mic.kv` implements and authorizes the operations. It is loaded only when a `mic` role
-sets `etcd_port`, and it needs the extra `[etcd-api]`.
+This package only translates; `mic.kv` implements and authorizes the operations. The active coordinator loads it
+only if its role sets `etcd_port`, and it needs the extra `[etcd-api]`.
 """

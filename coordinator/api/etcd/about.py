@@ -1,6 +1,4 @@
-"""etcd's `Maintenance`, `Cluster.MemberList` and `Auth.Authenticate`: the calls about the members instead of the
-keys.
-"""
+"""Implements etcd's `Maintenance` service, `Cluster.MemberList` and `Auth.Authenticate`."""
 
 from typing import Any, Final
 
@@ -14,13 +12,14 @@ from coordinator.domains import accounts
 from coordinator.mic.state import membership
 from coordinator.support import endpoints
 
-VERSION: Final = "3.4.0"
-"""The version of the API that is implemented here; clients choose the features they use by it."""
+VERSION: Final = "3.4.31"
+"""The version of the API that is served. Clients choose features by it; Kubernetes requests watch progress from 3.4.31 on."""
+CLUSTER_VERSION: Final = "3.4.0"
 _ALARMS: Final = {"NOSPACE": rpc_pb2.NOSPACE, "CORRUPT": rpc_pb2.CORRUPT}
 
 
 async def status(call: service.Call) -> Any:
-    """Report the active MIC as the only member and as the leader."""
+    """Report the store's status, with the active coordinator as the leader."""
     now = await call.ctx.store.status()
     header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
     return rpc_pb2.StatusResponse(
@@ -50,12 +49,12 @@ async def alarm(call: service.Call) -> Any:
 
 
 async def defragment(call: service.Call) -> Any:
-    """Do nothing: the store frees unused space by itself."""
+    """Do nothing, because the store frees unused space automatically."""
     return rpc_pb2.DefragmentResponse(header=await service.header(call.ctx, rpc_pb2.ResponseHeader))
 
 
 async def member_list(call: service.Call) -> Any:
-    """List every MIC of the document, with the address of its `etcd_port`: clients use them as their endpoints."""
+    """List every coordinator with the address of its `etcd_port`. Clients use these addresses as their endpoints."""
     ctx = call.ctx
     known = membership.by_name(ctx.state.content)
     members = []

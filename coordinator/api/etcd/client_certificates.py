@@ -1,6 +1,7 @@
-"""Client certificates at etcd's API: of a server of this cluster, or of a program with the rights of a token.
+"""Identifies callers of the etcd API by their client certificates, whose chain TLS has already verified.
 
-TLS has verified the chain. Law: every request checks that the server is still admitted, or that the token still exists.
+A certificate belongs either to a server of this cluster or to a program with the rights of a token. Every request
+checks that the server is still a member, or that the token still exists.
 """
 
 import functools
@@ -15,12 +16,12 @@ from coordinator.propagation.protocol import objects
 from coordinator.trust import certificates, peers, tls
 
 AUTH_PROPERTY: Final = "x509_pem_cert"
-"""Of the certificate in gRPC's auth context."""
+"""The property of gRPC's auth context that holds the client certificate."""
 PARSED: Final = 4096  # certificates in the cache
 
 
 class ClientCertificates:
-    """See the module. Where certificates are not `required`, a token alone authenticates."""
+    """Checks client certificates. If certificates are not `required`, a token alone authenticates the caller."""
 
     def __init__(self, ctx: request_context.RequestContext, *, required: bool = True) -> None:
         self.required = required
@@ -28,9 +29,8 @@ class ClientCertificates:
         self._parsed: dict[bytes, peers.PeerIdentity | peers.ProgramIdentity] = {}
 
     async def token_id(self, context: Any) -> str:
-        """The id of the token that the certificate stands for; empty for the certificate of a server.
-
-        Raises `IdentityError`, `NotAllowedError`.
+        """Return the id of the token that the certificate represents, or an empty string for a server's
+        certificate. Raises `IdentityError` or `NotAllowedError`.
         """
         if not self.required:
             return ""
@@ -51,7 +51,9 @@ class ClientCertificates:
         return self._parsed[pem]
 
     async def _check_token(self, identifier: str) -> None:
-        """Raises a permission error, because clients of etcd repeat a request without end after an authentication error."""
+        """Check that the token is valid. A failure is a permission error, because etcd clients retry indefinitely
+        after an authentication error.
+        """
         try:
             await accounts.of_certificate(self._at.store, identifier, self._at.clock.wall())
         except errors.UnauthenticatedError as error:
@@ -62,14 +64,16 @@ class ClientCertificates:
         own = content.admissions.get(server)
         known = own is not None and own.content.state is not objects.AdmissionState.EXPELLED
         if own is None or not known or server in content.trust.content.revoked:
-            raise errors.NotAllowedError(f"this machine does not belong here (server {server})")
+            raise errors.NotAllowedError(f"server {server} is not a member of this system")
         if not own.content.names_key(shown.key):
-            raise errors.NotAllowedError(f"another key than the server's admission names (server {server})")
+            raise errors.NotAllowedError(
+                f"the certificate's key does not match the membership record of server {server}"
+            )
         self._check_issuer(shown.issuer, f"server {server}")
 
     def _check_issuer(self, issuer: str, owner: str) -> None:
         if issuer not in _issuers(self._at.state.content.trust.content.roots):
-            raise errors.NotAllowedError(f"the certificate is of a retired CA ({owner})")
+            raise errors.NotAllowedError(f"the certificate was issued by a retired CA ({owner})")
 
 
 def _identified(
@@ -82,11 +86,13 @@ def _identified(
     if program is None:
         return tls.identified_pem(pem, ctx.deps.cluster, ctx.clock.wall())
     if program.cluster != ctx.deps.cluster:
-        raise errors.IdentityError(f"the certificate is of another cluster (got {program.cluster})")
+        raise errors.IdentityError(f"the certificate belongs to another cluster, {program.cluster}")
     return program
 
 
 @functools.lru_cache(maxsize=4)
 def _issuers(roots: tuple[bytes, ...]) -> frozenset[str]:
-    """Every certificate was issued by this MIC or one before it, so there is none of a CA that it has not heard of."""
+    """Return the ids of the trusted CAs. The coordinator issues all certificates, so none can come from a CA that
+    it does not know yet.
+    """
     return frozenset(certificates.authority_id(root) for root in roots)

@@ -1,6 +1,7 @@
-"""What a TLS client says first: whether it can speak HTTP/1.1. Pure.
+"""Parses a TLS ClientHello to find out which HTTP versions the client supports.
 
-gRPC's clients offer `h2` alone (ALPN, RFC 7301); clients of the JSON API offer `http/1.1`, with or without `h2`, or nothing.
+gRPC clients offer only `h2` in ALPN (RFC 7301). Clients of the JSON API offer `http/1.1`, with or without `h2`,
+or nothing.
 """
 
 from typing import Final
@@ -10,20 +11,22 @@ _HANDSHAKE, _CLIENT_HELLO, _ALPN = 22, 1, 16
 
 
 def record_bytes(head: bytes) -> int:
-    """Size of the first record with its head, of which `RECORD_HEAD_BYTES` are given; 0 where this is not TLS."""
+    """Return the size of the first TLS record, given its first `RECORD_HEAD_BYTES` bytes, or 0 if the data is not
+    TLS.
+    """
     if len(head) < RECORD_HEAD_BYTES or head[0] != _HANDSHAKE:
         return 0
     return RECORD_HEAD_BYTES + int.from_bytes(head[3:5], "big")
 
 
 def speaks_h2_alone(record: bytes) -> bool:
-    """Whether the client offers HTTP/2 and no HTTP/1; False of everything that cannot be read."""
+    """Return whether the client offers HTTP/2 but not HTTP/1. A malformed record gives False."""
     offered = protocols(record)
     return b"h2" in offered and not any(item.startswith(b"http/1") for item in offered)
 
 
 def protocols(record: bytes) -> tuple[bytes, ...]:
-    """What the client offers by ALPN, the preferred one first."""
+    """Return the protocols that the client offers in ALPN, in its order of preference."""
     try:
         return _protocols(_Reader(record[RECORD_HEAD_BYTES:]))
     except IndexError:
@@ -48,7 +51,7 @@ def _protocols(hello: "_Reader") -> tuple[bytes, ...]:
 
 
 class _Reader:
-    """Raises `IndexError` where less is there than is asked for."""
+    """Reads the fields of a record in order. Raises `IndexError` if the record is too short."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data

@@ -1,6 +1,5 @@
-"""Validate the form of an etcd transaction and the rights it needs, before anything is read or written. Pure.
-
-Both branches are checked, whichever is taken, as etcd does.
+"""Validates an etcd transaction and its permissions before anything is read or written. Like etcd, it checks both
+branches.
 """
 
 from collections.abc import Iterator, Sequence
@@ -47,7 +46,7 @@ def _shaped(request: Any, room: int) -> None:
         _filled(item.key)
         if item.target not in TARGETS or item.result not in RELATIONS:
             raise refusals.refused(
-                _INVALID, f"tiercast: no such condition (got {item.target}, {item.result})"
+                _INVALID, f"tiercast: unknown comparison: target {item.target}, result {item.result}"
             )
     for item in (*request.success, *request.failure):
         match item.WhichOneof("request"):

@@ -23,6 +23,7 @@ from coordinator.api.etcd import client_hello
 from coordinator.api.http import connections
 from coordinator.support import tcp
 
+DESCRIPTORS = 3  # of one gRPC connection: the client's socket and both ends of the forwarding socket
 _PREFIX = "tiercast-etcd"
 _PEER = "unix-abstract:"
 _HANDSHAKE_S = limits.HELLO_S + 1.0  # a connection that lives longer has finished its handshake with gRPC
@@ -55,12 +56,12 @@ class GrpcSocket:
         return f"unix:{self._path}"
 
     def bound(self) -> None:
-        """Call it after gRPC has bound the socket."""
+        """Remove the socket's path. Call this after gRPC has bound the socket."""
         self._held = os.open(self._path, os.O_PATH | os.O_CLOEXEC)
         self._directory.cleanup()
 
     async def connect(self, client: str) -> socket.socket:
-        """Raises `OSError`."""
+        """Connect to gRPC on behalf of a client. Raises `OSError`."""
         made = socket.socket(socket.AF_UNIX)
         try:
             made.bind(f"\0{_PREFIX}/{os.getpid()}/{next(_NUMBERS)} {client}")
@@ -93,7 +94,7 @@ class AlpnSwitch(connections.ProtocolSwitch):
         return self._context()
 
     async def serve_other(self, connected: socket.socket, guest: connections.Guest) -> bool:
-        """Forward a connection of gRPC until it ends; False for every other one."""
+        """Forward a gRPC connection until it closes. Return False for any other connection."""
         if not client_hello.speaks_h2_alone(await _first_record(connected)):
             return False
         guest.begun = True  # gRPC has a time limit of its own for the handshake
@@ -146,7 +147,9 @@ class _Relay(asyncio.Protocol):
 
 
 async def _relay(client: socket.socket, inner: socket.socket) -> None:
-    """Until one of them closes; the other is closed then. The server sends nothing first, so no data can be lost."""
+    """Copy data in both directions until one socket closes, then close the other. The server never sends first,
+    so no data is lost during set-up.
+    """
     loop, outside, inside = asyncio.get_running_loop(), _Relay(), _Relay()
     outside.other, inside.other = inside, outside
     try:

@@ -1,8 +1,8 @@
-"""etcd's API as JSON over HTTP/1.1: `/v3/*`, `/version`, `/health` and `/metrics`, at the port of gRPC.
+"""Serves etcd's API as JSON over HTTP/1.1 on the gRPC port: `/v3/*`, `/version`, `/health` and `/metrics`.
 
-It translates and hands every request to the handlers of gRPC, with the same checks of the caller; the token stands in
-`Authorization`. Laws: a path of etcd without a handler is answered as unimplemented; a body above `SMALL_BYTES` is read
-only of a caller who may ask.
+Each request is translated and passed to the gRPC handlers, which apply the same checks. The token is taken from
+the `Authorization` header. An etcd path without a handler is reported as unimplemented. A body larger than
+`SMALL_BYTES` is read only after the caller has been authorized.
 """
 
 import functools
@@ -16,14 +16,23 @@ import grpc
 import msgspec
 from aiohttp import hdrs, web
 
-from coordinator import errors
-from coordinator.api.etcd import client_certificates, json_messages, monitoring, not_served, refusals, service
+from coordinator import errors, limits
+from coordinator.api.etcd import (
+    client_certificates,
+    grpc_proxy,
+    json_messages,
+    monitoring,
+    not_served,
+    refusals,
+    service,
+)
 from coordinator.api.http import connections
 from coordinator.api.requests import bodies
 from coordinator.apitypes import routes
+from coordinator.host import descriptors
 
 PREFIXES: Final = ("/v3", "/v3beta", "/v3alpha")
-"""Clients written for etcd 3.3 and older ask the later ones."""
+"""The path prefixes. Clients written for etcd 3.3 and older use the second and third."""
 JSON: Final = "application/json"
 INLINE_BYTES: Final = 64 * 1024  # 10 ms
 
@@ -89,7 +98,7 @@ _HTTP: Final = {
     _CODE.UNIMPLEMENTED: 501,
     _CODE.UNAVAILABLE: 503,
 }
-"""What is not here is 500."""
+"""The HTTP status for each gRPC status. Any other gRPC status maps to 500."""
 
 
 class _RefusedError(Exception):
@@ -108,7 +117,7 @@ class _Call:
     def __init__(self, request: web.Request) -> None:
         self._request = request
         self.begun: web.StreamResponse | None = None
-        """The answer of a stream, from its first message on."""
+        """The response of a stream, once its first message has been sent."""
 
     def peer(self) -> str:
         return self._request.remote or ""
@@ -121,7 +130,9 @@ class _Call:
         )
 
     def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
-        """As etcd's gateway takes it, the token alone; `Bearer` before it is what other clients write."""
+        """Return the token as gRPC metadata. etcd's gateway expects the bare token, but the `Bearer` prefix is
+        accepted too.
+        """
         token = self._request.headers.get(hdrs.AUTHORIZATION, "").strip()
         return ((service.TOKEN, token.removeprefix("Bearer ").strip()),) if token else ()
 
@@ -132,7 +143,7 @@ class _Call:
         await self._say(b'{"result":' + await _written(answer) + b"}\n")
 
     async def end_with_error(self, refused: _RefusedError) -> web.StreamResponse:
-        """The end of a stream that failed."""
+        """End a stream with an error."""
         report = {
             "grpc_code": refused.code,
             "http_code": refused.http.value,
@@ -153,7 +164,7 @@ class _Call:
 
 
 def application(served: service.Service, rows: tuple[service.Row, ...]) -> web.Application:
-    """All paths; what answers each stands in `rows`."""
+    """Create the HTTP application whose paths call the handlers in `rows`."""
     gateway = _Gateway(served, {f"{row.service.partition('.')[2]}/{row.method}": row for row in rows})
     app = web.Application(middlewares=[gateway.guard], client_max_size=routes.Body.VALUES.size_bytes)
     app[connections.GUESTS] = gateway.guests
@@ -178,13 +189,15 @@ class _Gateway:
         self._served = served
         self._rows = rows
         self._budget = bodies.Budget()
-        self.guests = connections.Guests()
+        self.guests = connections.Guests(
+            descriptors.connections(limits.KV_ETCD_CONNECTIONS, grpc_proxy.DESCRIPTORS)
+        )
 
     @web.middleware
     async def guard(
         self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
     ) -> web.StreamResponse:
-        """Around every answer: an error has etcd's form."""
+        """Wrap every handler, and convert errors to etcd's format."""
         self.guests.begun(request.protocol)
         try:
             return await handler(request)
@@ -201,7 +214,7 @@ class _Gateway:
             return _refusal(500, _CODE.UNKNOWN.value[0], "tiercast: an unexpected error occurred")
 
     async def respond(self, method: str, request: web.Request) -> web.StreamResponse:
-        """One of `PATHS`."""
+        """Handle a request for one of `PATHS`."""
         row, call = self._rows.get(method), _Call(request)
         if row is None:
             name, _, verb = method.partition("/")
@@ -218,7 +231,7 @@ class _Gateway:
         return web.Response(body=await _written(answer), content_type=JSON)
 
     async def answer_get(self, answer: monitoring.Answer, request: web.Request) -> web.Response:
-        """What is asked by GET."""
+        """Handle a GET request."""
         kind, body = await answer(self._served, _Call(request))
         return web.Response(body=body, headers={hdrs.CONTENT_TYPE: kind})
 
@@ -232,14 +245,16 @@ class _Gateway:
 
 
 async def _written(answer: Any) -> bytes:
-    """A large one in a thread: 16 MiB of small keys take seconds."""
+    """Encode a response as JSON. A large response is encoded in a thread, because 16 MiB of small keys take
+    seconds.
+    """
     if answer.ByteSize() < INLINE_BYTES:
         return json_messages.written(answer)
     return await anyio.to_thread.run_sync(json_messages.written, answer)
 
 
 async def _requests(row: service.Row, request: web.Request) -> AsyncIterator[Any]:
-    """Of a stream, each as soon as it has come."""
+    """Yield each request of a stream as soon as it has arrived."""
     split = json_messages.Requests(row.takes)
     async for chunk in request.content.iter_any():
         for item in split.feed(chunk):

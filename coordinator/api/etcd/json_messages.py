@@ -1,7 +1,8 @@
-"""Messages of etcd's API as JSON, as its gateway writes them: bytes are base64, 64-bit numbers are strings, a field that is not set is left out.
+"""Converts etcd's messages to and from JSON as etcd's gateway does: bytes are base64, 64-bit numbers are strings,
+and unset fields are omitted.
 
-Pure. The translation is protobuf's own. It passes over characters that are not base64 and over unknown words of an
-enumeration, which would read or write something else, so those are refused here.
+The protobuf library does the conversion. It silently skips invalid base64 characters and unknown enumeration
+values, which would read or write the wrong data, so this module rejects them first.
 """
 
 import base64
@@ -20,11 +21,11 @@ _BLANK: Final = " \t\r\n"
 
 
 class UnreadableError(errors.UsageError):
-    """The body is not JSON, or not JSON of this request."""
+    """The body is not valid JSON, or does not match the request's type."""
 
 
 def read(body: bytes, make: Any) -> Any:
-    """The message of a whole body; none is an empty message. Raises `UnreadableError`."""
+    """Parse a complete body. An empty body gives an empty message. Raises `UnreadableError`."""
     try:
         data = json.loads(body) if body.strip() else {}
     except (ValueError, RecursionError):
@@ -33,9 +34,11 @@ def read(body: bytes, make: Any) -> Any:
 
 
 def message(data: object, make: Any) -> Any:
-    """Names of fields are those of the API, or the same in camel case; unknown ones are ignored. Raises `UnreadableError`."""
+    """Convert decoded JSON to a message. Field names may also be in camel case, and unknown fields are ignored.
+    Raises `UnreadableError`.
+    """
     if not isinstance(data, dict):
-        raise UnreadableError(f"the body is not a JSON object (got {type(data).__name__})")
+        raise UnreadableError("the body is not a JSON object")
     made = make()
     try:
         _check(data, made.DESCRIPTOR)
@@ -47,7 +50,7 @@ def message(data: object, make: Any) -> Any:
 
 
 def written(answer: Any) -> bytes:
-    """One line without its end."""
+    """Encode a message as one line of JSON, without a line ending."""
     data = json_format.MessageToDict(answer, preserving_proto_field_name=True)
     return json.dumps(data, separators=(",", ":"), ensure_ascii=False).encode()
 
@@ -61,7 +64,9 @@ class Requests:
         self._undecoded = b""
 
     def feed(self, data: bytes, *, end: bool = False) -> Iterator[Any]:
-        """Every message that is whole now. Raises `UnreadableError`, at the `end` also where one is not whole."""
+        """Yield every message that is now complete. Raises `UnreadableError`, also if the stream ends in the
+        middle of a message.
+        """
         self._take(data)
         while self._rest:
             try:
@@ -74,7 +79,9 @@ class Requests:
             yield message(result, self._make)
 
     def _take(self, data: bytes) -> None:
-        """A character may have come in two parts; JSON's own signs are single bytes, so a rest that is no text can wait."""
+        """Decode received bytes. A character may be split between two chunks, so an incomplete character at the
+        end is kept for later.
+        """
         data = self._undecoded + data
         try:
             text, self._undecoded = data.decode(), b""
@@ -109,6 +116,6 @@ def _check_base64(name: str, value: object) -> None:
 
 
 def _check_word(name: str, value: object, known: Iterable[str]) -> None:
-    """Numbers are protobuf's to check."""
+    """Reject an unknown name for an enumeration value. Numeric values are checked by protobuf."""
     if isinstance(value, str) and value not in known:
-        raise UnreadableError(f"{name} has no such value (got {value[:40]!r}, have {', '.join(known)})")
+        raise UnreadableError(f"{name} must be one of {', '.join(known)}, not {value[:40]!r}")

@@ -13,20 +13,20 @@ from coordinator.mic.state import keys
 
 
 async def range_(call: service.Call) -> Any:
-    """Raises `EtcdError`, and the errors of `operations.Access` and of a scan."""
+    """Read a key or a range of keys. Raises `EtcdError`, or the errors of `operations.Access` and of a scan."""
     request = call.request
     ranges.check(request)
     access = operations.Access(call.ctx, call.caller)
     wanted = spans.span(request.key, request.range_end)
     access.rights.may_read(wanted.within)
+    limit = ranges.scan_limit(request)
     if request.revision > 0 or spans.empty(wanted):
         view = await snapshot.Snapshot.take(access)
-        result, revision = await view.read(wanted, request.revision), view.revision
+        page, revision = await view.page(wanted, request.revision, limit), view.revision
     else:
-        page = await access.space.store.scan(wanted.within, limit=0 if wanted.end else 1)
-        access.charge(len(page.items))
-        result, revision = wanted.of(page.items), page.revision
-    response = ranges.ranged(result, request)
+        page = await snapshot.scan(access, wanted, limit=limit)
+        revision = page.revision
+    response = ranges.ranged(page.items, request, omitted=page.count - len(page.items))
     response.header.CopyFrom(await service.header(call.ctx, rpc_pb2.ResponseHeader, revision))
     return response
 
@@ -40,21 +40,22 @@ async def delete_range(call: service.Call) -> Any:
 
 
 async def compact(call: service.Call) -> Any:
-    """Compact the whole store, the system's keys included: older revisions are discarded. For administrators only.
+    """Make the revisions before the given one unavailable.
 
-    A token that is restricted to a prefix may not do this.
+    An administrator with access to all keys compacts the whole store, including the system's keys. Any other caller
+    compacts only the keys that it may write.
     """
-    operations.Access(call.ctx, call.caller).rights.may_write(keys.KV)
-    if call.caller.person.rank < accounts.Rank.ADMINISTRATOR or call.caller.person.domain not in {
-        call.ctx.master_domain,
-        "",
-    }:
-        raise errors.NotAllowedError("compaction is for administrators of the master domain")
-    status = await call.ctx.store.status()
-    if call.request.revision > status.revision:
+    access, revision = operations.Access(call.ctx, call.caller), call.request.revision
+    prefixes = access.rights.prefixes(writes=True)
+    if not prefixes:
+        raise errors.NotAllowedError("compaction requires permission to write keys")
+    if revision > (await call.ctx.store.status()).revision:
         raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.FUTURE)
-    try:
-        await call.ctx.store.compact(call.request.revision)
-    except errors.ConflictError as error:
-        raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED) from error
+    if prefixes == (keys.KV,) and call.caller.person.rank >= accounts.Rank.ADMINISTRATOR:
+        try:
+            await call.ctx.store.compact(revision)
+        except errors.ConflictError as error:
+            raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED) from error
+    elif not access.space.compactions.compact(prefixes, revision):
+        raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED)
     return rpc_pb2.CompactionResponse(header=await service.header(call.ctx, rpc_pb2.ResponseHeader))

@@ -11,7 +11,6 @@ from coordinator.api.etcd import refusals, service, spans
 from coordinator.apitypes import kv
 from coordinator.mic.kv import leases, operations
 from coordinator.mic.request import context
-from coordinator.mic.state import keys
 
 
 async def grant(call: service.Call) -> Any:
@@ -53,10 +52,10 @@ async def time_to_live(call: service.Call) -> Any:
     names = []
     if call.request.keys:
         access = operations.Access(call.ctx, call.caller)
-        access.rights.may_read(keys.KV)
-        items = (await call.ctx.store.scan(keys.KV)).items
-        access.charge(len(items))
-        names = [spans.shown(item.key) for item in items if item.lease == lease.lease]
+        for prefix in access.rights.prefixes(writes=False):
+            items = (await call.ctx.store.scan(prefix)).items
+            access.charge(len(items))
+            names += [spans.shown(item.key) for item in items if item.lease == lease.lease]
     return rpc_pb2.LeaseTimeToLiveResponse(
         header=header, ID=lease.lease, TTL=int(lease.left_s), grantedTTL=int(lease.ttl_s), keys=names
     )

@@ -1,7 +1,6 @@
-"""The listener of etcd's API, gRPC and JSON: TLS with certificates of the cluster on both ends, and the table of all methods.
+"""Listens for gRPC and JSON requests to the etcd API over mutual TLS, and lists the supported methods in `ROWS`.
 
-A certificate says which machine asks, the token in the metadata on whose behalf. Law: what is not in `ROWS` is
-unimplemented.
+The client certificate identifies the calling machine, and the token in the metadata identifies the account.
 """
 
 import ssl
@@ -63,7 +62,7 @@ class Tls(msgspec.Struct, frozen=True):
 
 
 class _Contexts:
-    """Of TLS for HTTP/1.1; a new one only where keys or roots have changed."""
+    """Provides the TLS context for HTTP/1.1, and rebuilds it only when the keys or roots change."""
 
     def __init__(self, given: Callable[[], Tls], *, certificates: bool) -> None:
         self._given = given
@@ -83,7 +82,7 @@ class _Contexts:
 
 
 class _Shown:
-    """The TLS settings that gRPC received last; gRPC asks for them from its own thread, at every connection."""
+    """The TLS settings that gRPC received last. gRPC requests them from its own thread for every connection."""
 
     def __init__(self, given: Callable[[], Tls]) -> None:
         self._given = given
@@ -105,7 +104,9 @@ class _Shown:
 
 
 class Listener:
-    """One listening port; made inside the running event loop. Without `certificates` of clients a token is enough."""
+    """The etcd API on one port. Create it inside the running event loop. If client `certificates` are not
+    required, a token is enough.
+    """
 
     def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
         self._certificates = certificates
@@ -126,7 +127,9 @@ class Listener:
         self._http: web.AppRunner | None = None
 
     async def listen(self, address: str, port: int, given: Callable[[], Tls]) -> int:
-        """The port; every connection is shown, and judged by, what `given` says then. Raises `InUseError`."""
+        """Start listening and return the port. Each connection uses the TLS settings that `given` returns at that
+        time. Raises `InUseError`.
+        """
         try:
             return await self._listen(address, port, given)
         except (OSError, RuntimeError) as problem:  # RuntimeError: gRPC cannot bind its socket

@@ -15,16 +15,16 @@ from coordinator.apitypes import base
 JSON: Final = "application/json"
 
 Answer = Callable[[service.Service, Any], Awaitable[tuple[str, bytes]]]
-"""From the handlers and the request, as gRPC would see it, to the type and the bytes of the answer."""
+"""A handler that takes the service and the request's context, and returns a media type and a body."""
 
 
 async def version(_served: service.Service, _call: Any) -> tuple[str, bytes]:
-    """By this clients choose the prefix of their paths."""
-    return JSON, msgspec.json.encode({"etcdserver": about.VERSION, "etcdcluster": about.VERSION})
+    """Report the API version, from which clients choose the prefix of their paths."""
+    return JSON, msgspec.json.encode({"etcdserver": about.VERSION, "etcdcluster": about.CLUSTER_VERSION})
 
 
 async def health(served: service.Service, call: Any) -> tuple[str, bytes]:
-    """Whether the store answers now; without a token."""
+    """Report whether the store is available. No token is required."""
     await served.certificates.token_id(call)
     try:
         await served.ctx.store.status()
@@ -34,7 +34,7 @@ async def health(served: service.Service, call: Any) -> tuple[str, bytes]:
 
 
 async def metrics(served: service.Service, call: Any) -> tuple[str, bytes]:
-    """What `Status` tells, with the names of etcd's metrics; for those who may ask it."""
+    """Report the values of `Status` under etcd's metric names. This requires the same permission as `Status`."""
     row = service.Row(
         "", "Status", rpc_pb2.StatusRequest, rpc_pb2.StatusResponse, base.Verb.KV_USAGE, about.status
     )
@@ -42,7 +42,7 @@ async def metrics(served: service.Service, call: Any) -> tuple[str, bytes]:
     registry = prometheus_client.CollectorRegistry()
     for name, text, value in (
         ("etcd_server_has_leader", "Whether the store has a leader", 1),
-        ("etcd_server_is_leader", "Whether this is the active MIC", 1),
+        ("etcd_server_is_leader", "Whether this is the active coordinator", 1),
         ("etcd_mvcc_db_total_size_in_bytes", "Keys and values in the store", now.dbSize),
         ("etcd_mvcc_db_total_size_in_use_in_bytes", "Keys and values in the store", now.dbSizeInUse),
         ("etcd_debugging_mvcc_current_revision", "Revision of the store", now.header.revision),

@@ -3,9 +3,11 @@
 from collections.abc import Mapping
 from typing import Final
 
-_ALWAYS: Final = "users and tokens are always asked for here; tiercast whoami shows whose token it is"
-_SCOPES: Final = "rights are scopes of a token: tiercast admin token create NAME --scope kv:/kv/app/:rw"
-_MEMBERS: Final = "each mic role of the document is a member (tiercast apply FILE); tiercast store members --set hands the store over"
+_ALWAYS: Final = "authentication is always enabled; `tiercast whoami` shows the account of a token"
+_SCOPES: Final = (
+    "permissions are the scopes of a token: tiercast admin token create NAME --scope kv:/kv/app/:rw"
+)
+_MEMBERS: Final = "each mic role in the document is a member (tiercast apply FILE); tiercast store members --set replaces the members"
 _CHECK: Final = "tiercast store check reads every record and verifies its checksum"
 
 COMMANDS: Final[Mapping[str, Mapping[str, str]]] = {
@@ -19,7 +21,7 @@ COMMANDS: Final[Mapping[str, Mapping[str, str]]] = {
         "Hash": _CHECK,
         "HashKV": _CHECK,
         "Snapshot": "tiercast store snapshot --output FILE writes the whole store",
-        "MoveLeader": "another MIC takes over when the active one stops: tiercast server stop",
+        "MoveLeader": "another coordinator takes over when the active one stops: tiercast server stop",
         "Downgrade": "docs/compatibility.md says which releases can open a store",
     },
     "etcdserverpb.Auth": {

@@ -1,5 +1,7 @@
 """Build etcd's answer to a `Range` request: filter, sort and limit the pairs as the request says. Pure."""
 
+import bisect
+import itertools
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -10,6 +12,7 @@ from coordinator import limits
 from coordinator.api.etcd import refusals, spans
 from coordinator.store import port
 
+PAIR_BYTES: Final = 64  # the most that protobuf adds to a key and its value
 _SORTS: Final[dict[int, Callable[[port.KeyValue], Any]]] = {
     rpc_pb2.RangeRequest.KEY: lambda item: item.key,
     rpc_pb2.RangeRequest.VERSION: lambda item: item.version,
@@ -38,29 +41,52 @@ def check(request: Any) -> None:
         raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.SORT)
 
 
-def ranged(items: Sequence[port.KeyValue], request: Any) -> Any:
-    """The answer to a range request; `count` includes the pairs that the limit leaves out, as in etcd. Raises
-    `EtcdError` if the answer is too large.
-    """
+def scan_limit(request: Any) -> int:
+    """Return how many keys the store must read for a request, or 0 if sorting or filtering needs all of them."""
     if request.count_only:
-        return rpc_pb2.RangeResponse(count=len(items))
-    kept = [item for item in items if _revisions_fit(item, request)]
-    if request.sort_order != rpc_pb2.RangeRequest.NONE or request.sort_target != rpc_pb2.RangeRequest.KEY:
-        down = request.sort_order == rpc_pb2.RangeRequest.DESCEND
-        kept.sort(key=_SORTS[request.sort_target], reverse=down)
-    cut = kept[: request.limit] if request.limit > 0 else kept
-    bounded(sum(len(item.key) + (0 if request.keys_only else len(item.value)) for item in cut))
-    pairs = [pair(item, keys_only=request.keys_only) for item in cut]
-    return rpc_pb2.RangeResponse(kvs=pairs, more=len(cut) < len(kept), count=len(items))
+        return 1
+    filtered = request.min_mod_revision or request.max_mod_revision
+    filtered = filtered or request.min_create_revision or request.max_create_revision
+    return 0 if filtered or not _in_key_order(request) else max(int(request.limit), 0)
+
+
+def ranged(items: Sequence[port.KeyValue], request: Any, omitted: int = 0) -> Any:
+    """Build the response to a range request. `omitted` is the number of keys in the range after `items`.
+
+    As in etcd, `count` includes the keys that the limit leaves out. A page that would be too large is cut short and has
+    `more` set. A request without a limit raises `EtcdError` instead, because its client does not expect further pages.
+    """
+    count = len(items) + omitted
+    if request.count_only:
+        return rpc_pb2.RangeResponse(count=count)
+    matching = [item for item in items if _revisions_fit(item, request)]
+    if not _in_key_order(request):
+        descending = request.sort_order == rpc_pb2.RangeRequest.DESCEND
+        matching.sort(key=_SORTS[request.sort_target], reverse=descending)
+    page = matching[: request.limit] if request.limit > 0 else matching
+    sizes = [len(item.key) + (0 if request.keys_only else len(item.value)) for item in page]
+    if request.limit > 0:
+        totals = list(itertools.accumulate(size + PAIR_BYTES for size in sizes))
+        page = page[: max(1, bisect.bisect_right(totals, limits.KV_ETCD_ANSWER_BYTES - PAIR_BYTES))]
+    else:
+        bounded(sum(sizes))
+    pairs = [pair(item, keys_only=request.keys_only) for item in page]
+    return rpc_pb2.RangeResponse(kvs=pairs, more=len(page) < len(matching) or omitted > 0, count=count)
 
 
 def bounded(size: int) -> None:
-    """Raises `EtcdError` if an answer of `size` bytes is too large."""
+    """Raise `EtcdError` if a response of `size` bytes is too large."""
     if size > limits.KV_ETCD_ANSWER_BYTES:
         raise refusals.refused(
             grpc.StatusCode.RESOURCE_EXHAUSTED,
-            f"tiercast: the answer is too large (got {size} bytes, have {limits.KV_ETCD_ANSWER_BYTES}); set a limit",
+            f"tiercast: the response is too large: {size} bytes (limit {limits.KV_ETCD_ANSWER_BYTES}); "
+            "set a limit to read the keys in pages",
         )
+
+
+def _in_key_order(request: Any) -> bool:
+    by_key: bool = request.sort_target == rpc_pb2.RangeRequest.KEY
+    return by_key and request.sort_order != rpc_pb2.RangeRequest.DESCEND
 
 
 def _revisions_fit(item: port.KeyValue, request: Any) -> bool:

@@ -67,7 +67,9 @@ _BY_CODE: Final = {
 
 
 def status_and_message(error: errors.TiercastError) -> tuple[grpc.StatusCode, str]:
-    """The gRPC status and message of an error; etcd's message comes first, followed by ours, for people."""
+    """Return the gRPC status and message for an error. The message is etcd's own if clients compare it, and
+    Tiercast's otherwise.
+    """
     if isinstance(error, EtcdError):
         return error.status, error.message
     status, sentence = _BY_CODE.get(error.code, (_CODE.INVALID_ARGUMENT, ""))
@@ -75,7 +77,9 @@ def status_and_message(error: errors.TiercastError) -> tuple[grpc.StatusCode, st
 
 
 def reason(error: errors.TiercastError) -> str:
-    """Why a watch is cancelled. Clients log in again, or give up, by the form that etcd has for these two."""
+    """Format the reason for cancelling a watch. Authentication and permission errors use etcd's format, from
+    which clients decide whether to log in again.
+    """
     status, sentence = status_and_message(error)
     name = {_CODE.UNAUTHENTICATED: "Unauthenticated", _CODE.PERMISSION_DENIED: "PermissionDenied"}.get(status)
     return sentence if name is None else f"rpc error: code = {name} desc = {sentence}"

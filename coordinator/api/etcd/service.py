@@ -1,12 +1,13 @@
-"""Authenticate and authorize each request of etcd's API, and dispatch it by a table of methods.
+"""Authenticates and authorizes each request to the etcd API, and dispatches it through a table of methods.
 
-Law: a method without a row is unimplemented, and the handler of a row starts only after the caller is authenticated
-and authorized.
+A method without a row is unimplemented. A handler starts only after the caller has been authenticated and
+authorized.
 """
 
 import functools
 import hashlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from typing import Any, TypeVar
 
 import anyio
@@ -14,7 +15,7 @@ import grpc
 import grpc.aio
 import msgspec
 
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.api.etcd import client_certificates, grpc_proxy, not_served, refusals
 from coordinator.apitypes import base
 from coordinator.host import logs
@@ -25,7 +26,7 @@ from coordinator.store import port
 TOKEN = "token"  # noqa: S105 the name of the metadata in which etcd's clients show it
 AUTHENTICATE = "Authenticate"
 LEAST = base.Verb.KV_USAGE
-"""What a caller without a certificate must be allowed to ask, where others need no token."""
+"""The permission that a caller without a certificate needs for methods that otherwise require no token."""
 _LOG = logs.Log("etcd_api")
 
 
@@ -47,7 +48,7 @@ Stream = Callable[
 
 
 class Row(msgspec.Struct, frozen=True):
-    """Of one method. `verb` says which permission it needs; None: a certificate is enough."""
+    """One method of the API. `verb` names the permission that it needs; if it is None, a certificate is enough."""
 
     service: str
     method: str
@@ -64,6 +65,8 @@ class Service:
     def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
         """Without `certificates` a token alone authenticates."""
         self._mic = served
+        self._verified: dict[Hashable, float] = {}
+        """When the credentials of a stream were last verified, so that streams with equal credentials share the check."""
         self.certificates = client_certificates.ClientCertificates(served.ctx, required=certificates)
 
     def handlers(self, rows: tuple[Row, ...]) -> tuple[Any, ...]:
@@ -82,14 +85,14 @@ class Service:
         return self._mic.ctx
 
     def behaviour(self, row: Row) -> Callable[[Any, Any], Awaitable[Any]]:
-        """What a row does with a request, or with the requests of a stream, and a context of gRPC."""
+        """Return the gRPC handler of a row, which takes a request or a stream of requests, and a gRPC context."""
         if row.stream is not None:
             return self._streaming(row, row.stream)
         assert row.unary is not None, "a row is one or the other"
         return self._unary(row, row.unary)
 
     async def check(self, row: Row, context: Any) -> None:
-        """Whether the caller may ask it. Raises as `behaviour` does."""
+        """Check that the caller may call the method, and abort the call otherwise."""
         try:
             await self._allowed(row, context, _known)
         except errors.TiercastError as error:
@@ -153,11 +156,19 @@ class Service:
         return answer
 
     async def _still(self, row: Row, context: Any) -> None:
-        """Check the permission of a long-lived stream again and again, and raise the error once it has ended."""
+        """Recheck the permission of a long-lived stream periodically, and raise the error once it is revoked."""
+        certificate = tuple(context.auth_context().get(client_certificates.AUTH_PROPERTY, ()))
+        credentials = row.method, _token(context), certificate
         while True:
-            await anyio.sleep(AGAIN_S)
+            await anyio.sleep(AGAIN_S * (1 - SHARED_CHECK))
+            now = anyio.current_time()
+            if now - self._verified.get(credentials, -math.inf) < AGAIN_S * SHARED_CHECK:
+                continue
             try:
                 await self._allowed(row, context, _known)
+                if len(self._verified) >= limits.KV_ETCD_STREAMS:
+                    self._verified.clear()
+                self._verified[credentials] = now
             except (errors.UnauthenticatedError, errors.NotAllowedError, errors.IdentityError):
                 raise
             except errors.TiercastError:
@@ -175,7 +186,7 @@ class Service:
         token_id, source = await self.certificates.token_id(context), grpc_proxy.source(context.peer())
         if row.verb is None and (self.certificates.required or row.method == AUTHENTICATE):
             return await act(self._mic.ctx, request_context.Caller("", source, row.method, ""))
-        token = next((str(value) for key, value in context.invocation_metadata() if key == TOKEN), "")
+        token = _token(context)
         try:
             call = base.Call(token, source, "", b"")
             return await self._mic.on_behalf(call, row.verb or LEAST, act, certified=token_id)
@@ -186,6 +197,13 @@ class Service:
 
 
 AGAIN_S = 5.0  # the longest time that a stream continues after its permission has ended
+SHARED_CHECK = (
+    0.2  # the part of that time for which one check counts for all streams with the same credentials
+)
+
+
+def _token(context: Any) -> str:
+    return next((str(value) for key, value in context.invocation_metadata() if key == TOKEN), "")
 
 
 def _first(several: BaseExceptionGroup[BaseException]) -> BaseException:

@@ -13,9 +13,19 @@ from coordinator.store import commands, port
 COMPARED_KEYS: Final = 2000  # by the ranges of one transaction: each becomes a condition in the store
 
 
+async def scan(access: operations.Access, wanted: spans.Span, revision: int = 0, limit: int = 0) -> port.Scan:
+    """Read a span that is not empty, and charge the read to the caller's rate limit. Raises `EtcdError`."""
+    try:
+        page = await access.space.store.scan(keys.KV, limit=limit, revision=revision, between=wanted.bounds)
+    except errors.ConflictError as error:
+        raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED) from error
+    access.charge(len(page.items))
+    return page
+
+
 class Snapshot:
-    """Create it with `take`. `seen` holds the keys on which a decision depends, with the revision of their last
-    change.
+    """A consistent view of the keys, created with `take`. `seen` holds the keys that a decision depends on, with
+    the revision of their last change.
     """
 
     def __init__(self, access: operations.Access, revision: int) -> None:
@@ -29,19 +39,18 @@ class Snapshot:
         return cls(access, (await access.space.store.scan(keys.KV, limit=1)).revision)
 
     async def read(self, wanted: spans.Span, revision: int = 0) -> list[port.KeyValue]:
-        """The keys of a span, as of an older `revision` if one is given. Raises `EtcdError`."""
+        """Return the keys of a span, at an older `revision` if one is given. Raises `EtcdError`."""
+        return list((await self.page(wanted, revision)).items)
+
+    async def page(self, wanted: spans.Span, revision: int = 0, limit: int = 0) -> port.Scan:
+        """Like `read`, but return at most `limit` keys together with the number of keys in the span."""
         if revision > self.revision:
             raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.FUTURE)
         if spans.empty(wanted):
-            return []
-        position, limit = revision if revision > 0 else self.revision, 0 if wanted.end else 1
-        try:
-            page = await self._access.space.store.scan(wanted.within, limit=limit, revision=position)
-        except errors.ConflictError as error:
-            raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED) from error
-        if wanted.end:
-            self._access.charge(len(page.items))
-        return wanted.of(page.items)
+            return port.Scan((), self.revision)
+        if 0 < revision < self._access.space.compactions.oldest(wanted.within):
+            raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.COMPACTED)
+        return await scan(self._access, wanted, revision if revision > 0 else self.revision, limit)
 
     async def look(self, wanted: spans.Span) -> list[port.KeyValue]:
         """Like `read`, and record the keys for `conditions`: a write that depends on them must include these
@@ -59,6 +68,6 @@ class Snapshot:
         if len(self.seen) > COMPARED_KEYS:
             raise refusals.refused(
                 grpc.StatusCode.INVALID_ARGUMENT,
-                f"tiercast: a transaction compares too many keys (have {COMPARED_KEYS})",
+                f"tiercast: the transaction compares too many keys (limit {COMPARED_KEYS})",
             )
         return tuple(commands.compare_mod(key, revision) for key, revision in self.seen.items())

@@ -27,15 +27,17 @@ class Span(msgspec.Struct, frozen=True):
 
     @property
     def within(self) -> bytes:
-        """The longest common prefix of all keys in the span: rights are checked for it, and it is what the store
-        reads.
-        """
+        """The longest prefix that all keys of the span share. Permissions are checked against this prefix."""
         if not self.end or self.end == commands.prefix_end(self.start):
             return self.start
-        shared = 0
-        while shared < min(len(self.start), len(self.end)) and self.start[shared] == self.end[shared]:
-            shared += 1
-        return max(self.start[:shared], keys.KV)
+        length = len(keys.KV)
+        while length < len(self.start) and self.end <= commands.prefix_end(self.start[: length + 1]):
+            length += 1
+        return self.start[:length]
+
+    @property
+    def bounds(self) -> port.KeyRange:
+        return self.start, self.end or self.start + b"\0"
 
     def has(self, key: bytes) -> bool:
         return self.start <= key < self.end if self.end else key == self.start

@@ -1,6 +1,6 @@
-"""Translate one operation of a transaction into commands of the store, and their results into etcd's answer.
+"""Translates one operation of an etcd transaction into store commands, and their results into etcd's response.
 
-Law: rights are checked before a step is created, so that every step may be executed.
+Permissions are checked before a step is created, so every step may be executed.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,9 +1,9 @@
-"""etcd's transactions: conditions on keys and ranges, one of two branches, and nested transactions.
+"""Implements etcd's transactions: conditions on keys and ranges, two branches, and nested transactions.
 
-What a transaction of the store can express is passed on to it. The rest (conditions on ranges, nested transactions,
-puts that keep a value or a lease, reads of older revisions) is evaluated here against one revision, and committed on
-the condition that the keys read are unchanged. Laws: all rights and forms are checked before anything is written; a
-write is committed only while the keys that decided the branch are unchanged.
+Whatever a store transaction can express is passed to the store. The rest (conditions on ranges, nested
+transactions, puts that keep a value or a lease, and reads of older revisions) is evaluated here against one
+revision, and committed on the condition that the keys which decided the branch are unchanged. All permissions and
+limits are checked before anything is written.
 """
 
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 from aetcd.rpc import rpc_pb2
 
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.api.etcd import forms, ranges, refusals, service, snapshot, spans, steps
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.kv import operations as kv_operations
@@ -37,7 +37,7 @@ class Taken(msgspec.Struct, frozen=True):
 
 
 async def txn(call: service.Call) -> Any:
-    """Raises `EtcdError`, and the errors of a commit."""
+    """Execute a transaction. Raises `EtcdError` or the errors of a commit."""
     answer = await done(call, call.request)
     answer.header.CopyFrom(await service.header(call.ctx, rpc_pb2.ResponseHeader, answer.header.revision))
     return answer
@@ -95,11 +95,12 @@ async def _looked(access: kv_operations.Access, request: Any) -> Any:
     taken = await _taken(view, request)
     size, responses = 0, []
     for operation in _operations(taken):
-        assert isinstance(operation, commands.Range), "it only reads"
-        data = await view.read(spans.Span(operation.key, operation.end))
-        size += sum(len(item.key) + len(item.value) for item in data)
-        ranges.bounded(size)
-        responses.append(port.Ranged(tuple(data)))
+        assert isinstance(operation, commands.Range), "the transaction only reads"
+        items = await view.read(spans.Span(operation.key, operation.end))
+        size += sum(len(item.key) + len(item.value) for item in items)
+        if size > limits.KV_QUOTA_BYTES:  # one range can be read in pages, however large it is
+            ranges.bounded(size)
+        responses.append(port.Ranged(tuple(items)))
     return _answer(taken, port.TxnResult(taken.succeeded, view.revision, tuple(responses)))
 
 
@@ -117,7 +118,8 @@ async def _decided(access: kv_operations.Access, request: Any) -> Any:
             if result.succeeded:
                 return _answer(taken, result)
     raise errors.ConflictError(
-        "the keys of this transaction keep changing", hint="nothing was done; try again"
+        "the keys of this transaction are being changed too frequently by other clients",
+        hint="nothing was written; try again",
     )
 
 
@@ -147,7 +149,9 @@ def _operations(taken: Taken) -> tuple[commands.Operation, ...]:
 
 
 async def _leases_known(access: kv_operations.Access, request: Any) -> bool:
-    """Of both branches; where one is missing, only the branch that is taken counts."""
+    """Return whether all leases in both branches exist. If one is missing, only the branch that is taken may fail
+    because of it.
+    """
     operations = (*request.success, *request.failure)
     wanted = {one.request_put.lease for one in operations if one.WhichOneof("request") == "request_put"}
     return all([await access.space.store.get(keys.kv_lease(lease)) is not None for lease in wanted - {0}])
@@ -162,16 +166,15 @@ async def _bounded(access: kv_operations.Access, whole: transactions.Branches) -
         for entry in branch:
             if isinstance(entry, commands.Range) and entry.end:
                 wanted = spans.Span(entry.key, entry.end)
-                page = await access.space.store.scan(wanted.within)
-                access.charge(len(page.items))
-                size += sum(len(item.key) + len(item.value) for item in wanted.of(page.items))
+                items = () if spans.empty(wanted) else (await snapshot.scan(access, wanted)).items
+                size += sum(len(item.key) + len(item.value) for item in items)
         ranges.bounded(size)
 
 
 def _answer(taken: Taken, result: port.TxnResult) -> Any:
     """Raises `UnknownOutcomeError` if the transaction was committed but its results are missing."""
     if result.repeated:
-        raise errors.UnknownOutcomeError("it was done, and what it answered was lost")
+        raise errors.UnknownOutcomeError("the transaction was committed, but its results were lost")
     changed = any(_changes(response) for response in result.responses)
     report = _Told(iter(result.responses), result.revision - changed)
     try:
@@ -181,7 +184,7 @@ def _answer(taken: Taken, result: port.TxnResult) -> Any:
         if not changed:
             raise
         raise errors.UnknownOutcomeError(
-            f"it was done, and {problem.message}"
+            f"the transaction was committed, but {problem.message}"
         ) from problem  # the keys have grown
     answer.header.revision = result.revision
     return answer

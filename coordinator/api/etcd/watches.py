@@ -1,8 +1,8 @@
 """etcd's `Watch` service: many watches over one stream, each of which can resume from a revision.
 
-Laws: each watch delivers its events in the order of their revisions, each once; a progress answer names only a
-revision up to which all events were sent; if the store has compacted events that are missing, the watch is cancelled
-with the oldest revision that it can resume from.
+Each watch delivers every event once, in revision order. A progress notification never reports a revision beyond the
+events that were sent. If missing events have been compacted, the watch is cancelled with the oldest revision from which
+it can resume.
 """
 
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -166,6 +166,10 @@ class _Watches:
             )
             return
         start = request.start_revision if request.start_revision > 0 else present + 1
+        if start < (oldest := self._access.space.compactions.oldest(wanted.within)):
+            await self._say(present, watch_id=number, created=True)
+            await self._say(0, watch_id=number, canceled=True, compact_revision=oldest)
+            return
         made = self._open[number] = _Followed(number, request, wanted, start)
         made.following = self._ctx.store.watch(wanted.within, start)
         try:
@@ -178,9 +182,9 @@ class _Watches:
     def _number(self, request: int) -> int:
         """Raises `UsageError`, `TooLargeError`."""
         if len(self._open) >= limits.KV_ETCD_WATCHES:
-            raise errors.TooLargeError(f"too many watches over one stream (have {limits.KV_ETCD_WATCHES})")
+            raise errors.TooLargeError(f"too many watches on one stream (limit {limits.KV_ETCD_WATCHES})")
         if not 0 <= request < WATCH_IDS:
-            raise errors.UsageError(f"a watch id is at most {WATCH_IDS - 1} (got {request})")
+            raise errors.UsageError(f"invalid watch id {request} (must be between 0 and {WATCH_IDS - 1})")
         if request in self._open and request:
             raise refusals.refused(grpc.StatusCode.FAILED_PRECONDITION, refusals.WATCH_ID)
         while not request and self._next in self._open:

@@ -102,9 +102,10 @@ class Guest(asyncio.Protocol):
 class Guests:
     """All connections of one application."""
 
-    def __init__(self) -> None:
+    def __init__(self, limit: int | None = None) -> None:
+        self._limit = limit or CONNECTIONS
         self._all: dict[web.RequestHandler, Guest] = {}
-        self._idle = connection_limit.Crowd(CONNECTIONS)
+        self._idle = connection_limit.Crowd(self._limit)
         self._reported = False
 
     def __len__(self) -> int:
@@ -112,10 +113,10 @@ class Guests:
 
     def enter(self, guest: Guest) -> bool:
         """Add a connection. Return False if the limit is reached and all connections are busy."""
-        if len(self._all) >= CONNECTIONS and not self._idle.push_out(guest.source):
+        if len(self._all) >= self._limit and not self._idle.push_out(guest.source):
             self._say_full(guest.source)
             return False
-        self._reported = self._reported and len(self._all) > CONNECTIONS // 2
+        self._reported = self._reported and len(self._all) > self._limit // 2
         self._all[guest.inner] = guest
         guest.ticket = self._idle.enter(guest.source, functools.partial(self._give_way, guest))
         return True

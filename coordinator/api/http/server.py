@@ -79,7 +79,7 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     """Create the aiohttp application.
 
     `ready` reports whether a coordinator is connected, and `own` returns the configuration that this server has
-    accepted. Without `admin`, only the unauthenticated paths and monitoring are served.
+    accepted. Without `admin`, only keys, monitoring and the unauthenticated paths are served.
     """
     guests = connections.Guests()
     asks = forwarding.Upward(upstream, clock, answer_cache.Kept(own))
@@ -88,7 +88,7 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     app[connections.GUESTS] = guests
     app.on_response_prepare.append(_harden)
     for route in routes.ROUTES:
-        if not admin and route.path.startswith(routes.ADMIN):
+        if not admin and route.path.startswith(routes.ADMIN) and not route.path.startswith(routes.KV):
             continue
         respond = functools.partial(front.respond, route)
         app.router.add_route(route.method, route.path, respond, expect_handler=_unhurried)

@@ -37,7 +37,7 @@ BY_CODE: dict[str, Row] = {
     "invalid": Row(422, "The document is invalid"),
     "busy": Row(429, "Too many requests", retry=True),
     # errors of the system
-    "internal": Row(500, "Our fault"),
+    "internal": Row(500, "Internal error"),
     "damaged": Row(500, "Local data is damaged"),
     "newer": Row(500, "Local data was written by a newer version"),
     "protocol": Row(502, "The coordinator's response is invalid"),

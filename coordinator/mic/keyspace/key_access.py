@@ -87,6 +87,19 @@ class Rights:
             )
         self._below(key, writes=True)
 
+    def prefixes(self, *, writes: bool) -> tuple[bytes, ...]:
+        """Return the prefixes of all users' keys that the account may read or write; none is inside another."""
+        if writes and self._person.rank < accounts.Rank.OPERATOR:
+            return ()
+        root = keys.KV if self._of_master else of_domain(self._person.domain)
+        candidates = {root, *(scope.prefix.encode() for scope in self._person.scopes)}
+        allowed = {
+            prefix
+            for prefix in candidates
+            if prefix.startswith(root) and scopes.reach_key(self._person.scopes, AREA, prefix, writes=writes)
+        }
+        return tuple(sorted(prefix for prefix in allowed if not prefix.startswith(tuple(allowed - {prefix}))))
+
     def _below(self, key: bytes, *, writes: bool) -> None:
         if not self._of_master and not key.startswith(own := of_domain(self._person.domain)):
             raise errors.NotAllowedError(

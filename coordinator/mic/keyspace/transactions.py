@@ -7,6 +7,7 @@ acknowledged is in the store, and one whose outcome is unknown is reported as un
 
 import contextlib
 import hashlib
+import math
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import TypeVar
@@ -16,7 +17,7 @@ import msgspec
 
 from coordinator import effects, errors, limits
 from coordinator.apitypes import digests
-from coordinator.mic.keyspace import quiet_ranges, quota, write_lock
+from coordinator.mic.keyspace import ack_keys, compactions, quiet_ranges, quota, write_lock
 from coordinator.mic.state import keys, leadership
 from coordinator.store import commands, mvcc, port
 from coordinator.support import rate_limit
@@ -57,6 +58,10 @@ class Keyspace:
         self._clock = clock
         self._turn = turn
         self.quiet = quiet_ranges.QuietRanges()
+        self.compactions = compactions.Compactions()
+        self.acks = ack_keys.AckKeys()
+        self.acks_updated = -math.inf
+        """The monotonic time of the last update of `acks`."""
         self._lock = write_lock.WriteLock()
         self._slots = anyio.CapacityLimiter(limits.KV_WRITES_UNDER_WAY)
         self._session = 0

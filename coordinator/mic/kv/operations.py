@@ -11,10 +11,12 @@ import anyio
 
 from coordinator import errors, limits
 from coordinator.apitypes import kv as asked_of
-from coordinator.mic.keyspace import key_access, transactions
+from coordinator.mic.keyspace import ack_keys, key_access, transactions
+from coordinator.mic.kv import acks
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, leadership
 from coordinator.store import commands, port
+from coordinator.store import watch as store_watch
 
 WAIT_S = 25.0  # below the 30 s timeout of a request over a link
 EVENTS = 1000  # in one answer, as whole transactions
@@ -80,7 +82,10 @@ async def get(
         key_access.full_prefix(key_access.given(request.after, request.encoding)) if request.after else b""
     )
     limit = 1 if exact else min(max(request.limit, 0) or limits.KV_PAGE_KEYS, limits.KV_PAGE_KEYS)
-    page = await store.scan(prefix, limit=limit, revision=request.revision, after=after)
+    if prefix.startswith(ack_keys.PREFIX):
+        page = (await acks.current(ctx)).scan(store_watch.Wanted(prefix, limit, after), request.revision)
+    else:
+        page = await store.scan(prefix, limit=limit, revision=request.revision, after=after)
     access.charge(len(page.items))
     items = [item for item in page.items if not exact or item.key == exact]
     fitting = _fitting(items, keys_only=request.keys_only)
@@ -115,9 +120,13 @@ async def watch(
     access = Access(ctx, caller)
     exact = b"" if request.prefix else access.key(request.key, request.encoding, writes=False)
     prefix = exact or access.prefix(request.key, request.encoding, writes=False)
-    store = access.space.store
-    after = request.revision or (await store.status()).revision + 1
-    following = store.watch(prefix, after)
+    following: port.Watch
+    if prefix.startswith(ack_keys.PREFIX):
+        after = request.revision or (await acks.current(ctx)).revision + 1
+        following = acks.Watch(ctx, prefix, after)
+    else:
+        after = request.revision or (await access.space.store.status()).revision + 1
+        following = access.space.store.watch(prefix, after)
     try:
         with anyio.move_on_after(min(max(request.wait_s, 0.0), WAIT_S)):
             while True:

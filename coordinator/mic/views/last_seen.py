@@ -21,6 +21,7 @@ from coordinator.store import commands
 
 DETAIL_CHARACTERS = 40
 _REST = 50  # times longer than the commit: while 10,000 servers connect or take a revision, it is at most 2 % of MIC's time
+SITE_BYTES = 1024 * 1024  # the stored state of one site, which is rewritten often
 _FRAME_BYTES = 64  # of msgpack around all rows of a site
 _KEY_BYTES = 5  # of msgpack around the id of a server
 
@@ -101,9 +102,9 @@ def _fitting(whole: records.SiteSeen) -> tuple[records.SiteSeen, bytes]:
     are only counted.
     """
     encoded, rows = records.encode(whole), whole.servers
-    if len(encoded) <= limits.STORE_VALUE_BYTES:
+    if len(encoded) <= SITE_BYTES:
         return whole, encoded
-    room, kept = limits.STORE_VALUE_BYTES - _FRAME_BYTES, dict[names.ServerId, convergence.Seen]()
+    room, kept = SITE_BYTES - _FRAME_BYTES, dict[names.ServerId, convergence.Seen]()
     for server, seen in rows.items():
         size = len(server.encode()) + _KEY_BYTES + len(msgspec.msgpack.encode(seen))
         if size <= room:

@@ -48,6 +48,32 @@ def put(key: str, value: str = "", **rest: Any) -> K.Put:
     return K.Put(key=key, value=value, **rest)
 
 
+async def test_acks_are_read_and_watched_as_keys_without_a_commit():
+    world = mic_world.World()
+    async with world.running() as (at, tree):
+        tree.connect(mic_world.FIRST)
+        before = await good(world, at, V.KV_GET, K.Range(key="/acks/", prefix=True))
+        (item,) = before["items"]
+        assert msgspec.json.decode(item["value"])["level"] == "none"
+        commits = (await at.ctx.store.status()).revision
+        tree.ack(mic_world.FIRST)
+        watched = await good(
+            world, at, V.KV_WATCH, K.Watch(key=item["key"], revision=before["revision"] + 1, wait_s=5)
+        )
+        ack = msgspec.json.decode(watched["events"][-1]["item"]["value"])
+        assert item["key"] == f"/acks/{ack['site']}/{ack['server']}"
+        assert (ack["sync"], ack["level"], ack["revision"], ack["connected"]) == (
+            "converged",
+            "ready",
+            1,
+            True,
+        )
+        assert (await at.ctx.store.status()).revision - commits <= 1, (
+            "at most the periodic record of the rollout"
+        )
+        assert (await good(world, at, V.KV_WATCH, K.Watch(key=item["key"], revision=1)))["reset"]
+
+
 async def test_what_was_put_is_read_with_its_revisions_by_its_short_and_its_full_name() -> None:
     async with served() as (world, at):
         first = await good(world, at, V.KV_PUT, put("app/leader", "n1"))

@@ -273,7 +273,7 @@ def test_a_site_of_thousands_that_fail_is_remembered_as_far_as_there_is_room() -
         item = await world.store.get(keys.seen("central"))
         assert item is not None
         stored = records.SITE_SEEN.decode(item.value)
-        assert 0.95 * limits.STORE_VALUE_BYTES < len(item.value) <= limits.STORE_VALUE_BYTES
+        assert 0.95 * last_seen.SITE_BYTES < len(item.value) <= last_seen.SITE_BYTES
         assert len(stored.servers) + stored.left_out == count
 
     anyio.run(main)

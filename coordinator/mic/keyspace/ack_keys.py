@@ -1,0 +1,75 @@
+"""Presents each server's current ack as a read-only key, `/acks/SITE/SERVER`.
+
+The keys are derived from the coordinator's memory and are never written to the store, so they have revisions of their
+own. A revision is the coordinator's state index, which also rises across a change of leader. An ack is a state rather
+than an event, so a watcher may miss intermediate values, but it always receives the latest one.
+"""
+
+import collections
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from coordinator import errors
+from coordinator.store import port, tree, watch
+
+PREFIX: Final = b"/acks/"
+EVENTS_KEPT: Final = 50_000  # a few rollouts to the largest system, about 40 MB
+UPDATES_KEPT: Final = 1_000
+
+
+class _Update(NamedTuple):
+    revision: int
+    keys: tree.Tree[port.KeyValue]
+    events: tuple[port.Event, ...]
+
+
+class AckKeys:
+    """The ack keys of one leadership term, and their recent changes."""
+
+    def __init__(self) -> None:
+        self._updates: collections.deque[_Update] = collections.deque()
+        self._events = 0
+        self.revision = -1
+        """The state index of the last update."""
+
+    def update(self, revision: int, values: Mapping[bytes, bytes]) -> None:
+        """Replace all keys with their values at `revision`."""
+        keys = self._updates[-1].keys if self._updates else tree.Tree[port.KeyValue]()
+        events = [
+            port.Event(port.KeyValue(key, b"", 0, revision, 0), deleted=True)
+            for key, _ in keys.pairs()
+            if key not in values
+        ]
+        for key, value in values.items():
+            old = keys.get(key)
+            if old is None:
+                events.append(port.Event(port.KeyValue(key, value, revision, revision, 1)))
+            elif old.value != value:
+                events.append(
+                    port.Event(port.KeyValue(key, value, old.create_revision, revision, old.version + 1))
+                )
+        for event in events:
+            keys = keys.remove(event.item.key) if event.deleted else keys.put(event.item.key, event.item)
+        self.revision = revision
+        if events or not self._updates:
+            self._updates.append(_Update(revision, keys, tuple(events)))
+            self._events += len(events)
+        while len(self._updates) > 1 and (self._events > EVENTS_KEPT or len(self._updates) > UPDATES_KEPT):
+            self._events -= len(self._updates.popleft().events)
+
+    def scan(self, wanted: watch.Wanted, revision: int = 0) -> port.Scan:
+        """Read the keys at `revision`, or the current keys. Raises `ConflictError` if the revision is not available."""
+        revision = revision or self.revision
+        update = next((update for update in reversed(self._updates) if update.revision <= revision), None)
+        if update is None or revision > self.revision:
+            raise errors.ConflictError(
+                f"the acks of revision {revision} are not available", hint="read the current acks"
+            )
+        return watch.scan_keys(update.keys, revision, wanted)
+
+    def since(self, revision: int, prefix: bytes) -> list[port.Event] | None:
+        """Return the changes at or after `revision`, or None if some of them are no longer known."""
+        if revision <= self._updates[0].revision:
+            return None
+        recent = (update for update in self._updates if update.revision >= revision)
+        return [event for update in recent for event in update.events if event.item.key.startswith(prefix)]

@@ -1,0 +1,30 @@
+"""Records the compactions that programs request for their own key prefixes.
+
+The store's history is shared, and the store trims it automatically. A program's compaction therefore frees nothing: it
+only makes older revisions of the program's own keys unavailable, as clients of etcd expect. The records last for one
+leadership term, after which older revisions may be readable again.
+"""
+
+from collections.abc import Iterable
+
+
+class Compactions:
+    """The revision up to which each prefix was compacted."""
+
+    def __init__(self) -> None:
+        self._revisions: dict[bytes, int] = {}
+
+    def compact(self, prefixes: Iterable[bytes], revision: int) -> bool:
+        """Compact the prefixes. Return False if all of them were already compacted that far."""
+        behind = [prefix for prefix in prefixes if self.oldest(prefix) < revision]
+        self._revisions.update(dict.fromkeys(behind, revision))
+        return bool(behind)
+
+    def oldest(self, prefix: bytes) -> int:
+        """Return the oldest revision that may be read for a range under `prefix`.
+
+        A wider range is not affected by a compaction inside it, so one program cannot cancel the watches of another.
+        """
+        return max(
+            (revision for own, revision in self._revisions.items() if prefix.startswith(own)), default=0
+        )

@@ -1,0 +1,85 @@
+"""Keeps the keys under `/acks/` current for as long as clients read or watch them."""
+
+from collections.abc import AsyncIterator
+from typing import Final
+
+import anyio
+import msgspec
+
+from coordinator import names
+from coordinator.mic.keyspace import ack_keys
+from coordinator.mic.request import context, long_poll
+from coordinator.store import port, watch
+
+UPDATE_S: Final = 0.2  # limits the cost of many readers, because an update visits every server
+
+
+class Ack(msgspec.Struct, frozen=True):
+    """The value of one key. The last four fields are empty until the server has sent an ack."""
+
+    server: names.ServerName
+    site: names.SiteName
+    sync: str
+    connected: bool
+    generation: int = 0
+    revision: int = 0
+    level: str = "none"
+    code: str = ""
+
+
+async def current(ctx: context.RequestContext) -> ack_keys.AckKeys:
+    """Return the ack keys, after bringing them up to date."""
+    assert ctx.kv is not None, "the leader always has a keyspace"
+    space = ctx.kv
+    if space.acks.revision != long_poll.index(ctx):
+        await anyio.sleep(max(0.0, space.acks_updated + UPDATE_S - ctx.clock.monotonic()))
+    if space.acks.revision != (index := long_poll.index(ctx)):
+        space.acks.update(index, _values(ctx))
+        space.acks_updated = ctx.clock.monotonic()
+    return space.acks
+
+
+class Watch:
+    """A watch on ack keys, with the interface of a watch on the store."""
+
+    def __init__(self, ctx: context.RequestContext, prefix: bytes, from_revision: int) -> None:
+        self._ctx = ctx
+        self._prefix = prefix
+        self.revision = from_revision - 1
+
+    async def next(self) -> port.Batch:
+        while True:
+            keys = await current(self._ctx)
+            events = keys.since(self.revision + 1, self._prefix)
+            self.revision = max(self.revision, keys.revision)
+            if events is None:
+                return port.Batch(revision=keys.revision, reset=keys.scan(watch.Wanted(self._prefix)))
+            if events:
+                return port.Batch(revision=keys.revision, events=tuple(events))
+            if self._ctx.step_down_reason is not None:
+                raise self._ctx.step_down_reason
+            await long_poll.until_above(self._ctx, keys.revision, long_poll.WAIT_S)
+
+    async def __aiter__(self) -> AsyncIterator[port.Batch]:
+        while True:
+            yield await self.next()
+
+    def close(self) -> None:
+        """Do nothing, because the watch holds no resources."""
+
+
+def _values(ctx: context.RequestContext) -> dict[bytes, bytes]:
+    convergence, values = ctx.master.convergence, {}
+    for server, target in convergence.asked.items():
+        facts = convergence.facts[server]
+        value = Ack(target.name, target.site, str(facts.sync), bool(facts.links))
+        if (ack := facts.ack) is not None:
+            value = msgspec.structs.replace(
+                value,
+                generation=ack.version.generation,
+                revision=ack.version.revision,
+                level=ack.level.word,
+                code=ack.code,
+            )
+        values[ack_keys.PREFIX + f"{target.site}/{target.name}".encode()] = msgspec.json.encode(value)
+    return values
