@@ -1,15 +1,15 @@
-# The smallest system worth having: one site, one server, one program of your own.
-# `tiercast validate small.yaml` says whether it is right; change it and see what it says.
+# A minimal system: one site, one server and one program.
+# After each change, check it with `tiercast validate small.yaml`.
 schema: tiercast/1
 general:
-  master_domain: acme              # a name below; it can never change
+  master_domain: acme              # a name from `domains`; it can never change
 
 domains:
   acme: {fqdn: acme.example}
 
 sites:
   central:
-    type: master_communication     # the coordinator (mic) is here, and servers that do the work
+    type: master_communication     # runs the coordinator as well as ordinary roles
     domains: [acme]
 
 servers:
@@ -17,10 +17,10 @@ servers:
     interfaces: {lan: "127.0.10.1"}
 
 roles:
-  mic1: {type: mic, order: 1}      # owns the configuration
-  dc1: {type: dc, order: 1}        # domains and administrators
-  ws1: {type: ws, order: 1}        # HTTP and pages
-  icc1: {type: ic, order: 1}       # passes the configuration on to the servers of its site
+  mic1: {type: mic, order: 1}      # the coordinator
+  dc1: {type: dc, order: 1}        # the domain centre
+  ws1: {type: ws, order: 1}        # the API and the web UI
+  icc1: {type: ic, order: 1}       # the site relay
   web1:
     type: process                  # any program
     params:
@@ -30,7 +30,7 @@ roles:
           hello from {role} on {server}
       ready: {tcp: 8080}
 
-structure:                         # which role runs where; moving a role moves one line
+structure:                         # which role runs on which server
   central:
     c1:
       - mic1

@@ -1,5 +1,5 @@
-# Two sites of three servers each, all on one machine: every server has a loopback address of its own.
-# It is what `tiercast demo` applies to a system that knew only its first server.
+# Two sites of three servers each, all on one machine with a loopback address for each server.
+# `tiercast demo` applies this document after it has set up the first server.
 schema: tiercast/1
 general:
   master_domain: acme
@@ -9,14 +9,14 @@ domains:
   branch: {fqdn: branch.acme.example}
 
 templates:
-  web:                             # what the web servers share; a role says `like: web`
+  web:                             # the settings of every role with `like: web`
     type: process
     params:
       command: [python3, -m, http.server, "8080", --bind, "{address}", --directory, "{files}"]
       files:
         index.html: |
           {role} on {server} in {site}
-      reload: SIGCONT              # http.server reads its files at each request and needs no signal: this one it ignores
+      reload: SIGCONT              # http.server reads its files on every request, so it can ignore this signal
       ready: {tcp: 8080}
       stop: {signal: SIGTERM, timeout: 5s}
 
@@ -54,7 +54,7 @@ roles:
   icc1: {type: ic, order: 1}
   icn1: {type: ic, order: 1}
 
-  # Two web servers on each site, like the template; webn2 has a port of its own.
+  # Two web servers on each site, from the template; webn2 uses another port.
   webc1: {like: web}
   webc2: {like: web}
   webn1: {like: web}
@@ -64,7 +64,7 @@ roles:
       command: [python3, -m, http.server, "8081", --bind, "{address}", --directory, "{files}"]
       ready: {tcp: 8081}
 
-  # Greeters answer `<greeting> from <role> revision <n>` on their port: a new greeting is taken hot.
+  # A greeter responds with `<greeting> from <role> revision <n>`. A new greeting needs no restart.
   greetc1: {type: greeter, params: {port: 9001, greeting: good day}}
   greetc2: {type: greeter, params: {port: 9002, greeting: good day}}
   greetc3: {type: greeter, params: {port: 9003, greeting: good day}}

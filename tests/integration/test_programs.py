@@ -205,7 +205,7 @@ def test_redis_keeps_its_keys_whatever_becomes_of_its_role(servers: Servers) -> 
     servers.applied(c2={"db": redis()})
     assert redis_says("c2", "set", "key", "value") == "+OK"
     planned = servers.run("plan", str(servers.document({}))).out
-    assert "keeps data in state/db/ of c2, which stays" in planned
+    assert "its data stays in state/db/ on c2" in planned
     for change in (redis(enabled=False), redis(node="other"), None, redis()):
         servers.applied(c2={} if change is None else {"db": change})
         if change is not None and change.get("enabled", True):

@@ -1,6 +1,6 @@
-"""docs/reference/document.md holds: its tables of fields are what the code says, and every example does what the page says of it.
+"""The reference pages of the document: their tables of fields match the code, and every example does what its page says.
 
-After a change of fields that is meant: `TIERCAST_REWRITE_GOLDEN=1 pytest tests/tidy/test_document_page.py`.
+After an intended change of fields, run `TIERCAST_REWRITE_GOLDEN=1 pytest tests/tidy/test_document_page.py`.
 """
 
 import datetime as dt
@@ -17,15 +17,29 @@ from coordinator.config.changes import transition
 from coordinator.config.migration import kinds, mic, steps
 from coordinator.config.reading import yaml_text
 from coordinator.host import role_types
+from tests.support import source_documents
 from tests.tidy import tree
 
-PAGE = tree.ROOT / "docs" / "reference" / "document.md"
-TEXT = PAGE.read_text(encoding="utf-8")
+FOLDER = tree.ROOT / "docs" / "reference"
+PAGES = {
+    name: (FOLDER / f"{name}.md").read_text(encoding="utf-8")
+    for name in (
+        "document",
+        "document-fields",
+        "core-roles",
+        "validation-rules",
+        "change-rules",
+        "site-templates",
+    )
+}
+TEXT = "\n".join(PAGES.values())
+SOURCE_PAGES = ("site-templates", "variables", "file-templates", "private-networks")
 TABLES = re.compile(r"(<!-- fields: ([\w ]+) -->\n)(.*?)(<!-- end -->)", re.DOTALL)
 BLOCKS = re.compile(r"^```yaml\n(.*?)^```", re.MULTILINE | re.DOTALL)
 STATIC = re.compile(r"^\| (S\d\d) \|.*\| `([^|]+)` \| `([^|]+)` \|$", re.MULTILINE)
 CHANGES = re.compile(r"^\| (D\d+) \|[^|]*\| `([^|]+)` \|[^|]*\| ([^|]+) \|$", re.MULTILINE)
-IN_STEPS = "the same, in steps"
+FLAT = {"SourceDocument": "Document", "SourceRole": "Role", "SourceServer": "Server", "SiteServer": "Server"}
+IN_STEPS = "The same, as a migration"
 LONG = re.compile(r"<(\d+) bytes>")
 CATALOGUE = role_types.load()
 TODAY = dt.date(2026, 12, 15)
@@ -133,8 +147,16 @@ def table(name: str) -> str:
     made = schema.json_schema(CATALOGUE)["$defs"]
     kind = CATALOGUE.get(names.RoleTypeName(name))
     part = made[kind.params.__name__ if kind else name]
-    rows = [f"### {name}\n", part["description"] + "\n", "| field | value | meaning |", "| --- | --- | --- |"]
+    rows = [
+        f"### {name}\n",
+        part["description"] + "\n",
+        "| Field | Value | Description |",
+        "| --- | --- | --- |",
+    ]
+    inherited = made.get(FLAT.get(name), {}).get("properties", {})
     for field, said in part["properties"].items():
+        if field in inherited and (name, field) != ("SiteServer", "interfaces"):
+            continue
         needed = "" if field in part.get("required", ()) else _default(said)
         rows.append(f"| `{field}` | {_value(said)}{needed} | {said['description']} |")
     return "\n" + "\n".join(rows) + "\n"
@@ -168,11 +190,18 @@ def test_the_tables_of_fields_are_what_the_code_says() -> None:
     def made(found: re.Match[str]) -> str:
         return found[1] + "".join(table(name) for name in found[2].split()) + "\n" + found[4]
 
-    told = TABLES.sub(made, TEXT)
-    if os.environ.get("TIERCAST_REWRITE_GOLDEN"):
-        PAGE.write_text(told, encoding="utf-8")
-        return
-    assert told == TEXT, "rewrite it: see the top of this file"
+    for name, text in PAGES.items():
+        expected = TABLES.sub(made, text)
+        if os.environ.get("TIERCAST_REWRITE_GOLDEN"):
+            (FOLDER / f"{name}.md").write_text(expected, encoding="utf-8")
+        else:
+            assert expected == text, "rewrite it: see the top of this file"
+
+
+@pytest.mark.parametrize("page", SOURCE_PAGES)
+def test_every_example_of_a_source_document_is_valid(page: str) -> None:
+    for block in BLOCKS.findall((FOLDER / f"{page}.md").read_text(encoding="utf-8")):
+        assert source_documents.check(block).findings == ()
 
 
 def test_every_part_of_the_document_has_its_table() -> None:

@@ -62,7 +62,7 @@ async def test_the_port_of_the_only_ws_is_not_changed_in_one_step() -> None:
     for verb, hint in ((Verb.APPLY, "2 steps make it"), (Verb.PREPARE, "makes this change in steps")):
         code, answer = await world.ask(served, verb, base.Apply(source=source))
         assert code == "refused"
-        assert answer["detail"].startswith("refused by D12: every way in that answers now would go")
+        assert answer["detail"].startswith("refused by D12: every working admin endpoint would be removed")
         assert hint in answer["hint"]
 
 

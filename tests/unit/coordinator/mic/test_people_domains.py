@@ -127,7 +127,7 @@ async def test_a_domain_with_people_in_it_stays_in_the_document() -> None:
         await world.ask(served, Verb.PERSON_REMOVE, apitypes_people.RemovePerson(name, BRANCH))
     await world.ask(served, Verb.DETACH, apitypes_people.Detach("users", BRANCH))
     code, answer = await world.apply(served, people_world.without_branch())
-    assert (code, "with keys under /kv/@branch/ in it" in answer["detail"]) == ("refused", True)
+    assert (code, "contains keys under /kv/@branch/;" in answer["detail"]) == ("refused", True)
     await world.store.commit(commands.Txn((), (commands.delete_prefix(b"/kv/@branch/"),)))
     code, answer = await world.apply(served, people_world.without_branch())
     assert code == "", answer
