@@ -1,7 +1,9 @@
-"""The two interfaces of the store: `Store` for reading and writing, `StoreAdmin` for administration.
+"""Declares the store's two interfaces: `Store` for reads and writes, and `StoreAdmin` for administration.
 
-Declarations only; the composition root chooses a backend. Law: what `commit` has confirmed is durable and visible to
-every later `get` and `scan` of any caller (linearizable); an unknown result is `UnknownOutcomeError`, never a guess.
+`coordinator.runtime` chooses the backend that implements them.
+
+Invariants: the store is linearizable, so whatever `commit` has confirmed is durable and visible to every later
+`get` and `scan` by any caller. An unknown result raises `UnknownOutcomeError` and is never guessed.
 """
 
 from collections.abc import AsyncIterator, Iterable
@@ -14,8 +16,8 @@ from coordinator.store import commands
 
 
 class KeyValue(msgspec.Struct, frozen=True, array_like=True):
-    """A key with its value: the store's revisions at its creation and last change, and the number of writes since
-    creation.
+    """A key and its value, with the revisions of its creation and last change. `version` counts the writes since
+    its creation.
     """
 
     key: bytes
@@ -31,7 +33,7 @@ KeyRange = tuple[bytes, bytes]
 
 
 class Scan(msgspec.Struct, frozen=True):
-    """Keys in order, as of `revision` of the store; `more` if a limit omitted some."""
+    """Keys in order, as of the store's `revision`. `more` is set if a limit omitted some."""
 
     items: tuple[KeyValue, ...]
     revision: int
@@ -61,9 +63,11 @@ Response = PutDone | Deleted | Ranged
 
 
 class TxnResult(msgspec.Struct, frozen=True):
-    """`succeeded` says which branch was carried out; `revision` is the store's after it.
+    """The result of a transaction. `succeeded` says which branch ran, and `revision` is the store's revision
+    afterwards.
 
-    `repeated`: this request id had been applied before; the outcome is included, the responses are not kept.
+    `repeated` means that this request id had already been applied. The outcome is then the original one, but
+    `responses` is empty.
     """
 
     succeeded: bool
@@ -73,18 +77,18 @@ class TxnResult(msgspec.Struct, frozen=True):
 
 
 class Event(msgspec.Struct, frozen=True):
-    """One change; a deletion has the key with an empty value, version 0 and the revision of the deletion."""
+    """One change to a key. A deletion has an empty value, version 0, and the revision of the deletion."""
 
     item: KeyValue
     deleted: bool = False
 
 
 class Batch(msgspec.Struct, frozen=True):
-    """Whole transactions, in order: with them the watcher's copy of the prefix is complete up to `revision`.
+    """Changes from whole transactions, in order, that bring the watcher's copy of the prefix up to `revision`.
 
-    `reset`: the store has no single changes for this period (compacted, or the watcher was too slow); the watcher
-    replaces its whole copy of the prefix by these items. `oldest` is then the first revision from which changes are
-    known, 0 if the store does not report it.
+    `reset` is set if the individual changes are unavailable, because they were compacted or the watcher was too
+    slow. The watcher must then replace its whole copy with those items. In that case `oldest` is the first
+    revision whose changes are still known, or 0 if the store does not report it.
     """
 
     revision: int
@@ -98,7 +102,7 @@ class Watch(Protocol):
 
     @property
     def revision(self) -> int:
-        """All changes of the prefix up to it have been returned."""
+        """Return the revision up to which all changes to the prefix have been delivered."""
         ...
 
     async def next(self) -> Batch:
@@ -111,49 +115,50 @@ class Watch(Protocol):
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """One member as the answering one sees it; only the leader knows `matched` and `silent_s`."""
+    """The status of one member, as the responding member sees it. Only the leader knows `matched` and `silent_s`."""
 
     member: str
     address: str = ""
     matched: int | None = None
     silent_s: float | None = None
     note: str = ""
-    """What is wrong with it, or was since the present leader leads."""
+    """Any problem that the member has, or has had during the current leader's term."""
 
 
 class Point(msgspec.Struct, frozen=True):
-    """A place in a store's history that was committed; a store that does not hold it has lost what was acknowledged."""
+    """A committed position in a store's history. A store that lacks this position has lost acknowledged writes."""
 
     group: str
-    """Of one history; points of others say nothing."""
+    """Identifies the history. Positions from different histories cannot be compared."""
     index: int
     term: int
-    """In which the entry at `index` was made."""
+    """The term in which the entry at `index` was written."""
 
 
 @runtime_checkable
 class Lineage(Protocol):
-    """What shows whether a store is the newest there is."""
+    """The interface for detecting that a store was restored to an older state."""
 
     @property
     def revision(self) -> int:
-        """Rises with what is written, as far as that is known here."""
+        """Return a number that increases with the writes known to this member."""
         ...
 
     def point(self) -> Point | None:
-        """How far it is committed now; None where the engine has not said so yet."""
+        """Return the current commit position, or None if the backend has not reported one yet."""
         ...
 
     async def lost(self, seen: Iterable[Point] = ()) -> tuple[str, ...]:
-        """Sentences on what was acknowledged and is gone, by what its members hold and by points that were `seen`.
+        """Return a message for each proven loss of acknowledged writes, based on the members' logs and the
+        positions `seen`.
 
-        Raises NoQuorumError, where there is a doubt and it cannot be settled.
+        Raises `NoQuorumError` if a suspected loss cannot be confirmed or ruled out.
         """
         ...
 
 
 class StoreStatus(msgspec.Struct, frozen=True):
-    """The present status; also available without a quorum."""
+    """The store's current status, which is available even without a quorum."""
 
     backend: str
     members: tuple[MemberStatus, ...]
@@ -169,22 +174,24 @@ class StoreStatus(msgspec.Struct, frozen=True):
     applied: int = 0
     sealed: bool = False
     shared: bool = False
-    """Other processes may have the store open too, also with a single member."""
+    """Whether other processes may have the store open too, even if it has a single member."""
     alarms: tuple[str, ...] = ()
-    """Problems that the engine reports."""
+    """The problems that the backend reports."""
     level: int = 0
-    """Feature level of the stored data; 0 where it is unknown. Older programs cannot open the store."""
+    """The feature level of the stored data, or 0 if it is unknown. Versions that do not support this level cannot
+    open the store.
+    """
     next_level: int = 0
-    """The level that the programs of all members support, where that is known; else `level`."""
+    """The highest level that all members support or, if that is unknown, `level`."""
     hidden: str = ""
-    """Why size, log and leader are not known, where the engine does not tell them."""
+    """If the backend does not report its size, log and leader, the reason."""
 
 
 class Store(Protocol):
-    """The store as its users see it. Keys are bytes, at most `limits.STORE_KEY_BYTES`."""
+    """The interface for reading and writing keys. Keys are bytes, at most `limits.STORE_KEY_BYTES` long."""
 
     async def get(self, key: bytes) -> KeyValue | None:
-        """The present value of a key. Raises NoQuorumError."""
+        """Return the current value of a key, or None if it does not exist. Raises `NoQuorumError`."""
         ...
 
     async def scan(
@@ -205,28 +212,29 @@ class Store(Protocol):
         ...
 
     async def commit(self, txn: commands.Txn) -> TxnResult:
-        """Apply a transaction durably. A condition that fails gives `succeeded=False`, no error.
+        """Apply a transaction durably. A failed condition is not an error; it gives `succeeded=False`.
 
-        Raises TooLargeError, UsageError, NoSpaceError, NoQuorumError and, for an expired lease, NotFoundError, after
-        all of which nothing was changed; and UnknownOutcomeError.
+        Nothing was changed if this raises `TooLargeError`, `UsageError`, `NoSpaceError`, `NoQuorumError`, or
+        `NotFoundError` for an expired lease. After `UnknownOutcomeError`, the transaction may have been applied.
         """
         ...
 
     def watch(self, prefix: bytes, from_revision: int = 0) -> Watch:
-        """Changes of keys with the prefix whose revision is >= `from_revision`; 0: the present keys, then changes.
+        """Watch the changes to keys with this prefix, starting at `from_revision`.
 
-        With 0 the first batch is a `reset` with the present keys.
+        If `from_revision` is 0, the first batch is a `reset` with the current keys, and the changes follow.
         """
         ...
 
     async def open_session(self) -> int:
-        """Open a session for `commands.RequestId`; it is forgotten after many others have been used."""
+        """Open a session for `commands.RequestId`. The store forgets the least recently used sessions."""
         ...
 
     async def grant(self, ttl_s: float, guard: commands.Guard = ()) -> int:
-        """Create a lease that expires, with its keys, `ttl_s` after its last `keep_alive` at the earliest.
+        """Create a lease. It expires, and its keys are deleted, no earlier than `ttl_s` after its last
+        `keep_alive`.
 
-        This and the following functions raise ConflictError where `guard` does not hold; nothing was changed then.
+        This method, `keep_alive` and `revoke` raise `ConflictError` and change nothing if `guard` does not hold.
         """
         ...
 
@@ -235,26 +243,28 @@ class Store(Protocol):
         ...
 
     async def revoke(self, lease: int, guard: commands.Guard = ()) -> None:
-        """End a lease at once, with its keys. Raises NotFoundError if it has expired."""
+        """Revoke a lease immediately and delete its keys. Raises `NotFoundError` if it has expired."""
         ...
 
     @property
     def level(self) -> int:
-        """The feature level: new kinds of values, keys and commands are stored only from the level that introduced
-        them.
+        """Return the feature level. A new kind of value, key or command may be stored only from the level that
+        introduced it.
         """
         ...
 
     async def raise_level(self) -> int:
-        """Raise the level to what all members support, and return it. A copy that older programs can read is kept
-        beside the store.
+        """Raise the feature level to the highest that all members support, and return it.
 
-        Raises RefusedError where there is no higher level, and what `commit` raises.
+        A copy that older versions can read is kept next to the store. Raises `RefusedError` if there is no higher
+        level, or the errors of `commit`.
         """
         ...
 
     async def compact(self, revision: int) -> None:
-        """Forget the versions of keys before `revision`. Raises ConflictError outside (compacted, present]."""
+        """Discard the versions of keys before `revision`. Raises `ConflictError` if it is already compacted or in
+        the future.
+        """
         ...
 
     async def status(self) -> StoreStatus: ...
@@ -288,5 +298,7 @@ class StoreAdmin(Protocol):
         ...
 
     async def seal(self, members: tuple[str, ...]) -> int:
-        """End this group permanently in favour of `members`; returns the revision of its snapshot."""
+        """Seal this group permanently, so that a group of `members` can take over. Return the revision of its
+        snapshot.
+        """
         ...

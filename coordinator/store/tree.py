@@ -1,7 +1,9 @@
-"""A persistent ordered map from bytes: every change gives a new root and leaves the old one unchanged.
+"""An immutable ordered map with byte keys, implemented as a copy-on-write B+ tree of tuples.
 
-Pure. A copy-on-write B+ tree of tuples: keeping a root is a snapshot without further cost. Laws: `put` and `remove`
-copy one path of nodes; iteration is in byte order; a tree never changes under an iterator.
+Every change returns a new tree and leaves the old one unchanged, so keeping a reference is a free snapshot.
+
+Invariants: `put` and `remove` copy only one path of nodes. Iteration is in byte order, and a tree never changes
+during it.
 """
 
 import itertools
@@ -20,7 +22,9 @@ class _Leaf(NamedTuple, Generic[V]):
 
 
 class _Branch(NamedTuple, Generic[V]):
-    """`bounds[i]` is not above any key of `children[i + 1]` and above every key of `children[i]`."""
+    """An inner node. `bounds[i]` is greater than every key in `children[i]` and at most the smallest key in
+    `children[i + 1]`.
+    """
 
     bounds: tuple[bytes, ...]
     children: tuple["_Leaf[V] | _Branch[V]", ...]
@@ -30,7 +34,7 @@ _Node = _Leaf[V] | _Branch[V]
 
 
 class Tree(Generic[V]):
-    """An immutable map; `len` is kept, not counted."""
+    """An immutable ordered map. Its length is stored, so `len` takes constant time."""
 
     __slots__ = ("_root", "_size")
 

@@ -1,11 +1,14 @@
-"""Watches: deliver each change to the watchers of its key, with bounded queues for slow watchers.
+"""Delivers each change to the watchers of its key, with bounded queues for slow watchers.
 
-Pure; the shell wakes the tasks. `Hub.publish` returns only the watchers that have new data: a change of another key
-wakes no watcher (hashicorp/consul#9449). Changes that do not fit into a watcher's queue are read from the history
-once the queue is empty. Laws: a watcher that applies its batches in order, replacing everything at a `reset`, has
-exactly the prefix as of the batch's revision; between two resets it receives every change. The history exists only in
-this process: after a restart, a watch from before the snapshot begins with a reset, which reports that changes were
-compacted.
+This module does no I/O. `Hub.publish` returns the watchers that have new data, and the caller wakes their tasks;
+a change to an unrelated key wakes nobody (compare hashicorp/consul#9449). Changes that do not fit in a watcher's
+queue are read from the history once the queue is empty.
+
+The history exists only in this process. After a restart, a watch from before the snapshot starts with a reset,
+which reports that changes were compacted.
+
+Invariants: a watcher that applies its batches in order, and replaces everything at a `reset`, has exactly the
+prefix's content as of the batch's revision. Between two resets, it receives every change.
 """
 
 import msgspec
@@ -20,7 +23,7 @@ class Watcher:
     def __init__(self, prefix: bytes, from_revision: int) -> None:
         self.prefix = prefix
         self.revision = max(from_revision - 1, 0)
-        """All changes up to it have been taken."""
+        """The revision up to which all changes have been delivered."""
         self._from_revision = from_revision
         self._events: list[port.Event] = []
         self._size_bytes = 0
@@ -64,7 +67,9 @@ class Watcher:
         return port.Batch(reached, events)
 
     def catch_up(self, past: history.History, revision: int) -> None:
-        """Fill the queue from the history, starting at `revision`; with a reset if some of it is compacted."""
+        """Refill the queue from the history, starting at `revision`. If part of that is compacted, the next batch
+        is a reset.
+        """
         self._behind = 0
         changes = past.since(revision, self.prefix)
         if changes is None:
@@ -90,8 +95,8 @@ class Hub:
         self._lengths: tuple[int, ...] = ()
 
     def open(self, prefix: bytes, from_revision: int) -> Watcher:
-        """A watcher of changes at or after `from_revision`; from 0, or from before the history, it starts with a
-        reset.
+        """Open a watcher for changes from `from_revision` on. It starts with a reset if that revision is 0 or
+        older than the history.
         """
         watcher = Watcher(prefix, from_revision)
         if from_revision > 0:
@@ -158,7 +163,7 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 def scan(state: mvcc.State, wanted: Wanted) -> port.Scan:
-    """The present keys."""
+    """Scan the current keys."""
     return scan_keys(state.keys, state.revision, wanted)
 
 

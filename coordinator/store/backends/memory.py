@@ -1,6 +1,8 @@
-"""The store in memory, for tests and simulation: the same state machine without durability.
+"""An in-memory store for tests and simulation. It uses the same state machine as the Raft backend, without
+durability.
 
-Law: it answers as the raft backend does; leases expire by its clock whenever it is used or `tick` is called.
+Invariant: it responds exactly as the Raft backend does. Leases expire by its clock whenever it is used or `tick`
+is called.
 """
 
 from typing import Self

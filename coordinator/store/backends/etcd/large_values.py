@@ -1,11 +1,13 @@
-"""Store values that are too large for one request to etcd: write them in pieces first, and refer to them in the
-transaction.
+"""Stores values that are too large for one etcd request, by writing them in pieces first and referring to the
+pieces in the transaction.
 
-Pure. etcd accepts 1.5 MiB in a request; one of our transactions may have 48 MiB. So the values of a transaction above
-the limit are written beforehand, in pieces under a lease, where no reader looks; the transaction puts references and
-detaches the pieces from the lease, in the same revision as everything else. If it is never committed, the pieces
-expire with their lease. Laws: a read returns a complete value or an error; a value that looks like a reference is
-escaped (`opened(sealed(v)) == v`), and the order of values that are compared is preserved.
+etcd accepts 1.5 MiB per request, but one of our transactions may have 48 MiB. The values of such a transaction
+are written beforehand, in pieces that have a lease and are invisible to readers. The transaction then puts
+references and detaches the pieces from the lease, in the same revision as its other changes. If it is never
+committed, the pieces expire with the lease.
+
+Invariants: a read returns a complete value or an error. A value that looks like a reference is escaped, so
+`opened(sealed(v)) == v`, and escaping preserves the order of compared values.
 """
 
 from collections.abc import Callable, Iterable
@@ -40,7 +42,7 @@ class Parted(msgspec.Struct, frozen=True):
     """A transaction, and the pieces that must be written before it."""
 
     txn: commands.Txn
-    """With its values as etcd stores them."""
+    """The transaction, with its values in the form in which etcd stores them."""
     group: bytes = b""
     pieces: tuple[bytes, ...] = ()
     holders: tuple[bytes, ...] = ()
@@ -59,7 +61,7 @@ def opened(value: bytes) -> bytes | Reference:
     if value.startswith(_PLAIN):
         return value[len(_PLAIN) :]
     if not value.startswith(_REFERENCE) or len(value) != _REFERENCE_BYTES:
-        raise errors.DamagedError("a value in etcd was not written by this store")
+        raise errors.DamagedError("a value in etcd was not written by Tiercast")
     position = len(_REFERENCE) + GROUP_BYTES
     numbers = (value[position : position + 2], value[position + 2 : position + 6], value[position + 6 :])
     return Reference(value[len(_REFERENCE) : position], *(int.from_bytes(data, "big") for data in numbers))
@@ -75,8 +77,8 @@ def part(txn: commands.Txn, group: bytes) -> Parted:
     }
     if _size(txn, operations, SMALL_BYTES) > INLINE_BYTES:
         raise errors.TooLargeError(
-            f"a transaction is too large for etcd even without its values (have {INLINE_BYTES} bytes)",
-            hint="make several transactions of it",
+            f"the transaction is too large for etcd even without its values (limit {INLINE_BYTES} bytes)",
+            hint="split it into several transactions",
         )
     shelf = _Shelf(group)
     places = {name: shelf.add(put.value) for name, put in large.items()}
@@ -93,7 +95,7 @@ class _Shelf:
         self.pieces: list[bytes] = []
 
     def add(self, value: bytes) -> bytes:
-        """Returns the reference."""
+        """Add a value to the pieces and return the encoded reference to it."""
         if not self.pieces or len(self.pieces[-1]) + len(value) > PIECE_BYTES:
             self.pieces.append(b"")
         offset = len(self.pieces[-1])

@@ -1,6 +1,7 @@
-"""Read keys, of the current or an older revision: in pages that fit in memory, with large values reassembled.
+"""Reads keys from etcd at the current or an older revision, in pages that fit in memory, and reassembles large
+values.
 
-Law: all results of one scan are of one revision.
+Invariant: all results of one scan come from the same revision.
 """
 
 import collections
@@ -29,7 +30,7 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 class Reader:
-    """Reads below one root."""
+    """Reads the keys of one history."""
 
     def __init__(self, through: gateway.Gateway, root: keys.Root) -> None:
         self._gateway = through
@@ -38,7 +39,7 @@ class Reader:
         self._cached_bytes = 0
 
     async def get(self, key: bytes) -> port.KeyValue | None:
-        """Raises `NoQuorumError` and etcd's refusals."""
+        """Read one key. Raises `NoQuorumError` or etcd's own error."""
         while True:
             result = await self._range({"key": self._root.data(key)})
             try:
@@ -48,7 +49,9 @@ class Reader:
             return items[0] if items else None
 
     async def scan(self, wanted: Wanted) -> port.Scan:
-        """Raises `ConflictError` if the revision is compacted or in the future, and the errors of `get`."""
+        """Read a range of keys. Raises `ConflictError` if the revision is compacted or in the future, or the
+        errors of `get`.
+        """
         while True:
             try:
                 return await self._scan(wanted)
@@ -81,7 +84,7 @@ class Reader:
         revision: int = 0,
         between: port.KeyRange | None = None,
     ) -> Wanted:
-        """The range of a scan of our keys."""
+        """Return the etcd range for a scan of the store's keys with this prefix."""
         start = max(prefix, after + b"\0") if after else prefix
         end = self._root.end(commands.prefix_end(prefix))
         if between is not None:
@@ -89,7 +92,9 @@ class Reader:
         return Wanted(self._root.data(start), end, limit, revision, counted=between is not None)
 
     async def items(self, items: tuple[messages.Item, ...], revision: int) -> tuple[port.KeyValue, ...]:
-        """Our keys, with their complete values as of `revision`. Raises `ConflictError` if that is compacted."""
+        """Convert etcd items to the store's keys, with their complete values at `revision`. Raises
+        `ConflictError` if that revision is compacted.
+        """
         return tuple([await self.item(item, revision) for item in items])
 
     async def item(self, item: messages.Item, revision: int) -> port.KeyValue:
@@ -106,14 +111,14 @@ class Reader:
             if not got.kvs:
                 raise errors.DamagedError(
                     "a large value is missing in etcd",
-                    hint="were keys deleted by hand? `tiercast store recover`",
+                    hint="keys may have been deleted from etcd manually; see `tiercast store recover`",
                 )
             piece = got.kvs[0].value
             self._keep(name, piece)
         self._cache.move_to_end(name)
         value = piece[reference.offset : reference.offset + reference.size]
         if len(value) != reference.size:
-            raise errors.DamagedError("a large value in etcd is not whole")
+            raise errors.DamagedError("a large value in etcd is incomplete")
         return value
 
     def _keep(self, name: bytes, piece: bytes) -> None:

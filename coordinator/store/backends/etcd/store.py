@@ -1,7 +1,9 @@
-"""An etcd cluster as a `port.Store`: translates the calls for etcd, and its answers back.
+"""Implements `port.Store` on an etcd cluster, by translating calls and responses.
 
-`gateway` decides what a failed request means, `keys` where a key is stored. Laws: an error that says "nothing was
-done" is true; a write is executed only while the guard is the one that was read when the store was opened.
+`gateway` decides what a failed request means, and `keys` decides where a key is stored.
+
+Invariants: an error that says that nothing was done is true. A write is executed only while the guard key is
+unchanged since the store was opened.
 """
 
 import asyncio
@@ -39,13 +41,13 @@ _SEND: Final = {True: gateway.Sending.REPEATABLE, False: gateway.Sending.ONCE}
 
 
 class Held(Protocol):
-    """Released once the store has closed."""
+    """A lock that is released when the store closes."""
 
     def release(self) -> None: ...
 
 
 class EtcdStore:
-    """It connects at its first use, not before: etcd may start later than its users."""
+    """A store in etcd. It connects on first use, because etcd may start later than the coordinator."""
 
     def __init__(
         self,
@@ -66,7 +68,7 @@ class EtcdStore:
         self._create = create
         self._held = held
         self.copies: Path | None = None
-        """The directory for the copy that is made before the level rises."""
+        """The directory for the snapshot that is saved before the feature level is raised."""
         self._opened: administration.Opened | None = None
         self._opening = asyncio.Lock()
         self._watches: set[watcher.EtcdWatch] = set()
@@ -76,11 +78,11 @@ class EtcdStore:
         self._closed = False
 
     async def connected(self) -> administration.Opened:
-        """The history below the prefix, read once; with `create`, an empty prefix gets a new one.
+        """Open the current history on first use and return it. With `create`, an empty prefix gets a new history.
 
-        Raises `NotFoundError`, `IdentityError` (the prefix of another system, another cluster, another CA),
-        `InUseError` (foreign keys), `RefusedError` (an unsupported version), `UnauthenticatedError`,
-        `NotAllowedError`, `NoQuorumError`.
+        Raises `NotFoundError`, `UnauthenticatedError`, `NotAllowedError`, `NoQuorumError`, `InUseError` for
+        foreign keys, `RefusedError` for an unsupported version, or `IdentityError` if the prefix, the etcd
+        cluster or the CA is not the expected one.
         """
         if self._closed:
             raise errors.NoQuorumError("the store was closed")
@@ -97,7 +99,7 @@ class EtcdStore:
 
     @property
     def member(self) -> str:
-        """Its address, for people."""
+        """Return the store's address, for display."""
         return str(self._access.address)
 
     # --- keys -----------------------------------------------------------------------------------------------------------
@@ -124,7 +126,9 @@ class EtcdStore:
             self._marks.due = self._marks.due or _writes(txn)  # also where the outcome is unknown
 
     async def _followed(self, act: Callable[[], Awaitable[R]]) -> R:
-        """Call `act`; if only the level of the store has changed since the opening, repeat it under the new guard."""
+        """Call `act`. If it fails only because the store's feature level has changed, reread the guard and call
+        it again.
+        """
         try:
             return await act()
         except transactions.OtherGuardError:
@@ -138,7 +142,7 @@ class EtcdStore:
     async def _commit(self, txn: commands.Txn) -> port.TxnResult:
         commands.check(txn)
         if txn.request is not None and txn.request.number < txn.request.settled:
-            raise errors.UnknownOutcomeError("the outcome of this request was forgotten")
+            raise errors.UnknownOutcomeError("the store no longer remembers the outcome of this request")
         parted = large_values.part(txn, bytes.fromhex(self._random.token(large_values.GROUP_BYTES)))
         opened = await self._sure()
         request = transactions.encoded(parted, opened.ours)
@@ -150,7 +154,7 @@ class EtcdStore:
             return await self._committed(opened, txn, request, repeatable=repeatable)
         except errors.ConflictError as wrong:
             raise errors.NoQuorumError(
-                "a large value was put aside for too long, and nothing was done"
+                "a large value expired in etcd before its transaction was committed; nothing was changed"
             ) from wrong
         finally:
             await self._dropped(lease)  # the committed pieces are detached from it
@@ -173,8 +177,8 @@ class EtcdStore:
         return port.TxnResult(succeeded, revision, tuple(responses))
 
     async def _sure(self) -> administration.Opened:
-        """After a call without an answer, wait for a majority before a write: otherwise its outcome could stay
-        unknown.
+        """Open the store for a write. If the last call found no quorum, check for one first, so that the write's
+        outcome does not end up unknown.
         """
         opened = await self.connected()
         if self.gateway.doubtful:
@@ -195,8 +199,8 @@ class EtcdStore:
     # --- large values ---------------------------------------------------------------------------------------------------
 
     async def _stage(self, opened: administration.Opened, parted: large_values.Parted) -> int:
-        """Write the pieces of large values, invisible before the transaction; idempotent. Raises the errors of a
-        read.
+        """Write the pieces of large values, which stay invisible until the transaction, and return their lease.
+        Raises the same errors as a read.
         """
         try:
             lease = await self.grant(STAGE_S)
@@ -205,7 +209,7 @@ class EtcdStore:
                 request = {"success": [put]}
                 await self.gateway.call(messages.TXN, request, messages.Txn, gateway.Sending.REPEATABLE)
         except errors.UnknownOutcomeError as wrong:
-            raise errors.NoQuorumError(f"a large value could not be put aside: {wrong.message}") from wrong
+            raise errors.NoQuorumError(f"cannot write a large value to etcd: {wrong.message}") from wrong
         return lease
 
     async def _dropped(self, lease: int) -> None:
@@ -236,7 +240,9 @@ class EtcdStore:
 
     async def grant(self, ttl_s: float, guard: commands.Guard = ()) -> int:
         if not 0 < ttl_s < 2**31:
-            raise errors.UsageError(f"a lease needs a time to live (got {ttl_s:g} s)")
+            raise errors.UsageError(
+                f"a lease needs a time to live above 0 and below {2**31} s, not {ttl_s:g} s"
+            )
         await self._sure()
         await leases.check(self, guard)
         lease = self._number()
@@ -245,7 +251,7 @@ class EtcdStore:
         return lease
 
     async def keep_alive(self, lease: int, guard: commands.Guard = ()) -> None:
-        """Also raises `RefusedError` if another history has replaced the one of the lease."""
+        """Renew a lease. This also raises `RefusedError` if the lease's history has been replaced by another."""
         await self._followed(lambda: self._keep_alive(lease, guard))
 
     async def _keep_alive(self, lease: int, guard: commands.Guard) -> None:
@@ -254,7 +260,7 @@ class EtcdStore:
         request = {"ID": lease}
         kept = await self.gateway.call(messages.KEEP_ALIVE, request, messages.Kept)
         if kept.result.TTL <= 0:
-            raise errors.NotFoundError("there is no such lease")
+            raise errors.NotFoundError("the lease does not exist or has expired")
         result = await self.gateway.call(
             messages.RANGE, {"key": keys.guard(opened.ours.prefix)}, messages.Range
         )
@@ -268,12 +274,12 @@ class EtcdStore:
 
     @property
     def level(self) -> int:
-        """Before the first use the lowest level, at which every program may write."""
+        """Return the feature level. Before the first use, assume the level that every released version supports."""
         return commands.RELEASED if self._opened is None else self._opened.level
 
     async def raise_level(self) -> int:
-        """Raise the level to the highest that this program supports; the caller checks that every other MIC supports
-        it.
+        """Raise the feature level to the highest that this version supports. The caller must check that all other
+        coordinators support it.
         """
         opened = await self._sure()
         if opened.level >= commands.LEVEL:
@@ -292,8 +298,8 @@ class EtcdStore:
         self._compacted = max(self._compacted, revision)
 
     async def _once(self, path: str, request: messages.Message, done: type[errors.TiercastError]) -> None:
-        """Repeat the request until its outcome is known; a refusal of the type `done` shows that an earlier try
-        succeeded.
+        """Retry a request until its outcome is known. An error of the type `done` on a retry means that an
+        earlier attempt succeeded.
         """
         try:
             await self.gateway.call(path, request, messages.Answer, gateway.Sending.REPEATABLE, done)
@@ -307,7 +313,7 @@ class EtcdStore:
 
     @property
     def revision(self) -> int:
-        """Rises with each mark, which follows what was written within a second."""
+        """Return the number of the last history mark, which advances within a second of each write."""
         return 0 if self._marks.point is None else self._marks.point.index
 
     def point(self) -> port.Point | None:
@@ -318,7 +324,7 @@ class EtcdStore:
         return (history_marks.LOST,) if self._lost else ()
 
     async def status(self) -> port.StoreStatus:
-        """Never raises: if no member answers, the reason is among the alarms."""
+        """Return the status. If no member responds, the reason is reported as an alarm instead of being raised."""
         try:
             found = await status.read(self.gateway, (await self.connected()).ours, self._compacted)
             alarms = (*found.alarms, *((history_marks.LOST,) if self._lost else ()))
@@ -349,17 +355,19 @@ class EtcdStore:
         return await administration.check(self)
 
     async def seal(self, members: tuple[str, ...]) -> int:
-        """Members of etcd are managed by etcd itself. Raises `RefusedError`."""
+        """Always raise `RefusedError`, because etcd manages its own members."""
         raise errors.RefusedError(
-            f"a store in etcd is not handed over to {len(members)} members", hint="see `etcdctl member add`"
+            f"a store in etcd cannot be handed over to {len(members)} members, because etcd manages "
+            "its own members",
+            hint="see `etcdctl member add`",
         )
 
     async def take_place(self, items: Iterable[port.KeyValue], level: int = commands.RELEASED) -> str:
-        """Create a history with these items below the prefix and make it the current one; returns the root of the one
-        before it, which is kept, or nothing.
+        """Create a history with these items and atomically make it the current one.
 
-        The change is atomic, and later writes to the old history are refused. Raises the errors of `connected`, and
-        `ConflictError` if another process does the same.
+        Return the root of the previous history, or an empty string. That history is kept, but further writes to
+        it are rejected. Raises the errors of `connected`, or `ConflictError` if another process does the same
+        concurrently.
         """
         prefix = self._access.address.prefix
         before = await administration.find(self.gateway, prefix, self._cluster)

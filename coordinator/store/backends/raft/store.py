@@ -1,7 +1,9 @@
-"""The raft backend as a `port.Store`: turns calls into commands for the log, and results into answers.
+"""Implements `port.Store` on the Raft backend, by turning calls into log commands and their results into
+responses.
 
-It accesses neither disk nor core; `member` does. Law: an error that says "nothing was done" is true, and an unknown
-result is `UnknownOutcomeError`.
+`member` does the disk access and drives the core.
+
+Invariants: an error that says that nothing was done is true, and an unknown result raises `UnknownOutcomeError`.
 """
 
 import asyncio
@@ -45,7 +47,7 @@ class RaftStore:
         self._links = links
         self._group = lost_commits.group(running.opened.identity)
         self._lost: tuple[str, ...] = ()
-        """What was proven to be, when that was asked last."""
+        """The data losses that the last call of `lost` proved."""
         self._closed = False
 
     @property
@@ -59,7 +61,7 @@ class RaftStore:
         return self._member.opened.identity.members
 
     def local(self, key: bytes) -> port.KeyValue | None:
-        """As this member knows it; another one may know better."""
+        """Read a key from this member's own state, without a read barrier. The value may be stale."""
         return self._state.keys.get(key)
 
     @property
@@ -115,8 +117,8 @@ class RaftStore:
         await self._done(commands.LeaseRevoke(lease, self._bound(guard)))
 
     def _bound(self, guard: commands.Guard) -> commands.Guard:
-        """Renew leases without the guard until the programs of all members support it: otherwise the leases would
-        expire.
+        """Return the guard, or none until all members support guards. Otherwise leases could not be renewed and
+        would expire.
         """
         return guard if self._state.level >= commands.GUARDED else ()
 
@@ -179,19 +181,21 @@ class RaftStore:
         return self._lost
 
     async def seal(self, members: tuple[str, ...]) -> int:
-        """End this group permanently in favour of `members`; returns the revision of its snapshot."""
+        """Seal this group permanently, so that a group of `members` can take over. Return the revision of its
+        snapshot.
+        """
         await self._done(commands.Seal(members))
         await self._member.snapshot_now()
         return self._state.revision
 
     def source(self) -> copying.Source:
-        """What copies of this member are made from, as of now."""
+        """Return this member's current log and state, as the source for a copy."""
         held = self._member
         held.core.log.copied = member.KEEP_ENTRIES
         return copying.Source(held.opened.identity.members, held.core.log, held.applied, held.state)
 
     async def moved(self) -> None:
-        """Return once more of the log may have been applied."""
+        """Wait until more of the log may have been applied."""
         await self._member.machine.moved()
 
     async def snapshot(self, target: Path) -> int:
@@ -202,7 +206,7 @@ class RaftStore:
         return state.revision
 
     async def take_snapshot(self) -> None:
-        """Start a new journal after a snapshot."""
+        """Take a snapshot and compact the journal."""
         await self._member.snapshot_now()
 
     async def check(self) -> port.CheckReport:
@@ -234,8 +238,9 @@ class RaftStore:
     async def _done(self, command: commands.Command) -> port.TxnResult | int:
         if commands.level(command) > self._state.level:
             raise errors.RefusedError(
-                f"not every member of the store understands that yet (level {self._state.level})",
-                hint="install the new version on all of them, and let all run at once",
+                "some members of the store do not support this operation yet (the store is at level "
+                f"{self._state.level})",
+                hint="install the new version on all members, and make sure that all of them are online",
             )
         result = await self._calls.carry(command)
         if isinstance(result, mvcc.Rejected):
@@ -244,8 +249,8 @@ class RaftStore:
 
 
 def stop_process(error: BaseException) -> None:
-    """End the process at once: after a disk error, its memory may be newer than what is durable."""
-    sys.stderr.write(f"the store has failed and stops this process: {redaction.summary(error)}\n")
+    """Exit the process immediately, because after a disk error its memory may be ahead of what is durable."""
+    sys.stderr.write(f"exiting because the store has failed: {redaction.summary(error)}\n")
     sys.stderr.flush()
     os._exit(70)
 
@@ -260,11 +265,13 @@ async def open_store(  # noqa: PLR0913 everything a store is given of its world
     group: transport.Group | None = None,
     halt: Callable[[BaseException], None] = stop_process,
 ) -> RaftStore:
-    """Open the store in `directory`; with `create`, create a store with one member where there is none.
+    """Open the store in `directory`. With `create`, create a single-member store if there is none.
 
-    Raises InUseError, NotFoundError, DamagedError, IdentityError, NoSpaceError. A store of one answers once
-    everything acknowledged before is loaded; one of several needs `group`, answers at once and may have no quorum
-    yet. `halt` is called when the disk fails; it should not return.
+    A single-member store is returned once everything acknowledged has been loaded. A store with several members
+    needs `group`; it is returned immediately and may have no quorum yet. `halt` is called if the disk fails, and
+    should not return.
+
+    Raises `InUseError`, `NotFoundError`, `DamagedError`, `IdentityError` or `NoSpaceError`.
     """
     held = await asyncio.to_thread(files.DiskFiles, directory)
     try:
@@ -317,12 +324,13 @@ async def _or_close(store: RaftStore, act: Awaitable[None]) -> None:
 
 
 def _check_group(identity: journal.Identity, group: transport.Group | None) -> None:
-    """The journal names the members; `group` must agree with it."""
+    """Raise `IdentityError` unless `group` has exactly the members that the journal lists."""
     given = set(group.addresses) if group is not None else {identity.member}
     if given != set(identity.members):
         raise errors.IdentityError(
-            f"the store has other members (got {sorted(given)}, have {sorted(identity.members)})",
-            hint="members change by seal and hand over only",
+            f"the configured members {sorted(given)} differ from those in the store's journal, "
+            f"{sorted(identity.members)}",
+            hint="the members can only be changed by a handover; see `tiercast store members`",
         )
 
 
