@@ -18,7 +18,7 @@ from coordinator.cli import session
 from coordinator.cli.http import api_client
 from coordinator.host import contexts
 
-PATIENCE_S = 0.3  # the shell does not react to keys meanwhile
+PATIENCE_S = 0.3  # the shell ignores keystrokes while it waits
 NAMES = 200
 
 

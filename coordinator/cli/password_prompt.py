@@ -53,7 +53,7 @@ def chosen(console: session.Session, *, from_stdin: bool, whose: str) -> str:
         return password
     _somebody(console)
     first = _typed(console, f"new password for {whose}: ")
-    if len(first) < limits.PASSWORD_CHARACTERS_MIN:  # the system says so too, after the second prompt
+    if len(first) < limits.PASSWORD_CHARACTERS_MIN:  # checked here so that the user need not type it twice
         raise errors.UsageError(
             f"the password must have at least {limits.PASSWORD_CHARACTERS_MIN} characters",
             hint="nothing was changed; a phrase of several words is easy to remember and hard to guess",

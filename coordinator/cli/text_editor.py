@@ -53,7 +53,7 @@ class Texts:
         try:
             self._open()
         except errors.UsageError:
-            with contextlib.suppress(errors.UsageError):  # what it had saved before is not lost
+            with contextlib.suppress(errors.UsageError):  # keep whatever the editor saved before it failed
                 self._read_all()
             raise
         self._read_all()
@@ -133,6 +133,6 @@ def _remarked(file: File, found: Sequence[faults.Finding]) -> str:
     lines = file.text.split("\n")
     for one in sorted(found, key=lambda one: one.line, reverse=True):
         hint = f"; {one.hint}" if one.hint else ""
-        told = " ".join(f"{REMARK}{one.severity} {one.rule}: {one.message}{hint}".split())
-        lines.insert(max(0, one.line - 1), session.clean(told))
+        comment = " ".join(f"{REMARK}{one.severity} {one.rule}: {one.message}{hint}".split())
+        lines.insert(max(0, one.line - 1), session.clean(comment))
     return "\n".join(lines)

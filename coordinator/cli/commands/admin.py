@@ -90,14 +90,14 @@ def list_people(domain: str, form: str) -> int:
 
 
 def _person(person: people.PersonView, *, wide: bool) -> tuple[str, ...]:
-    made = (printing.moment(person.made), person.by) if wide else ()
+    created = (printing.moment(person.made), person.by) if wide else ()
     return (
         person.name,
         person.domain,
         person.role,
         "yes" if person.password else "no",
         str(person.tokens),
-        *made,
+        *created,
         person.note,
     )
 
@@ -253,8 +253,10 @@ def renew(folder: pathlib.Path, form: str) -> int:
     """
     console = session.current()
     client = console.client(program_files.system(folder))
-    held = (folder / program_files.CERTIFICATE).read_text(encoding="ascii")
-    body = msgspec.json.encode({"request_pem": program_files.again(folder), "certificate_pem": held})
+    certificate_pem = (folder / program_files.CERTIFICATE).read_text(encoding="ascii")
+    body = msgspec.json.encode(
+        {"request_pem": program_files.again(folder), "certificate_pem": certificate_pem}
+    )
     answer = client.call(api_client.post(f"{TOKENS}/renew", body, console.random.token(16)))
     renewed = answer.as_(people.Renewed)
     program_files.replace(folder, renewed)
@@ -304,7 +306,7 @@ def list_tokens(name: str | None, domain: str, form: str) -> int:
 
 def _token(token: people.TokenView, *, wide: bool) -> tuple[str, ...]:
     until = "never" if not token.expires else "over" if token.expired else printing.moment(token.expires)
-    made = (printing.moment(token.made), token.by) if wide else ()
+    created = (printing.moment(token.made), token.by) if wide else ()
     return (
         token.id,
         token.name,
@@ -313,7 +315,7 @@ def _token(token: people.TokenView, *, wide: bool) -> tuple[str, ...]:
         token.role,
         ", ".join(token.scopes),
         until,
-        *made,
+        *created,
         token.note,
     )
 
@@ -325,7 +327,7 @@ def _token(token: people.TokenView, *, wide: bool) -> tuple[str, ...]:
 def revoke(token_id: str, form: str) -> int:
     """Revoke an API token immediately."""
     console = session.current()
-    named = tokens.identifier(token_id.strip()) or token_id  # the whole token was named: it is not sent
+    named = tokens.identifier(token_id.strip()) or token_id  # if a whole token was given, only its id is sent
     path = f"{TOKENS}/{urllib.parse.quote(named, safe='')}"
     ask = api_client.Ask(method="DELETE", path=path, headers=_key(console))
     return done(console, console.client().call(ask), form)

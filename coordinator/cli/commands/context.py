@@ -12,7 +12,7 @@ from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.host import command_group, contexts, pem
 
-CA_BYTES = 64 * 1024  # one of ours has 600 bytes
+CA_BYTES = 64 * 1024  # a CA that Tiercast creates has about 600 bytes
 
 
 @click.command()
@@ -160,7 +160,7 @@ def _change(console: session.Session, chosen: str, **changes: object) -> None:
     """
 
     def changed(known: contexts.Contexts) -> contexts.Contexts:
-        held = msgspec.structs.replace(_known(known, chosen), **changes)
-        return msgspec.structs.replace(known, contexts={**known.contexts, chosen: held})
+        updated = msgspec.structs.replace(_known(known, chosen), **changes)
+        return msgspec.structs.replace(known, contexts={**known.contexts, chosen: updated})
 
     contexts.change(contexts.path(console.environment), changed)

@@ -66,13 +66,13 @@ def _copied(console: session.Session, directory: str | None) -> api_client.Answe
     """
     layout = settings.Layout(settings.read(console.environment, {"dir": directory}).dir)
     try:
-        held = [path.read_bytes() for path in sorted(layout.state.glob(f"*/{ROSTER_FILE}"))]
+        copies = [path.read_bytes() for path in sorted(layout.state.glob(f"*/{ROSTER_FILE}"))]
     except OSError as problem:
         raise errors.UsageError(
             f"the local copy in {layout.state} cannot be read: {redaction.reason(problem)}",
             hint="only the server's account can read it; run the command as root",
         ) from problem
-    result = [api_client.Answer(200, data) for data in held]
+    result = [api_client.Answer(200, data) for data in copies]
     if not result:
         raise errors.NotFoundError(
             f"there is no local copy of the domains in {layout.state}",

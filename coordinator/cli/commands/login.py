@@ -112,8 +112,8 @@ def _remember(console: session.Session, name: str, token: str) -> None:
     )
 
     def changed(known: contexts.Contexts) -> contexts.Contexts:
-        held = known.contexts[name] if name in known.contexts and not elsewhere else system_context
-        token_held = msgspec.structs.replace(held, token=token)
+        context = known.contexts[name] if name in known.contexts and not elsewhere else system_context
+        token_held = msgspec.structs.replace(context, token=token)
         return contexts.Contexts(known.current or name, {**known.contexts, name: token_held})
 
     try:

@@ -40,7 +40,7 @@ def web(ca: pathlib.Path | None, *, alone: bool) -> int:
     link, place = (
         answer.as_(sessions.Link),
         answer.place or client.place,
-    )  # the link lets in where it was made
+    )  # the link works only on the server that created it
     address = f"{place}/#login={link.code}"
     if not alone and _opened(address):
         console.message(f"opened {place} in the browser")

@@ -129,5 +129,5 @@ def _of_path(problem: Problem) -> Problem:
         return msgspec.structs.replace(
             problem, code=errors.UsageError.code, detail="a name must not be empty", hint=""
         )
-    told = "the system runs an older version that does not support this command"
-    return msgspec.structs.replace(problem, detail=told, hint=OLDER)
+    detail = "the system runs an older version that does not support this command"
+    return msgspec.structs.replace(problem, detail=detail, hint=OLDER)

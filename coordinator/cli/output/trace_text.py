@@ -95,9 +95,9 @@ def _spans(view: traces.TraceView) -> Iterator[dict[str, Any]]:
     yield from laid(before, root, begun_ms)
     active_ms = begun_ms + sum(step.took_ms for step in before)
     for site in view.sites:
-        made = span(("site", site.site), root, active_ms, site.last_ms)
-        yield made
-        yield from laid(site.steps, made["spanId"], active_ms, site.site)
+        site_span = span(("site", site.site), root, active_ms, site.last_ms)
+        yield site_span
+        yield from laid(site.steps, site_span["spanId"], active_ms, site.site)
 
 
 def _attribute(key: str, value: str) -> dict[str, Any]:

@@ -15,29 +15,27 @@ from coordinator.mic.request import context
 from coordinator.propagation.parent import requests
 
 WAIT_S = 6.0  # below `context.ASK_S`, after which an answer is given up
-WAITING = (
-    16  # of the 64 requests that may be under way over one link; further ones are answered without a wait
-)
+WAITING = 16  # a connection allows 64 concurrent requests; additional followers get an immediate response
 
 
 async def read(
-    ctx: context.RequestContext, caller: context.Caller, asked: programs.ReadLog
+    ctx: context.RequestContext, caller: context.Caller, request: programs.ReadLog
 ) -> programs.LogView:
     """Return one page. Raises `NotFoundError`, `UnreachableError`, or `RefusedError` if the server's version is
     too old.
     """
-    place = places.find(ctx, caller, asked.role, asked.on)
+    place = places.find(ctx, caller, request.role, request.on)
     _check_rank(ctx, caller, place)
-    wait_s = min(asked.wait_s, WAIT_S) if asked.follow and ctx.following < WAITING else 0.0
-    wanted = msgspec.structs.replace(asked, on="", wait_s=max(0.0, wait_s))
+    wait_s = min(request.wait_s, WAIT_S) if request.follow and ctx.following < WAITING else 0.0
+    wanted = msgspec.structs.replace(request, on="", wait_s=max(0.0, wait_s))
     ctx.following += wait_s > 0
     try:
         code, data = await ctx.ask(place.server_id, requests.LOG, msgspec.json.encode(wanted))
     finally:
         ctx.following -= wait_s > 0
-    if code == requests.NO_LOG and asked.follow and (asked.after or _runs_there(ctx, place)):
+    if code == requests.NO_LOG and request.follow and (request.after or _runs_there(ctx, place)):
         # The log was deleted or renamed, or the program has not started yet. Its next output creates the log.
-        return programs.LogView(place.role, place.server, (), asked.after, more=False, lost=False)
+        return programs.LogView(place.role, place.server, (), request.after, more=False, lost=False)
     if code:
         _refuse(ctx, place, code)
     try:

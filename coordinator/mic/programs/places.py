@@ -38,16 +38,16 @@ def role(ctx: context.RequestContext, caller: context.Caller, name: str) -> expa
 
 def server(ctx: context.RequestContext, name: names.ServerName) -> names.ServerId:
     """Return the id of the server with this name. Raises `NotFoundError`."""
-    for server_id, asked in ctx.master.convergence.asked.items():
-        if asked.name == name:
+    for server_id, expected in ctx.master.convergence.asked.items():
+        if expected.name == name:
             return server_id
-    held = membership.by_name(ctx.state.content).get(name)
-    if held is None:
+    member = membership.by_name(ctx.state.content).get(name)
+    if member is None:
         hint = other_names.hint(ctx.state.document, name, None) or findings.near(
             name[:SHOWN], list(topology.places(ctx.state.document)), "tiercast servers"
         )
         raise errors.NotFoundError(f"there is no server {name[:SHOWN]}", hint=hint)
-    return held.server_id
+    return member.server_id
 
 
 def find(ctx: context.RequestContext, caller: context.Caller, name: str, on: str = "") -> Place:

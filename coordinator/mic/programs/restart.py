@@ -11,18 +11,18 @@ from coordinator.propagation.protocol import orders
 
 
 async def restart(
-    ctx: context.RequestContext, caller: context.Caller, asked: programs.Restart
+    ctx: context.RequestContext, caller: context.Caller, request: programs.Restart
 ) -> programs.Restarted:
     """Order the restart and return while the role is stopping. Raises `NotFoundError`, `RefusedError`,
     `UnreachableError` or `UnknownOutcomeError`.
     """
-    found = places.role(ctx, caller, asked.role)
+    found = places.role(ctx, caller, request.role)
     if not found.enabled:
         raise errors.RefusedError(
             f"{found.name} is disabled, so it cannot be restarted",
             hint="enable it in the document and apply the change",
         )
-    place = places.find(ctx, caller, asked.role)
+    place = places.find(ctx, caller, request.role)
     order = await _order(ctx, caller, place)
     code, _ = await ctx.ask(place.server_id, requests.RESTART, orders.signed(ctx.signer, order))
     if code in {"lost", "timed_out"}:
@@ -49,8 +49,8 @@ async def _order(ctx: context.RequestContext, caller: context.Caller, place: pla
             f"{place.server} has not reported its state yet", hint=f"tiercast describe {place.server}"
         )
     async with ctx.write_lock:
-        held = ctx.may_change()
+        leadership = ctx.may_change()
         detail = f"restart of {place.role} on {place.server}"
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
-        number = orders.Number(ctx.state.version.generation, held.term, ctx.state.audit_next)
+        number = orders.Number(ctx.state.version.generation, leadership.term, ctx.state.audit_next)
     return orders.Order(place.server_id, facts.ack.epoch.boot, number, place.role)

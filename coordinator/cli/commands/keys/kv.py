@@ -383,13 +383,15 @@ def list_leases(form: str) -> int:
     """List all leases with their remaining time."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=f"{kv_requests.KV}/leases"))
-    held = answer.as_(apitypes_kv.Leases).leases
+    leases = answer.as_(apitypes_kv.Leases).leases
     structured = printing.structured(form, answer.body)
     if structured is not None:
         console.say(structured)
     elif form == "name":
-        console.say("\n".join(str(item.lease) for item in held))
+        console.say("\n".join(str(item.lease) for item in leases))
     else:
-        rows = [(str(item.lease), f"{item.ttl_s:g} s", f"{item.left_s:.1f} s", item.holder) for item in held]
+        rows = [
+            (str(item.lease), f"{item.ttl_s:g} s", f"{item.left_s:.1f} s", item.holder) for item in leases
+        ]
         console.say_coloured(printing.table(("LEASE", "TTL", "LEFT", "HOLDER"), rows))
     return exits.Exit.OK

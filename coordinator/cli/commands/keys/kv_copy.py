@@ -20,11 +20,11 @@ from coordinator.cli.commands.keys import kv_requests
 from coordinator.cli.output import printing
 from coordinator.support import decoding, redaction, wording
 
-FILE_BYTES: Final = 2 * limits.KV_QUOTA_BYTES  # base64 and the words around it
-AT_ONCE: Final = limits.KV_TXN_OPERATIONS // 2  # a condition and a put of each
-NAMED: Final = 10  # of the keys that would be overwritten
-NAMED_BYTES: Final = 80  # of a key in a refusal
-AREA: Final = b"/kv/"  # of every key that does not begin with /
+FILE_BYTES: Final = 2 * limits.KV_QUOTA_BYTES  # allows for base64 and the JSON around it
+AT_ONCE: Final = limits.KV_TXN_OPERATIONS // 2  # each key needs a condition and a put
+NAMED: Final = 10  # keys that are listed before an overwrite
+NAMED_BYTES: Final = 80  # longest part of a key that an error quotes
+AREA: Final = b"/kv/"  # the prefix of relative keys
 
 
 class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -212,9 +212,9 @@ def _compared(console: session.Session, pairs: Sequence[Pair]) -> tuple[list[Pai
         answer = _txn(console, {"success": gets})
         for pair, response in zip(batch, answer.responses, strict=True):
             item = next(iter(response.items), None)
-            if item is None and response.more:  # an answer has room for 4 MiB
-                asked = kv_requests.get("keys", {"key": kv_requests.coded(pair.key), "encoding": "base64"})
-                item = next(iter(console.client().call(asked).as_(apitypes_kv.Ranged).items), None)
+            if item is None and response.more:  # a response is limited to 4 MiB
+                request = kv_requests.get("keys", {"key": kv_requests.coded(pair.key), "encoding": "base64"})
+                item = next(iter(console.client().call(request).as_(apitypes_kv.Ranged).items), None)
             if item is None:
                 fresh.append(pair)
             elif item.data != pair.value:
@@ -240,5 +240,5 @@ def _write(console: session.Session, batch: Sequence[Pair], before: int) -> None
         )
 
 
-def _txn(console: session.Session, asked: dict[str, Any]) -> apitypes_kv.Done:
-    return kv_requests.post(console, "txn", {**asked, "encoding": "base64"}).as_(apitypes_kv.Done)
+def _txn(console: session.Session, request: dict[str, Any]) -> apitypes_kv.Done:
+    return kv_requests.post(console, "txn", {**request, "encoding": "base64"}).as_(apitypes_kv.Done)

@@ -21,9 +21,9 @@ from coordinator.cli.commands.keys import kv_programs, kv_requests, user_command
 from coordinator.cli.http import api_client
 from coordinator.support import wording
 
-LEAST_S: Final = 5.0  # a shorter lease would end while a coordinator takes over
-RENEWALS: Final = 3  # of a lease's time
-GRACE_S: Final = 5.0  # for a program whose lock is another one's already
+LEAST_S: Final = 5.0  # a shorter lease could expire during a coordinator failover
+RENEWALS: Final = 3  # renewals per TTL
+GRACE_S: Final = 5.0  # time to exit for a command that has already lost its lock
 _GONE: Final = frozenset({exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT})
 """Errors that do not mean that the lease is lost, so the renewal is retried."""
 
@@ -155,7 +155,7 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
             with kv_programs.ending_by_signals():
                 _wait(console, key, lease, deadline_s)
             return _run(console, key, words, lease)
-        except _LostError:  # no coordinator answered for too long: at the end of the queue again
+        except _LostError:  # the lease expired while waiting, so join the queue again
             continue
         finally:
             lease.end()

@@ -17,7 +17,7 @@ from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import session
 from coordinator.cli.commands.keys import kv_requests, user_command
 
-SIGNALLED = 128  # plus the signal's number: a shell's exit code of a program that a signal ended
+SIGNALLED = 128  # a shell reports 128 plus the signal's number for a killed program
 
 
 class Command(click.Command):

@@ -17,15 +17,17 @@ WAIT = "25s"
 AGAIN_S = 1.0
 
 
-def get(path: str, asked: Mapping[str, object], *, patient: bool = True) -> api_client.Ask:
+def get(path: str, parameters: Mapping[str, object], *, patient: bool = True) -> api_client.Ask:
     """Build a GET request with these query parameters."""
-    query = {name: str(value).lower() if isinstance(value, bool) else value for name, value in asked.items()}
+    query = {
+        name: str(value).lower() if isinstance(value, bool) else value for name, value in parameters.items()
+    }
     return api_client.Ask(path=f"{KV}/{path}?{urllib.parse.urlencode(query)}", patient=patient)
 
 
-def post(console: session.Session, path: str, asked: dict[str, Any] | None = None) -> api_client.Answer:
-    """Send a change. The body is empty if `asked` is None."""
-    body = b"" if asked is None else msgspec.json.encode(asked)
+def post(console: session.Session, path: str, parameters: dict[str, Any] | None = None) -> api_client.Answer:
+    """Send a change. The body is empty if `parameters` is None."""
+    body = b"" if parameters is None else msgspec.json.encode(parameters)
     ask = api_client.post(f"{KV}/{path}", body, console.random.token(16))
     return console.client().call(ask)
 
@@ -34,9 +36,9 @@ def pages(
     console: session.Session, wanted: dict[str, Any], limit: int | None = None, revision: int = 0
 ) -> Iterator[tuple[apitypes_kv.Ranged, bytes]]:
     """Yield pages with up to `limit` keys in total, all read at the same revision."""
-    left, asked = limit, console.client()
+    left, client = limit, console.client()
     while True:
-        answer = asked.call(get("keys", {"after": "", **wanted, "limit": left or 0, "revision": revision}))
+        answer = client.call(get("keys", {"after": "", **wanted, "limit": left or 0, "revision": revision}))
         page = answer.as_(apitypes_kv.Ranged)
         yield page, answer.body
         left = None if left is None else left - len(page.items)
@@ -61,20 +63,20 @@ def changes(
     console: session.Session, key: str, revision: int, *, prefix: bool
 ) -> Iterator[apitypes_kv.Watched]:
     """Yield changes until interrupted, without missing any while the coordinator restarts."""
-    asked = console.client()
+    client = console.client()
     while True:
         wanted = {"key": key, "prefix": prefix, "revision": revision, "wait": WAIT if revision else "0s"}
         try:
-            answer = asked.call(get("watch", wanted, patient=False))
+            answer = client.call(get("watch", wanted, patient=False))
         except (errors.UnreachableError, api_client.ProblemError) as error:
             if exits.of_code(api_client.code_of(error)) is not exits.Exit.NO_COORDINATOR:
                 raise
             console.progress(f"{error.message}; retrying")
             console.sleep(AGAIN_S)
             continue
-        told = answer.as_(apitypes_kv.Watched)
-        yield told
-        revision = told.revision + 1
+        batch = answer.as_(apitypes_kv.Watched)
+        yield batch
+        revision = batch.revision + 1
 
 
 def coded(data: bytes) -> str:
