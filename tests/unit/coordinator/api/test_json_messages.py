@@ -28,7 +28,7 @@ def test_fields_are_read_under_both_of_their_names_and_numbers_also_as_strings()
         ('{"compare": [{"key": "YQ"}]}', "key is not base64"),
         ('{"failure": [{"request_range": {"key": 7}}]}', "key is not base64"),
         ('{"success": [{"request_put": {"key": "YQ==", "value": "!"}}]}', "value is not base64"),
-        ('{"compare": [{"result": "SAME"}]}', "result has no such value"),
+        ('{"compare": [{"result": "SAME"}]}', "result must be one of"),
         ('{"compare": {"result": "EQUAL"}}', "compare"),
         ('{"compare": [{"version": 1.5}]}', "version"),
         ('{"compare": [{"version": "99999999999999999999"}]}', "version"),
