@@ -79,7 +79,9 @@ packages:
 	  apt-get update --quiet=2 && apt-get install --quiet=2 --yes --no-install-recommends "$${missing[@]}"; \
 	  if [ -d /run/systemd/system ]; then \
 	    for service in nginx redis-server postgresql patroni prometheus; do \
-	      [[ " $${missing[*]} " != *" $$service "* ]] || systemctl --quiet disable $$service; done; fi; fi
+	      [[ " $${missing[*]} " != *" $$service "* ]] || systemctl --quiet disable $$service; done; \
+	    [[ " $${missing[*]} " != *" php-fpm "* ]] || \
+	      for unit in /lib/systemd/system/php*-fpm.service; do systemctl --quiet disable "$${unit##*/}"; done; fi; fi
 
 # Starts from an empty environment, so that the lock file contains only what pyproject.toml requires.
 lock:
