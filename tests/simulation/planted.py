@@ -77,8 +77,8 @@ def absent_servers_stay_ready(patch: pytest.MonkeyPatch) -> None:
 
 def heartbeats_heal_nothing(patch: pytest.MonkeyPatch) -> None:
     """What a heartbeat shows to be missing is not sent again."""
-    patch.setattr(publisher.Publisher, "_beaten", lambda _self, _child, _beat: ())
-    patch.setattr(subscriber.Subscriber, "_beaten", lambda _self, _attempt, _frame, _now: ())
+    patch.setattr(publisher.Publisher, "_on_heartbeat", lambda _self, _child, _beat: ())
+    patch.setattr(subscriber.Subscriber, "_on_heartbeat", lambda _self, _attempt, _frame, _now: ())
 
 
 def ledger_only_in_memory(patch: pytest.MonkeyPatch) -> None:
@@ -118,7 +118,7 @@ def any_version_counts(patch: pytest.MonkeyPatch) -> None:
 
 def used_up_numbers(patch: pytest.MonkeyPatch) -> None:
     """Nobody notices that a server speaks under numbers that it has used before."""
-    patch.setattr(master.Master, "_mind", lambda *_args, **_rest: None)
+    patch.setattr(master.Master, "_track_epoch", lambda *_args, **_rest: None)
     patch.setattr(publisher.Publisher, "_known_boot", lambda _self, _peer, _hello: 0)
 
 
