@@ -1,6 +1,7 @@
-"""A live document and the target side by side, with the state of the system that the rules of change need.
+"""Pairs a live document with the target document and the state of the system, as the input of the change rules.
 
-Pure: answers which roles moved, which keep state, where mic runs, which site is only renamed.
+The functions tell which roles move, which roles keep data, where the coordinator runs, and which sites are only
+renamed.
 """
 
 from collections.abc import Iterator, Mapping
@@ -14,19 +15,19 @@ Places = Mapping[names.ServerName, names.SiteName]
 
 
 class Through(msgspec.Struct, frozen=True):
-    """The ws that carried a request."""
+    """The web server that carried a request."""
 
     server: names.ServerName
     role: names.RoleName
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """How the request for a change reached MIC, for D12."""
+    """How the request for a change reached the coordinator, for rule D12."""
 
     through: Through | None = None
-    """None where it is unknown."""
+    """None if the web server is not known."""
     local: bool = False
-    """The request came from MIC's own machine, where no ws is needed."""
+    """Whether the request came from the coordinator's own machine, which needs no web server."""
 
 
 class Pair(msgspec.Struct, frozen=True):
@@ -37,27 +38,31 @@ class Pair(msgspec.Struct, frozen=True):
     old_places: Places
     new_places: Places
     renamed: Mapping[names.SiteName, names.SiteName]
-    """Old site names to new ones."""
+    """The new name of each renamed site."""
     catalogue: role.Catalogue
     silent: frozenset[names.ServerName]
-    """Servers without a link that may still run the old document."""
+    """The offline servers that may still run the old document."""
     members: frozenset[names.ServerName] | None
     attached: Mapping[names.RoleName, tuple[str, ...]]
     inhabited: Mapping[str, str]
-    """By domain, the accounts and data kept in it, in words."""
+    """A description of the accounts and data in each domain."""
     entry: Entry | None = None
-    """None where `old` is not the active document: requests arrive through the active one."""
+    """None if `old` is not the active document, because requests arrive through the active one."""
     away: frozenset[names.ServerName] = frozenset()
-    """Servers without a link."""
+    """The offline servers."""
     stepping: bool = False
-    """`new` is a step of a migration, which lets the old state answer until every server knows the new one."""
+    """Whether `new` is a step of a migration, which keeps the old state working until every server knows the new
+    one.
+    """
 
 
 def renamed_sites(
     old: expansion.Expanded, new: expansion.Expanded, old_places: Places, new_places: Places
 ) -> Mapping[names.SiteName, names.SiteName]:
-    """Old site names to new ones: the new site names the old one in `former`, or both are the master site with a server in
-    common, or the new one has most of the servers of a removed site.
+    """Return the new name of each renamed site.
+
+    A site counts as renamed if a new site lists it in `former`, if both are the master site and share a server,
+    or if a new site has most of its servers.
     """
     result: dict[names.SiteName, names.SiteName] = {}
     masters = (master_site(old), master_site(new))
@@ -77,7 +82,7 @@ def renamed_sites(
 
 
 def moved(pair: Pair) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
-    """Roles that run on another server than before, as pairs of old and new."""
+    """Yield the old and new form of each role that moves to another server."""
     for name in sorted(pair.old.roles.keys() & pair.new.roles.keys()):
         old, new = pair.old.roles[name], pair.new.roles[name]
         if old.running and new.running and old.server != new.server:
@@ -85,7 +90,7 @@ def moved(pair: Pair) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRo
 
 
 def stateful(pair: Pair, placed: expansion.PlacedRole) -> bool:
-    """Whether a role leaves data behind when it is removed; True where that is unknown."""
+    """Return whether a role leaves data behind when it is removed. If that is not known, return True."""
     if placed.type in core_params.STATEFUL:
         return True
     known = pair.catalogue.get(placed.type)
@@ -98,7 +103,7 @@ def stateful(pair: Pair, placed: expansion.PlacedRole) -> bool:
 
 
 def replaced_in_place(pair: Pair, new: expansion.PlacedRole) -> bool:
-    """Whether a step puts a role that mirrors MIC where another one of its type runs already."""
+    """Return whether a step moves a role that mirrors the coordinator to a server that already runs its type."""
     if not pair.stepping or new.type not in core_params.MIRRORS or new.server is None:
         return False
     there = pair.old.by_server.get(new.server, ())
@@ -106,37 +111,37 @@ def replaced_in_place(pair: Pair, new: expansion.PlacedRole) -> bool:
 
 
 def stood_by(old: expansion.PlacedRole, new: expansion.PlacedRole) -> bool:
-    """Whether a role moves to the server on which it was standby before: MIC makes it active there once the one before
-    has stopped.
+    """Return whether a role moves to the server of its standby, which the coordinator activates after the old
+    instance stops.
     """
     return bool(old.lease) and old.params.get("standby_on") == new.server
 
 
 def servers_of_mic(expanded: expansion.Expanded) -> tuple[names.ServerName, ...]:
-    """The servers of mic, sorted; a server appears once for each instance."""
+    """Return the sorted servers of the coordinator, once for each instance."""
     result = (placed.server for placed in topology.instances(expanded, core_params.MIC))
     return tuple(sorted(server for server in result if server is not None))
 
 
 def master_site(expanded: expansion.Expanded) -> names.SiteName | None:
-    """The one site that is not a communication site."""
+    """Return the master site, which is the one site that is not of type `communication`."""
     sites = expanded.document.sites
     return next((name for name in sorted(sites) if sites[name].type != "communication"), None)
 
 
 def master_moved(pair: Pair) -> bool:
-    """Whether the master site is another site, not the same one renamed."""
+    """Return whether another site becomes the master site. Renaming the master site does not count."""
     old, new = master_site(pair.old), master_site(pair.new)
     return old is not None and new is not None and pair.renamed.get(old, old) != new
 
 
 def sites_with_ic(expanded: expansion.Expanded) -> frozenset[names.SiteName]:
-    """Sites with an ic."""
+    """Return the sites that have a relay."""
     return frozenset(
         placed.site for placed in topology.instances(expanded, core_params.IC) if placed.site is not None
     )
 
 
 def servers_on(places: Places, site: names.SiteName) -> list[names.ServerName]:
-    """Servers of a site, sorted."""
+    """Return the sorted servers of a site."""
     return sorted(server for server, other in places.items() if other == site)

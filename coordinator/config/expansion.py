@@ -1,9 +1,10 @@
-"""Expands the written document into its roles as they run: merges templates, replaces aliases, adds server and site.
+"""Expands a flat document into its roles as they run: merges templates, replaces aliases, and adds each role's
+place.
 
-Placeholders of `process` (`{files}`, `{server}` ...) stay: that role type replaces them where it runs. References to
-other roles (`{address:redis1}`) stay in `params` too, with their values beside them; `running_params` has both together.
-Total: a reference that does not resolve leaves its part empty, and `config.validation` reports it. Law: `expand` depends on
-the document alone, and every role of the document appears in the result once.
+Placeholders such as `{files}` stay, because the role type fills them in on the server. References such as
+`{address:redis1}` stay in `params` too, with their values in `references`; `running_params` combines the two.
+Expansion never fails: a reference that does not resolve has no value, and `config.validation` reports it. The
+result depends only on the document and contains every role once.
 """
 
 import functools
@@ -41,12 +42,14 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
     site: names.SiteName | None
     server: names.ServerName | None
     references: Mapping[str, str] = {}
-    """Values of the references to other roles in `params`, such as `address:redis1`; without those that do not resolve."""
+    """The values of the references in `params`, such as `address:redis1`. References that do not resolve are
+    omitted.
+    """
 
     lease: str = ""
-    """Of a program that other instances can stand in for: how long it stays active without MIC, as a duration."""
+    """For a role with standbys, the duration for which it stays active without contact with the coordinator."""
     second: bool = False
-    """This is the instance on the server of `standby_on`."""
+    """Whether this is the instance on the server that `standby_on` names."""
     contest: str = ""
     """The set of instances in which a role with a `lease` takes turns; see `standby`."""
 
@@ -57,7 +60,7 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def running_params(self) -> Params:
-        """The parameters with which it runs: `params` with the references replaced, and its lease."""
+        """The parameters with which the role runs: `params` with the references filled in and the lease added."""
         params = references.filled(self.params, self.references) if self.references else self.params
         if self.lease:
             return {**params, "lease": self.lease}
@@ -72,17 +75,17 @@ class Expanded(msgspec.Struct, frozen=True):
     document: model.Document
     roles: Mapping[names.RoleName, PlacedRole]
     by_server: Mapping[names.ServerName, tuple[PlacedRole, ...]]
-    """Placed roles only, in the order of the document's structure; disabled ones too."""
+    """The placed roles, including disabled ones, in the order of the document's structure."""
     by_type: Mapping[names.RoleTypeName, tuple[PlacedRole, ...]]
     """Placed and enabled roles only."""
     seconds: tuple[PlacedRole, ...] = ()
-    """The instances on servers that a role names in `standby_on`; `by_server` has them too, `roles` and `by_type` do not."""
+    """The instances on the servers that `standby_on` names. They are also in `by_server`, but not in `roles` or
+    `by_type`.
+    """
 
 
 def expand(document: model.Document, *, aliased: bool = True, referring: bool = True) -> Expanded:
-    """All roles of the document, expanded. `aliased`, `referring`: whether the document may contain aliases, or
-    references to roles; False skips the search for them.
-    """
+    """Expand all roles. Pass False for `aliased` or `referring` to skip the search for aliases or references."""
     expander = _Expander(document, aliased=aliased)
     spots = {
         name: (site, server)
@@ -134,7 +137,7 @@ def _rivals(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[PlacedRole]:
 
 
 def _seconds(roles: Mapping[names.RoleName, PlacedRole], document: model.Document) -> Iterator[PlacedRole]:
-    """The instances on the servers of `standby_on`."""
+    """Yield the instances on the servers that `standby_on` names."""
     pairs = [placed for placed in roles.values() if placed.lease and placed.params.get("standby_on")]
     sites = (
         {server: site for site, servers in document.structure.items() for server in servers} if pairs else {}
@@ -157,7 +160,7 @@ def _seconds(roles: Mapping[names.RoleName, PlacedRole], document: model.Documen
 
 
 def _referring(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[tuple[names.RoleName, PlacedRole]]:
-    """The programs that refer to other roles, with the values of their references."""
+    """Yield the programs that refer to other roles, with the values of their references."""
     of_params: dict[int, frozenset[str]] = {}  # the roles of a template share their parameters
     for name, placed in roles.items():
         if placed.type != references.PROCESS:
@@ -172,7 +175,9 @@ def _referring(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[tuple[nam
 
 
 def value_of(roles: Mapping[names.RoleName, PlacedRole], own: names.RoleName, reference: str) -> str:
-    """The value of a reference in the parameters of the role `own`; empty where it does not resolve."""
+    """Return the value of a reference in the parameters of the role `own`, or an empty string if it does not
+    resolve.
+    """
     meant = roles.get(references.role_of(reference))
     if meant is None or meant.name == own or not meant.address:
         return ""
@@ -182,19 +187,21 @@ def value_of(roles: Mapping[names.RoleName, PlacedRole], own: names.RoleName, re
 
 
 def control_interface(server: model.Server) -> str:
-    """The interface on which the server's ServerShell listens, and the default one of its roles."""
+    """Return the interface on which the server agent listens, which is also the default for the server's roles."""
     if server.control is not None:
         return server.control
     return min(server.interfaces, default="")
 
 
 def control_address(server: model.Server) -> str:
-    """The address on which the server's ServerShell listens."""
+    """Return the address on which the server agent listens."""
     return server.interfaces.get(control_interface(server), "")
 
 
 def listens(server: model.Server, interface: str) -> tuple[str, ...]:
-    """The addresses where services of this interface answer: the present one first, then former ones."""
+    """Return the addresses on which the services of an interface listen: the current one first, then previous
+    ones.
+    """
     return (server.interfaces.get(interface, ""), *server.former.get(interface, ()))
 
 

@@ -23,7 +23,7 @@ _CANDIDATES = 300  # names compared for a suggestion; comparing all of 100,000 w
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """One fault that a person has to correct."""
+    """One error or warning about a document."""
 
     rule: str
     severity: Severity
@@ -163,18 +163,18 @@ def _by_rule(finding: Finding) -> tuple[str, tuple[str, ...], str]:
 
 
 def invalid(findings: Iterable[Finding]) -> bool:
-    """Whether any of them is an error."""
+    """Return whether any of the findings is an error."""
     return any(finding.severity == "error" for finding in findings)
 
 
 def near(name: str, known: Collection[str], otherwise: str = "") -> str:
-    """A hint that names the nearest known name, or `otherwise`."""
+    """Return a hint that suggests the most similar known name, or `otherwise` if none is similar."""
     result = nearest(name, known)
     return f"did you mean {result!r}?" if result else otherwise
 
 
 def nearest(name: str, known: Collection[str]) -> str:
-    """The most similar known name, ignoring case; empty where none is similar."""
+    """Return the most similar known name, ignoring case, or an empty string if none is similar."""
     wanted = name.strip().casefold()
     by_folded = {other.casefold(): other for other in reversed(_candidates(wanted, known))}
     result = difflib.get_close_matches(wanted, by_folded, n=1, cutoff=0.6)
@@ -182,7 +182,7 @@ def nearest(name: str, known: Collection[str]) -> str:
 
 
 def _candidates(wanted: str, known: Collection[str]) -> Sequence[str]:
-    """All names of a short list; of a long one, those with the longest common prefix."""
+    """Return all names of a short list, or those of a long list that have the longest common prefix."""
     result = list(known)
     for length in (2, len(wanted) // 2, len(wanted) - 2, len(wanted) - 1):
         if len(result) <= _CANDIDATES:
@@ -193,7 +193,7 @@ def _candidates(wanted: str, known: Collection[str]) -> Sequence[str]:
 
 
 def dotted(path: Path) -> str:
-    """A path as text: `structure.north.n1[2]`."""
+    """Format a path, such as `structure.north.n1[2]`."""
     text = ""
     for part in path:
         text += f"[{part}]" if isinstance(part, int) else f".{part}" if text else part

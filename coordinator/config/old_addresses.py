@@ -1,6 +1,6 @@
-"""Programs that a change leaves with an old address: their parameters have it as text, not as a reference.
+"""Finds programs whose parameters contain an address as plain text that a change makes outdated.
 
-Pure. Law: nothing is searched where no role changes its address.
+Nothing is searched if no role changes its address.
 """
 
 import re
@@ -20,7 +20,7 @@ class Left(msgspec.Struct, frozen=True):
     role: names.RoleName
     address: str
     moved: names.RoleName
-    """The role that answered at this address, and will not."""
+    """The role that listened on this address before the change."""
 
 
 def left(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Left]:

@@ -1,7 +1,7 @@
-"""JSON Schema of the document, for completion and errors in editors.
+"""Builds the JSON Schema of the document, which editors use for completion and checks.
 
-It describes the shape only; `config.validation` checks the meaning. Law: a document that reads without S00 is valid
-under it.
+The schema describes only the shape; `config.validation` checks the meaning. A document without an S00 error
+matches it.
 """
 
 import copy
@@ -19,7 +19,7 @@ _VARIABLE = {"type": "string", "pattern": r"\{var:"}
 
 
 def json_schema(catalogue: role.Catalogue) -> dict[str, Any]:
-    """The schema with the parameters of every role type of the catalogue."""
+    """Return the schema, including the parameters of every role type in the catalogue."""
     kinds = sorted(catalogue)
     structs = [kind for kind in kinds if _is_described(catalogue[kind])]
     (flat, compiled, *schemas), components = msgspec.json.schema_components(
@@ -101,7 +101,7 @@ def _with_variables(schema: Any, components: Mapping[str, Any], added: dict[str,
 
 
 def _is_described(known: role.RoleType) -> bool:
-    """Whether msgspec can describe these parameters; it reads some types that it cannot describe."""
+    """Return whether msgspec can describe these parameters. It can read some types that it cannot describe."""
     if pydantic_params.is_model(known.params):
         return False
     try:
@@ -118,12 +118,12 @@ def _by_reference(schema: Mapping[str, Any], components: Mapping[str, Any]) -> M
 
 
 def _partial(schema: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The schema of a template's parameters: none is required, because roles may add them."""
+    """Return the schema for a template's parameters, in which none is required because roles may add them."""
     return {key: value for key, value in schema.items() if key != "required"}
 
 
 def _when(kind: str, params: Mapping[str, Any], *, own: bool) -> dict[str, Any]:
-    """Parameters must match the type where a role names its type and uses no template."""
+    """Return the condition that the parameters match the type if a role sets its type and uses no template."""
     condition: dict[str, Any] = {"properties": {"type": {"const": kind}}, "required": ["type"]}
     if own:
         condition["not"] = {"required": ["like"]}

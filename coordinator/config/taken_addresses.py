@@ -1,4 +1,4 @@
-"""Addresses that a change gives to another server than the one that has them. Pure."""
+"""Finds the addresses that a change takes from one server and gives to another."""
 
 from collections.abc import Mapping
 
@@ -9,7 +9,9 @@ Waits = Mapping[names.ServerName, names.ServerName]
 
 
 def waits(old: model.Document, new: model.Document) -> Waits:
-    """By server, the one that has its next address and must leave it first. A server that is removed has left."""
+    """Return, for each server, the server that must first release its new address. A removed server has released
+    its addresses.
+    """
     private = networks.private_servers(new)
     holders = {
         (private.get(name), address): name

@@ -1,8 +1,9 @@
-"""The placement of roles in nodes and the parents that each server dials, derived from an expanded document.
+"""Derives the worker processes of each server, and the parents that it connects to, from an expanded document.
 
-Law: the same document gives the same nodes, names and order of parents everywhere; a child dials, a parent never
-does. Grouping: mic is always alone in its node; ic, dc and ws of a server share one; every other role has its own,
-unless roles have the same `node` label; `separate` gives a role a node of its own.
+The same document yields the same processes, names and order of parents on every server. A child always connects
+to its parent, never the reverse. The coordinator has a process of its own, and the `ic`, `dc` and `ws` roles of a
+server share one. Every other role has its own process unless several roles have the same `node` label. `separate`
+forces a process of its own.
 """
 
 import hashlib
@@ -22,7 +23,7 @@ _ORDER_LAST = 2**63
 
 
 class Node(msgspec.Struct, frozen=True):
-    """A worker node: one process of the operating system with its roles, sorted by name."""
+    """A worker process with its roles, sorted by name."""
 
     name: names.NodeName
     roles: tuple[expansion.PlacedRole, ...]
@@ -47,7 +48,7 @@ class Parent(msgspec.Struct, frozen=True):
 
 
 def nodes(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Node, ...]:
-    """The worker nodes of a server, sorted by name; only enabled roles."""
+    """Return the worker processes for the enabled roles of a server, sorted by name."""
     groups: dict[tuple[str, str], list[expansion.PlacedRole]] = {}
     for role in expanded.by_server.get(server, ()):
         if role.enabled:
@@ -61,7 +62,9 @@ def nodes(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Node,
 
 
 def node_name(roles: Iterable[names.RoleName], address: str) -> names.NodeName:
-    """`dc1+icc1+ws1@10.1.0.11`; a name too long for a file keeps its start and a hash of the whole."""
+    """Return a name such as `dc1+icc1+ws1@10.1.0.11`. A name that is too long for a file is shortened with a
+    hash.
+    """
     joined = "+".join(sorted(roles))
     whole = f"{joined}@{address}"
     if len(whole) <= limits.NODE_NAME_CHARACTERS:
@@ -72,12 +75,12 @@ def node_name(roles: Iterable[names.RoleName], address: str) -> names.NodeName:
 
 
 def shell_name(place: Place) -> str:
-    """Name of a ServerShell: its server and the address where it listens."""
+    """Return the name of a server agent, which consists of its server and its address."""
     return f"{place.server}@{place.control_address}"
 
 
 def place(document: model.Document, server: names.ServerName) -> Place | None:
-    """The place of this server; None where the document has none."""
+    """Return the place of a server, or None if the document does not place it."""
     for site, servers in document.structure.items():
         if server in servers and server in document.servers:
             return Place(server, site, _control_address(document, server))
@@ -85,7 +88,7 @@ def place(document: model.Document, server: names.ServerName) -> Place | None:
 
 
 def places(document: model.Document) -> Mapping[names.ServerName, names.SiteName]:
-    """The site of every placed server."""
+    """Return the site of every placed server."""
     return {
         server: site
         for site, servers in document.structure.items()
@@ -95,17 +98,19 @@ def places(document: model.Document) -> Mapping[names.ServerName, names.SiteName
 
 
 def servers_of(document: model.Document, site: names.SiteName) -> tuple[names.ServerName, ...]:
-    """Servers the document places on this site, sorted."""
+    """Return the sorted servers that the document places on a site."""
     return tuple(sorted(server for server in document.structure.get(site, {}) if server in document.servers))
 
 
 def instances(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tuple[expansion.PlacedRole, ...]:
-    """Every enabled, placed role of a type, by order (those without one last), then name."""
+    """Return the enabled, placed roles of a type, sorted by `order` and then by name. Roles without an order come
+    last.
+    """
     return tuple(sorted(expanded.by_type.get(kind, ()), key=_by_order))
 
 
 def site_of_ic(expanded: expansion.Expanded, server: names.ServerName) -> names.SiteName | None:
-    """The site that an IC on this server serves; None without IC."""
+    """Return the site that a relay on this server serves, or None if the server has no relay."""
     return next(
         (
             role.site
@@ -117,28 +122,28 @@ def site_of_ic(expanded: expansion.Expanded, server: names.ServerName) -> names.
 
 
 def parents(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
-    """The parents of this server's ServerShell, best first.
+    """Return the parents of a server agent, best first.
 
-    The ICs of its site, then MIC's instances, then the other servers of its site, then all other servers
-    that are not on a private site.
+    The order is: the relays of its site, the coordinators, the other servers of its site, and then the servers of
+    all sites that are not private.
     """
     return tuple(itertools.islice(_parents(expanded, server), PARENTS))
 
 
 def coordinator_parents(expanded: expansion.Expanded) -> tuple[Parent, ...]:
-    """The addresses of MIC for an IC, WS or DC."""
+    """Return the addresses of the coordinators for a site relay, web server or domain centre."""
     return services(expanded, core_params.MIC)
 
 
 def ics(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
-    """The ICs of this server's site, by order."""
+    """Return the relays of this server's site, sorted by `order`."""
     standing = place(expanded.document, server)
     site = None if standing is None else standing.site
     return tuple(_service(role) for role in instances(expanded, core_params.IC) if role.site == site)
 
 
 def services(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tuple[Parent, ...]:
-    """The addresses where every mic, or every ic, of the document serves its children."""
+    """Return the addresses on which all coordinators, or all site relays, serve their children."""
     return tuple(_service(role) for role in instances(expanded, kind))
 
 

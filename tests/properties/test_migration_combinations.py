@@ -238,5 +238,5 @@ def test_servers_that_exchange_their_addresses_are_told_the_way() -> None:
     before = _base()
     refusals = steps.way(before, _base(exchanged), _seen(before)).refusals
     assert [refusal.steps for refusal in refusals] == [
-        ("give n1 an address that no server has, and apply", "then apply this document")
+        ("give n1 an unused address, and apply", "then apply this document")
     ]

@@ -1,7 +1,7 @@
-"""Writes a document as text: sections and keys in their standard order, names in the order of the input.
+"""Writes a document as text, with sections and keys in their standard order and names in the order of the input.
 
-Replaces PyYAML's writer, which writes emoji and tabs as numbers and takes ten times as long. Law: the text reads back
-as the same canonical bytes, here and in any other YAML reader.
+PyYAML's writer is not used, because it escapes emoji and tabs and takes ten times as long. Any YAML reader reads
+the text back as the same data.
 """
 
 import re
@@ -19,7 +19,7 @@ _UNSEEN = (
     "\x00-\x08\x0b-\x1f\x7f-\xa0\xad\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff0-\uffff"
     "\U0010f900-\U0010f90f"
 )
-"""Characters that are invisible, or that a reader takes for a line end; written as numbers."""
+"""Characters that are invisible or that a reader takes for a line break. They are written as escapes."""
 _ESCAPED = re.compile(f'["\\\\\t\n{_UNSEEN}]')
 _NOT_IN_BLOCK = re.compile(f"[{_UNSEEN}]")
 _SHORT = {'"': '\\"', "\\": "\\\\", "\t": "\\t", "\n": "\\n", "\r": "\\r"}
@@ -29,7 +29,7 @@ _STEP = "  "
 
 
 def yaml_text(document: model.Document) -> str:
-    """YAML in block style, short lists in one line."""
+    """Format a document as YAML in block style, with short lists on one line."""
     return "\n".join((*_map(_ordered(document), ""), ""))
 
 
@@ -38,7 +38,7 @@ def json_text(document: model.Document) -> str:
 
 
 def _ordered(document: model.Document) -> dict[str, Any]:
-    """The document without defaults; the declarations of `Document` and its parts give the order of keys."""
+    """Return the document as plain data without defaults, in the order in which the structs declare their fields."""
     plain: dict[str, Any] = msgspec.to_builtins(
         document if isinstance(document, source.SourceDocument) else upgrade.printable(document)
     )
@@ -49,7 +49,7 @@ def _ordered(document: model.Document) -> dict[str, Any]:
 
 
 def _map(value: Mapping[str, Any], margin: str) -> Iterator[str]:
-    """The lines of a map."""
+    """Yield the lines of a map."""
     for key, item in value.items():
         written = _word(key)
         head = f"{margin}{written}:" if len(written) <= _KEY_CHARACTERS else f"{margin}? {written}\n{margin}:"
@@ -67,7 +67,7 @@ def _list(value: Sequence[Any], margin: str) -> Iterator[str]:
 
 
 def _after(head: str, value: Any, margin: str) -> Iterator[str]:  # noqa: ANN401 plain data of any shape
-    """A value after its key or dash, on the same line or below."""
+    """Yield the lines of a value that follows a key or dash."""
     if isinstance(value, dict) and value:
         yield head
         yield from _map(value, margin + _STEP)
@@ -86,7 +86,9 @@ def _fits_a_line(values: Sequence[Any]) -> bool:
 
 
 def _block(text: str, margin: str) -> str:
-    """A literal block; its header states what is invisible: leading blanks and trailing line ends."""
+    """Format a literal block. Its header records leading spaces and trailing line breaks, which are otherwise
+    invisible.
+    """
     indentation = str(len(_STEP)) if text.lstrip("\n")[0] in " \t" else ""
     ending = "" if not text.endswith("\n") else "\n"
     chomping = "+" if text.endswith("\n\n") else "" if ending else "-"
@@ -106,7 +108,7 @@ def _flow(value: Any) -> str:  # noqa: ANN401 a scalar, or a list or map that fi
 
 
 def _word(text: str) -> str:
-    """A text as a YAML scalar; quoted unless every YAML reader takes it for text."""
+    """Format a text as a YAML scalar, with quotes unless every YAML reader takes it for text."""
     if _PLAIN.fullmatch(text) and text.lower() not in _MEANS_MORE:
         return text
     return f'"{_ESCAPED.sub(_as_number, text)}"'

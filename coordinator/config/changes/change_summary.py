@@ -1,7 +1,6 @@
-"""A difference in one line, for the whole system and for each server that it concerns.
+"""Summarises a difference in one line for the whole system and one line for each affected server.
 
-Pure. Laws: a difference that concerns a server has a line for it; a line is never longer than `CHARACTERS`; what does not fit
-is counted.
+A line is never longer than `CHARACTERS`. The parts that do not fit are counted.
 """
 
 from collections.abc import Iterable, Iterator
@@ -21,15 +20,15 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
 
     line: str
     servers: tuple[tuple[str, tuple[names.ServerName, ...]], ...] = ()
-    """Lines of servers; those with the same line stand together."""
+    """Each distinct line with the servers that it applies to."""
 
     def of(self, server: str) -> str:
-        """Empty where nothing changed there."""
+        """Return the line for a server, or an empty string if nothing changed there."""
         return next((line for line, some in self.servers if server in some), "")
 
 
 def summary(difference: diff.Difference) -> Summary:
-    """See the module."""
+    """Summarise a difference."""
     lines: dict[str, list[names.ServerName]] = {}
     for server, told in sorted(_by_server(difference).items()):
         lines.setdefault(_joined(told), []).append(server)
@@ -74,7 +73,7 @@ def _paths(change: diff.RoleChange) -> str:
 
 
 def _joined(parts: Iterable[str]) -> str:
-    """As many as fit, and how many do not."""
+    """Join as many parts as fit, and count the rest."""
     some = list(parts)
     line = "; ".join(some)
     kept = len(some)

@@ -1,7 +1,7 @@
-"""The differences between two documents, by site, server, node and role, and their effect on each role.
+"""Computes the differences between two documents by site, server, worker process and role.
 
-Compares the expanded documents: a changed template appears at every role that uses it. Law: `applied(difference(a,
-b), running(a)) == running(b)`; a role without differences is not listed.
+The expanded documents are compared, so a changed template appears at every role that uses it. An unchanged role
+is not listed. Applying the difference to the running roles of the old document yields those of the new one.
 """
 
 import enum
@@ -41,7 +41,7 @@ class Action(enum.StrEnum):
 
 
 class Change(msgspec.Struct, frozen=True):
-    """One value at a dotted path; None where it is absent."""
+    """One changed value at a dotted path. A missing value is None."""
 
     path: str
     old: Any
@@ -65,15 +65,17 @@ class RoleChange(msgspec.Struct, frozen=True):
     new: Spot | None
     changes: tuple[Change, ...] = ()
     placed: expansion.PlacedRole | None = None
-    """The role as it will run; None where it stops."""
+    """The role as it will run, or None if it stops."""
     keeps: str = ""
-    """The folder of the old server in which its data stays."""
+    """The folder on the old server in which the role's data stays."""
     template: str = ""
-    """What it is `like`, as the new document says it, or the old one where it stops."""
+    """The role's template in the new document, or in the old one if the role stops."""
 
 
 class NodeChange(msgspec.Struct, frozen=True):
-    """A worker node that is added or removed; a node whose set of roles changed appears as both, under two names."""
+    """A worker process that is added or removed. If its set of roles changes, it appears as both, under two
+    names.
+    """
 
     node: names.NodeName
     server: names.ServerName
@@ -110,7 +112,7 @@ class Difference(msgspec.Struct, frozen=True):
         return tuple(item for item in self.templates if item.name not in used)
 
     def count(self, action: Action) -> int:
-        """The number of roles with this action."""
+        """Return the number of roles with this action."""
         return sum(change.action is action for change in self.roles)
 
 
@@ -118,12 +120,12 @@ Running = Mapping[names.RoleName, expansion.PlacedRole]
 
 
 def running(expanded: expansion.Expanded) -> Running:
-    """The roles that run under a document."""
+    """Return the roles that run under a document."""
     return {name: placed for name, placed in expanded.roles.items() if placed.running}
 
 
 def applied(difference: Difference, before: Running) -> Running:
-    """The running roles after all changes are applied to `before`."""
+    """Return the running roles after all changes are applied to `before`."""
     after = dict(before)
     for change in difference.roles:
         if change.placed is None:
@@ -134,12 +136,14 @@ def applied(difference: Difference, before: Running) -> Running:
 
 
 def difference(old: model.Document, new: model.Document, catalogue: role.Catalogue) -> Difference:
-    """The differences from `old` to `new`; a type that the catalogue lacks is assumed to need restarts."""
+    """Return the differences from `old` to `new`. A role type that the catalogue lacks is assumed to need a
+    restart.
+    """
     return between(expansion.expand(old), expansion.expand(new), catalogue)
 
 
 def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> Difference:
-    """As `difference`, for expanded documents."""
+    """Compare like `difference`, given the expanded documents."""
     old_spots, new_spots = _spots(old), _spots(new)
     before, after = running(old), running(new)
     changes = tuple(
@@ -174,7 +178,7 @@ def _with_template(change: RoleChange, old: model.Document, new: model.Document)
 
 
 def changed(old: object, new: object, path: str = "") -> Iterator[Change]:
-    """The values that differ, by dotted path; maps are compared by key, lists as a whole."""
+    """Yield the values that differ, by dotted path. Maps are compared key by key, and lists as a whole."""
     if isinstance(old, Mapping) and isinstance(new, Mapping):
         for key in sorted(old.keys() | new.keys()):
             yield from changed(old.get(key), new.get(key), f"{path}.{key}" if path else str(key))
@@ -272,7 +276,7 @@ def _items(old: Mapping[Any, model.Struct], new: Mapping[Any, model.Struct]) -> 
 
 
 def _servers(old: model.Document, new: model.Document) -> tuple[ItemChange, ...]:
-    """With the site on which each is placed."""
+    """Return the changed servers, including those that have only moved to another site."""
     result = {item.name: item for item in _items(old.servers, new.servers)}
     before, after = topology.places(old), topology.places(new)
     for name in old.servers.keys() & new.servers.keys():

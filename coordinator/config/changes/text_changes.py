@@ -1,7 +1,7 @@
-"""Changed texts (files, commands, descriptions) as differences of their lines, once for all roles that share a change.
+"""Shows changed texts, such as files and commands, as line differences, once for all roles that share a change.
 
-Pure. Laws: values are compared whole, and cut only where they are shown; two values that differ never give the same lines;
-every role whose text has changed is counted in exactly one change of that text.
+Values are compared in full and shortened only for display. Two different values never produce the same lines, and
+every role with a changed text is counted in exactly one change of that text.
 """
 
 from collections.abc import Hashable, Iterator, Mapping
@@ -21,28 +21,30 @@ class TextChange(msgspec.Struct, frozen=True):
     """The lines that differ in one value."""
 
     what: str
-    """`web: 7 roles on 4 sites`, `web1 on n1 (north)`, `server n1`, `setting`."""
+    """The heading, such as `web: 7 roles on 4 sites`, `web1 on n1 (north)`, `server n1` or `setting`."""
     path: str
     template: str
-    """Of the roles that share the change; empty where they have none, and for what is no role."""
+    """The template of the roles that share the change. Empty if they have none or the text does not belong to a
+    role.
+    """
     roles: int
     sites: int
     added: int
     removed: int
     lines: tuple[str, ...]
-    """A unified difference, as `diff -u` prints it without the names of files."""
+    """The unified diff, as `diff -u` prints it without the file names."""
 
 
 class Shared(msgspec.Struct):
-    """One change, and who has it; its lines are compared when they are asked for."""
+    """One change and the roles that have it. Its lines are compared only on request."""
 
     change: diff.Change
     owner: str = ""
-    """A server, a site or `setting`, where it is no change of roles."""
+    """The server, site or `setting` that the text belongs to, if it does not belong to roles."""
     roles: list[diff.RoleChange] = []
 
     def told(self) -> TextChange:
-        """With its lines."""
+        """Compare the lines and return the result."""
         lines = difference(self.change.old, self.change.new)
         added, removed = (sum(line.startswith(sign) for line in lines) for sign in "+-")
         sites = len({groups.spot(role).site for role in self.roles})
@@ -64,7 +66,7 @@ class Shared(msgspec.Struct):
 
 
 def inline(value: object) -> str | None:
-    """A short value as JSON; None for what is better compared by lines."""
+    """Return a short value as JSON, or None for a value that is better compared line by line."""
     if value is None:
         return "none"
     return None if _long(_key(value)) else _encode(value).decode()
@@ -77,17 +79,19 @@ def _long(text: bytes | str) -> bool:
 
 
 def _key(value: object) -> bytes | str:
-    """A text itself: it is the same one in all roles of a template, whose hash is known."""
+    """Return a hashable form. A text stands for itself, because the roles of a template share it and its cached
+    hash.
+    """
     return value if isinstance(value, str) else _encode(value)
 
 
 def is_text(change: diff.Change) -> bool:
-    """Whether its lines are to be compared."""
+    """Return whether the change should be shown line by line."""
     return _long(_key(change.old)) or _long(_key(change.new))
 
 
 def found(difference: diff.Difference) -> tuple[Shared, ...]:
-    """All changed texts: first those of settings, sites and servers, then those of roles."""
+    """Return all changed texts: first those of settings, sites and servers, then those of roles."""
     other = [
         Shared(change, owner=owner)
         for owner, changes in (
@@ -121,7 +125,7 @@ def _of_roles(difference: diff.Difference) -> dict[Hashable, Shared]:
 
 
 def difference(old: object, new: object) -> tuple[str, ...]:
-    """The lines that differ between two values; none where they are equal."""
+    """Return the lines that differ between two values, or nothing if the values are equal."""
     old, new = _aligned(old, new), _aligned(new, old)
     before, after = list(_lines(old)), list(_lines(new))
     if isinstance(old, str) and isinstance(new, str) and old and new:
@@ -134,14 +138,14 @@ def difference(old: object, new: object) -> tuple[str, ...]:
 
 
 def _aligned(value: object, other: object) -> object:
-    """A file that got a mode or an owner has its text one level deeper."""
+    """Wrap the text of a file if the other side has a mode or owner, so that both texts are at the same level."""
     if isinstance(value, str) and isinstance(other, Mapping) and isinstance(other.get("text"), str):
         return {"text": value}
     return value
 
 
 def _lines(value: object) -> Iterator[str]:
-    """A text by its lines, a command by its words, a map by its keys."""
+    """Yield the lines of a text, the words of a command or the entries of a map."""
     if value is None:
         return
     if isinstance(value, str):
@@ -162,7 +166,7 @@ def _lines(value: object) -> Iterator[str]:
 
 
 def _as_json(value: object) -> list[str]:
-    """Tells apart what reads alike: a text and its first line, a number and its digits."""
+    """Format a value as JSON to distinguish values that look alike, such as a number and the text of its digits."""
     return (
         []
         if value is None

@@ -1,7 +1,7 @@
-"""Changed texts as lines for a terminal: bounded, and with what the eye cannot tell apart written as escapes.
+"""Formats changed texts for a terminal, with limits on their size and with escapes for invisible differences.
 
-Pure. Laws: a line that is cut shows the place where it differs; a removed and an added line that differ never look the same;
-no character that moves a cursor is left in a line.
+A shortened line shows the place where it differs. A removed and an added line that differ never look the same,
+and no character that moves the cursor is left in a line.
 """
 
 import json
@@ -28,7 +28,7 @@ class Room:
 
 
 def block(change: text_changes.TextChange, room: Room) -> str:
-    """A heading and the lines that differ, indented."""
+    """Format a heading and the indented lines that differ."""
     head = f"{change.what}: {change.path} +{change.added} -{change.removed}"
     most = len(change.lines) if room.full else min(LINES, room.lines)
     shown = [INDENT + line for line in _readable(change.lines[:most], cut=not room.full)]
@@ -41,7 +41,7 @@ def block(change: text_changes.TextChange, room: Room) -> str:
 
 
 def _readable(lines: Sequence[str], *, cut: bool) -> Iterator[str]:
-    """Each removed line is compared with the added line that stands in its place."""
+    """Yield the lines for display. Each removed line is compared with the added line that replaces it."""
     start = 0
     while start < len(lines):
         removed = _run(lines, start, "-")
@@ -65,7 +65,7 @@ def _run(lines: Sequence[str], start: int, sign: str) -> int:
 
 
 def _line(line: str, other: str, *, cut: bool) -> str:
-    """`other` is the line in its place on the other side, empty where there is none."""
+    """Format one line. `other` is the corresponding line on the other side, or empty if there is none."""
     sign, text, beside = line[:1], line[1:], other[1:]
     if sign == "@":
         return line
@@ -79,7 +79,7 @@ def _line(line: str, other: str, *, cut: bool) -> str:
 
 
 def _common(text: str, other: str) -> int:
-    """How many characters both begin with."""
+    """Return the length of the common prefix."""
     pairs = enumerate(zip(text, other, strict=False))
     return next((place for place, (item, two) in pairs if item != two), min(len(text), len(other)))
 
@@ -90,17 +90,17 @@ def _window(text: str, start: int) -> str:
 
 
 def _seen(text: str) -> str:
-    """What a reader sees of it."""
+    """Return the text as a reader sees it."""
     return unicodedata.normalize("NFKC", text.expandtabs().rstrip())
 
 
 def _tabbed(text: str, other: str) -> bool:
-    """Whether only their gaps differ, some of which are tabs: a tab looks like blanks."""
+    """Return whether the texts differ only in white space that includes tabs, which look like spaces."""
     return "\t" in text + other and text.split() == other.split()
 
 
 def visible(text: str) -> str:
-    """Characters without a shape of their own as escapes; tabs stay."""
+    """Replace invisible characters with escapes. Tabs stay."""
     if text.isprintable():
         return text
     return "".join(item if item.isprintable() or item == "\t" else json.dumps(item)[1:-1] for item in text)

@@ -1,7 +1,6 @@
-"""Splits a text into its documents: a file may contain several, separated by `---`, as a stream of several files
-does.
+"""Splits a file into its YAML documents, which are separated by `---`.
 
-`---` at the start of a line always separates documents, in quotes too, so that no parsing is needed to find it.
+`---` at the start of a line always separates documents, even inside quotes, so no parsing is needed to find it.
 """
 
 import re
@@ -17,16 +16,16 @@ _CONTENT = re.compile(r"^(?!%|(?:---|\.\.\.)?[ \t]*(?:#|$))", re.MULTILINE)
 
 
 class Lost(msgspec.Struct):
-    """Paths at which the value of a text has less than the text itself."""
+    """The paths at which the parsed value lacks something that the text contains."""
 
     stand_ins: list[findings.Path]
-    """Refused values, replaced by stand-ins."""
+    """Rejected values, which were replaced with stand-ins."""
     parts: list[findings.Path]
-    """Maps with a part that was refused."""
+    """Maps of which a part was rejected."""
 
     @property
     def places(self) -> tuple[findings.Path, ...]:
-        """All of them."""
+        """The paths of both kinds."""
         return (*self.stand_ins, *self.parts)
 
 
@@ -48,7 +47,7 @@ class Text:
         self.lines_before = lines_before
 
     def again(self) -> "Text":
-        """The same text without findings."""
+        """Return the same text with an empty collector."""
         return Text(self.file, self.text, lines_before=self.lines_before)
 
     def take(self, other: "Text") -> None:
@@ -67,7 +66,7 @@ class Text:
         self.findings.add(findings.Finding("S00", "error", path, message, hint, *place))
 
     def line(self, line: int) -> str:
-        """A line of the text, as the file counts it."""
+        """Return `line N` for a line of this text, counted from the start of its file."""
         return f"line {line + self.lines_before}"
 
 
@@ -77,7 +76,7 @@ def is_blank(text: str) -> bool:
 
 
 def texts(file: str, text: str, collector: findings.Findings, lost: Lost) -> Iterator[Text]:
-    """The documents of a text, at least one; one that contains only comments is joined to the next."""
+    """Yield the documents of a text, at least one. A document that contains only comments is joined to the next."""
     if "\n---" not in text:
         yield Text(file, text, collector, lost)
         return

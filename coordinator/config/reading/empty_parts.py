@@ -1,6 +1,7 @@
-"""Reads a key without a value as an empty map or list, where the format wants one: `c2:` is a server without roles.
+"""Reads a key without a value as an empty map or list if the format expects one. For example, `c2:` is a server
+without roles.
 
-Law: a value without such keys is returned as it is; the given value is never changed; the work is linear in it.
+The input is never modified, and the work is linear in its size.
 """
 
 import types
@@ -13,11 +14,11 @@ import msgspec
 from coordinator.config import model
 
 NEEDED = frozenset(("sites", "servers", "roles", "structure"))
-"""Sections without which no document is valid: one that is empty is the mistake itself."""
+"""The sections that every valid document needs. If one of them is empty, that is the mistake to report."""
 
 
 def filled(document: Mapping[str, Any], kind: type[model.Document] = model.Document) -> dict[str, Any]:
-    """The document with its empty parts."""
+    """Return the document with empty maps and lists in place of the missing values."""
     needed = {name: document[name] for name in NEEDED & document.keys() if document[name] is None}
     return {**_filled(document, kind), **needed}
 
@@ -43,7 +44,7 @@ def _filled(value: Any, kind: Any) -> Any:  # noqa: ANN401 any data, any type
 
 
 def _without_notes(kind: Any, value: object) -> Any:  # noqa: ANN401
-    """The type without descriptions and names; None where nothing is a value of it, or anything is."""
+    """Return the type without descriptions and names, or None if the type allows null or any value."""
     while True:
         origin = typing.get_origin(kind)
         if origin is Annotated:

@@ -1,8 +1,8 @@
-"""The files that a command names: one, several, those of a folder, or standard input.
+"""Reads the files that a command's arguments refer to: single files, the files of a folder, or standard input.
 
-In a folder, documents are selected by their suffix, in subfolders and behind links too. Law: the caller is told of
-every file that is not read, except names that begin with a dot (which editors, systems and mounted ConfigMaps leave
-there).
+In a folder, files are selected by their suffix, including those in subfolders and behind links. The caller is
+notified of every skipped file, except for names that start with a dot, which editors and mounted ConfigMaps leave
+there.
 """
 
 import contextlib
@@ -15,17 +15,17 @@ from coordinator.config.reading import document
 
 STDIN = "-"
 ENDINGS = frozenset((".yaml", ".yml", ".json"))
-"""Compared without regard to case."""
+"""The suffixes of documents, which are compared without regard to case."""
 
 
 def files(
     paths: Iterable[str], stdin: Callable[[], bytes], left_out: Callable[[str], None] = lambda _path: None
 ) -> list[document.Source]:
-    """Each file's bytes under its name, once, in all at most one byte more than a document may have; those of a
-    folder are sorted.
+    """Return each file once, with the files of a folder sorted. Reading stops one byte after the size limit of a
+    document.
 
-    `left_out` is called with every file of a folder that is not read. Raises `errors.UsageError` where there is
-    nothing to read, or a file cannot be read.
+    `left_out` is called for every skipped file of a folder. Raises `errors.UsageError` if there is nothing to
+    read or a file cannot be read.
     """
     reader = _Reader(left_out)
     for path in paths:
@@ -64,7 +64,9 @@ class _Reader:
             self._file(item)
 
     def _below(self, folder: Path) -> Iterator[Path]:
-        """Every document in a folder and below it, each folder once: a link may lead back."""
+        """Yield every document in a folder and its subfolders. Each folder is visited once, because links may
+        form a cycle.
+        """
         waiting, seen = [folder], set[_Identity]()
         while waiting:
             folder = waiting.pop()
@@ -100,7 +102,7 @@ def _identity(place: Path) -> _Identity:
 
 
 def _mode(place: Path, is_kind: Callable[[int], bool]) -> bool:
-    """Whether a path is of this kind; False where it does not exist."""
+    """Return whether a path exists and is of this kind."""
     try:
         return is_kind(place.stat().st_mode)
     except OSError:
@@ -108,7 +110,7 @@ def _mode(place: Path, is_kind: Callable[[int], bool]) -> bool:
 
 
 def _shown(place: Path) -> str:
-    """The path as text; undecodable bytes are shown as numbers."""
+    """Return the path as text, with undecodable bytes as escapes."""
     return str(place).encode(errors="backslashreplace").decode()
 
 

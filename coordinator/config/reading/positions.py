@@ -1,6 +1,6 @@
-"""The position of each value in a text, so that every finding can name file, line and column.
+"""Records the position of each value in a text, so that every finding has a file, line and column.
 
-Law: a path that the text does not contain gets the position of its nearest parent that it does contain.
+A path that the text does not contain gets the position of its nearest ancestor in the text.
 """
 
 import msgspec
@@ -17,7 +17,7 @@ class Mark(msgspec.Struct, frozen=True, gc=False):
     key_column: int = 0
     below: "dict[str, Mark] | list[Mark] | None" = None
     written: str = ""
-    """A number, `true` or null as written in the text: `0644` is read as 644."""
+    """The spelling of a number, boolean or null in the text. For example, `0644` is read as 644."""
 
 
 class Place(msgspec.Struct, frozen=True, order=True):
@@ -32,14 +32,14 @@ class Place(msgspec.Struct, frozen=True, order=True):
 
 
 def at_key(file: str, mark: Mark) -> Place:
-    """The position of the key, or of the value if it has none."""
+    """Return the position of the key, or of the value if it has no key."""
     if mark.key_line:
         return Place(file, mark.key_line, mark.key_column)
     return Place(file, mark.line, mark.column)
 
 
 def nearest(root: Mark, path: findings.Path) -> tuple[Mark, bool]:
-    """The mark of a path, or of its nearest existing parent; and whether the whole path exists."""
+    """Return the mark of a path or of its nearest existing ancestor, and whether the whole path exists."""
     mark = root
     for part in path:
         below = _below(mark, part)
@@ -50,7 +50,9 @@ def nearest(root: Mark, path: findings.Path) -> tuple[Mark, bool]:
 
 
 def locate(file: str, root: Mark, path: findings.Path, *, key: bool = False) -> Place:
-    """The position of a path: of its value where that is a scalar and `key` is not set, else of its key."""
+    """Return the position of a scalar value. For a map or list, or if `key` is set, return the position of its
+    key.
+    """
     mark, whole = nearest(root, path)
     if mark is root:
         return Place(file)

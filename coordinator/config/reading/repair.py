@@ -1,7 +1,8 @@
-"""Replaces the values that do not fit, so that the rest of the document can be checked in the same run.
+"""Replaces the values that do not fit their type, so that the rest of the document can be checked in the same
+run.
 
-A value is replaced by the one that was probably meant, where a hint names it, else by a stand-in, and its path then
-counts as lost. Law: the given value is never changed; the work is linear in it.
+A value is replaced with the one that its hint suggests. If there is no suggestion, a stand-in is used and the
+path counts as lost. The input is never modified, and the work is linear in its size.
 """
 
 import itertools
@@ -33,16 +34,16 @@ _ROUNDS = 4  # a replaced value may have faults below it
 
 
 class Mended(msgspec.Struct, frozen=True):
-    """The repaired document, and the faults for which the original text is refused."""
+    """The repaired document, and the errors for which the original text is rejected."""
 
     document: model.Document | None
     faults: Sequence[shape.Fault]
     lost: Sequence[findings.Path]
-    """Paths at which a value is missing that the text may have meant."""
+    """The paths at which the repaired document lacks a value that the author may have intended."""
 
 
 def fitted(value: dict[str, Any], kind: type[model.Document] = model.Document) -> Mended:
-    """The document in a value, repaired where necessary."""
+    """Convert plain data to a document, and repair it if necessary."""
     lines: list[shape.Fault] = []
     lost: list[findings.Path] = []
     try:
@@ -65,12 +66,14 @@ def fitted(value: dict[str, Any], kind: type[model.Document] = model.Document) -
 
 
 def _follows(fault: shape.Fault, lost: Sequence[findings.Path]) -> bool:
-    """Whether a key is only missing because a value was removed before."""
+    """Return whether a key is missing only because an earlier repair has removed a value."""
     return fault.path in lost or (*fault.path, fault.missing) in lost
 
 
 def _from_the_end(fault: shape.Fault) -> tuple[int, int]:
-    """Deeper faults first, and in a list the last: removing an item then does not move the others."""
+    """Sort deeper errors first, and within a list the last first, so that removing an item does not move the
+    others.
+    """
     last = fault.path[-1] if fault.path else 0
     return len(fault.path), last if isinstance(last, int) else 0
 
@@ -104,7 +107,7 @@ class _Copy:
         self._own = {id(self.value)}
 
     def holder(self, path: Sequence[str | int]) -> Any:  # noqa: ANN401 a map or a list
-        """The container at a path, copied for writing."""
+        """Return the container at a path, copied for writing."""
         position: Any = self.value
         for part in path:
             below = position[part]

@@ -83,7 +83,7 @@ def _named(document: model.Document) -> Iterator[tuple[findings.Path, str]]:
 
 
 def structure(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S05: names in `structure` exist, a server is on one site, a role on one server."""
+    """S05: the names in `structure` exist, each server is on one site, and each role is on one server."""
     document, doubt = judged.document, judged.doubt
     site_of: dict[str, str] = {}
     server_of: dict[str, str] = {}
@@ -122,7 +122,7 @@ def _placed(
 
 
 def unused(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S06: warnings about items that are defined and not used; one of them may be what a misspelt name meant."""
+    """S06: warn about unused items, unless a misspelt name elsewhere may have been meant for one of them."""
     document, misnamed = judged.document, judged.doubt.misnamed
     for name, placed in judged.expanded.roles.items():
         if placed.server is None and placed.enabled and "roles" not in misnamed:
@@ -195,7 +195,7 @@ def bounds(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def _measure(thing: object, path: findings.Path, collector: findings.Findings) -> None:
-    """S19 for one named item. Most are short texts, which need no second check."""
+    """Check the limits of S19 for one named item. Most items are small and need no closer inspection."""
     body = msgspec.json.encode(thing)
     if len(body) > limits.STRING_BYTES or body.count(b"[") + body.count(b"{") > _FLAT:
         _measure_parts(msgspec.to_builtins(thing), path, len(path) + 1, collector)

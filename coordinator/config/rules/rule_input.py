@@ -19,11 +19,13 @@ class Scope(msgspec.Struct, frozen=True):
     body: bytes
     """Canonical bytes."""
     doubt: unknown_parts.Doubt
-    """What other findings leave unknown; rules about the whole document do not report its consequences."""
+    """The parts that other errors leave unknown. Rules about the whole document do not report their consequences."""
 
 
 def of(document: model.Document, catalogue: role.Catalogue, lost: Sequence[findings.Path] = ()) -> Scope:
-    """The rule input of a document, with sorted keys: the order in the text does not affect the findings."""
+    """Build the input for the rules. Keys are sorted, so that their order in the text does not affect the
+    findings.
+    """
     body = model.canonical(document)
     ordered = model.decode(body)
     expanded = expansion.expand(
@@ -40,19 +42,19 @@ def of(document: model.Document, catalogue: role.Catalogue, lost: Sequence[findi
 
 
 def enabled(scope: Scope) -> Iterator[expansion.PlacedRole]:
-    """Roles that are validated: a disabled one is neither validated nor started."""
+    """Yield the roles to validate. A disabled role is neither validated nor started."""
     return (placed for placed in scope.expanded.roles.values() if placed.enabled)
 
 
 def of_type(scope: Scope, kind: names.RoleTypeName, site: names.SiteName) -> int:
-    """The number of enabled roles of this type on a site."""
+    """Return the number of enabled roles of a type on a site."""
     return sum(placed.site == site for placed in scope.expanded.by_type.get(kind, ()))
 
 
 def written_at(
     scope: Scope, placed: expansion.PlacedRole, field: str, below: findings.Path = ()
 ) -> findings.Path:
-    """Path of a role's value: at the role itself, or else at its template."""
+    """Return the path of a role's value: in the role itself if it sets the value, and otherwise in its template."""
     given = scope.document.roles[placed.name]
     template = scope.document.templates.get(given.like or "")
     own = _has(getattr(given, field), below)
