@@ -32,7 +32,7 @@ apply changed.yaml --dry-run | apply --prepare changed.yaml -y | apply --withdra
 rollback --dry-run | rollback -y
 """
 """`events`, `watch` and `kv watch` do not end; OpenAPI describes what they print."""
-MAPS = {"counts", "labels", "former"}
+MAPS = {"counts", "labels", "former", "programs"}
 """Maps whose keys are data."""
 DATA = re.compile(r"\.params$|(settings|changes)\[\]\.(old|new)$|^\.\*")
 """Where a part of a configuration document stands."""
