@@ -21,7 +21,7 @@ MODE: Final = "0.1"
 VARIABLE: Final = "TIERCAST_COMPAT"
 HEADER: Final = "Tiercast-Compat"
 MARKER: Final = "compatibility"
-"""In the directory of a server. It contains `MODE` while the mode is on, or `off` to overrule a target of release 0.1.0."""
+"""In the directory of a server. It contains `MODE` or `off`. A server that neither ran 0.1.0 nor was in the mode has no such file."""
 _PLACEHOLDERS = ("files", "server", "address", "role", "site")
 _BRACED = rf"\{{(?:{'|'.join(_PLACEHOLDERS)})\}}"
 _DIFFERING = re.compile(rf"(?<![{{$%])\{{state\}}|[$%]{_BRACED}|\{{{_BRACED}\}}")
@@ -45,9 +45,10 @@ def recorded(directory: str | pathlib.Path) -> bool | None:
         return None
 
 
-def on_server(directory: str | pathlib.Path) -> bool:
-    """Return whether the mode is on for the server in this directory."""
-    return recorded(directory) is True
+def on_server(directory: str | pathlib.Path, *, default: bool = False) -> bool:
+    """Return whether the mode is on for the server in this directory, or `default` if nothing is recorded."""
+    mode = recorded(directory)
+    return default if mode is None else mode
 
 
 def update_server(layout: settings.Layout, *, explicit: bool, published: bool | None) -> bool:
@@ -59,9 +60,8 @@ def update_server(layout: settings.Layout, *, explicit: bool, published: bool | 
     marker, before = layout.root / MARKER, recorded(layout.root)
     kept = not _ran_later_release(layout) if published is None and before is None else before
     enabled = bool(explicit or (kept if published is None else published))
-    if not enabled and published is not None:
-        marker.unlink(missing_ok=True)
-    elif enabled != before:
+    never_concerned = before is None and published is False and not enabled
+    if enabled != before and not never_concerned:
         fresh = marker.with_suffix(".new")
         fresh.write_text(MODE if enabled else "off", encoding="utf-8")
         fresh.replace(marker)

@@ -25,8 +25,10 @@ async def settle(ctx: context.RequestContext) -> None:
     stored = await ctx.store.get(keys.COMPATIBILITY)
     if stored is not None:
         enabled = stored.value == _ON
-    else:
-        enabled = not await _ran_later_release(ctx.store) if published is None else published
+    elif published is not None:
+        enabled = published
+    else:  # 0.2.0 writes its first key only after some seconds, so this server's own files count as well
+        enabled = ctx.deps.server_compatible() and not await _ran_later_release(ctx.store)
     if enabled != published or (enabled and stored is None):
         async with ctx.write_lock:
             await ctx.commit(_change(ctx, None, enabled=enabled))

@@ -329,6 +329,8 @@ class MicRole:
         here = msgspec.structs.replace(server_state.find(context), own=self._home.own)
         identity = here.own.identity
         self._authority = await credentials.newest(store, here.root, identity, self._authority)
+        # A server agent of 0.1.0 records no mode, and may restart this role after a newer version was installed.
+        from_0_1 = here.content.target is not None and here.content.target.content.published_mode is None
         means = request_context.Dependencies(
             identity.cluster,
             identity.server_id,
@@ -337,7 +339,7 @@ class MicRole:
             role_types.load,
             context.clock,
             context.random,
-            server_compatible=lambda: compatibility.on_server(context.server_directory),
+            server_compatible=lambda: compatibility.on_server(context.server_directory, default=from_0_1),
         )
         served = await startup.open_mic(means, store, _memory(here, context))
         served.ctx.before = self._office.until

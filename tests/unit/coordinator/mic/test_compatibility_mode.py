@@ -14,6 +14,14 @@ from tests.support import builders, mic_world, released_office
 pytestmark = pytest.mark.anyio
 
 
+class World(mic_world.World):
+    server_mode = False
+
+    @property
+    def means(self):
+        return msgspec.structs.replace(super().means, server_compatible=lambda: self.server_mode)
+
+
 def without_north():
     def change(plain):
         for section in ("sites", "structure"):
@@ -31,7 +39,7 @@ async def lead(world):
     return served
 
 
-async def after_0_1(world, served, *, only_0_1):
+async def after_0_1(world, served, *, only_0_1, server_mode=True):
     """Issue the target as 0.1.0 does, and return the next coordinator. With `only_0_1`, no later release has led before."""
     target = served.ctx.state.content.target.content
     target = msgspec.structs.replace(target, seq=target.seq + 1, compatible=False)
@@ -40,7 +48,10 @@ async def after_0_1(world, served, *, only_0_1):
     await served.ctx.may_change().release()
     # The world's store checks that a target names its record, which is not true of 0.1.0.
     await memory.MemoryStore.commit(world.store, commands.Txn((), tuple(writes), ()))
-    return await lead(world)
+    world.server_mode = server_mode
+    served = await lead(world)
+    world.server_mode = False  # from here on, the server follows the published mode
+    return served
 
 
 async def mode(world, served):
@@ -50,7 +61,7 @@ async def mode(world, served):
 
 
 async def test_the_mode_waives_the_guard_and_survives_a_downgrade_until_it_is_turned_off():
-    world = mic_world.World()
+    world = World()
     served = await lead(world)
     assert await mode(world, served) == ""
     await world.apply(served, builders.document())
@@ -66,15 +77,17 @@ async def test_the_mode_waives_the_guard_and_survives_a_downgrade_until_it_is_tu
     assert await mode(world, await after_0_1(world, served, only_0_1=True)) == ""
 
 
-async def test_a_system_that_has_run_a_later_release_is_not_in_the_mode():
-    world = mic_world.World()
+@pytest.mark.parametrize("evidence", ["store", "server"])
+async def test_a_system_that_has_run_a_later_release_is_not_in_the_mode(evidence):
+    world = World()
     served = await lead(world)
     await world.apply(served, builders.document())
-    assert await mode(world, await after_0_1(world, served, only_0_1=False)) == ""
+    served = await after_0_1(world, served, only_0_1=evidence != "store", server_mode=evidence != "server")
+    assert await mode(world, served) == ""
 
 
 async def test_a_rollback_may_remove_a_site_unless_a_lower_number_is_stated():
-    world = mic_world.World()
+    world = World()
     served = await lead(world)
     await world.apply(served, without_north())
     await world.apply(served, builders.document())
