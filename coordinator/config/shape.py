@@ -126,11 +126,11 @@ def _fitting(fault: Fault, kind: Any) -> Fault:  # noqa: ANN401
 
 
 def _by_example(fault: Fault, kind: Any, value: object) -> Fault:  # noqa: ANN401
-    """Explain a violated pattern in words, from the title or the examples of the type."""
+    """Explain a violated pattern in words, from the examples of the type."""
     if not fault.message.startswith(_OF_A_FORM):
         return fault
     metas = [meta for meta in typing.get_args(kind)[1:] if isinstance(meta, msgspec.Meta)]
-    forms = (meta.title or _FORMS.get(meta.pattern or "") for meta in metas if meta.pattern)
+    forms = (_FORMS.get(meta.pattern or "") for meta in metas if meta.pattern)
     form = next(forms, None) or (_examples(kind) and f"written as {_examples(kind)}")
     return (
         msgspec.structs.replace(fault, message=f"must be {form} (got {notation.shown(value)})")

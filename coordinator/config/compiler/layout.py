@@ -159,6 +159,15 @@ def _check_count(things: str, number: int, limit: int, path: Path) -> None:
         )
 
 
+def _copied_bytes(layer: source.SiteTemplate) -> int:
+    """Return the size of the settings that each site copies from a layer, apart from its roles."""
+    servers = [
+        server if isinstance(server, str) else msgspec.structs.replace(server, variables={})
+        for server in layer.servers.values()
+    ]
+    return len(msgspec.json.encode((layer.labels, layer.description, layer.domains, servers)))
+
+
 class _Builder:
     """Builds the layout of one document."""
 
@@ -192,7 +201,8 @@ class _Builder:
 
     def _site_blueprints(self) -> dict[str, Blueprint]:
         result: dict[str, Blueprint] = {}
-        roles = servers = 0
+        roles = servers = size = 0
+        sizes: dict[Path, int] = {}
         for name, site in self._document.sites.items():
             blueprint = self._blueprint(("sites", name), site, ())
             if blueprint is not None:
@@ -201,6 +211,9 @@ class _Builder:
                 servers += len({key for _path, layer in blueprint.layers for key in layer.servers})
                 _check_count("roles", roles, limits.ROLES, ("sites", name))
                 _check_count("servers", servers, limits.SERVERS, ("sites", name))
+                sizes |= {path: _copied_bytes(layer) for path, layer in blueprint.layers if path not in sizes}
+                size += sum(sizes[path] for path, _layer in blueprint.layers)
+                _check_count("bytes", size, limits.DOCUMENT_BYTES, ("sites", name))
         return result
 
     def _warn_of_unused_templates(self) -> None:
@@ -362,6 +375,11 @@ class _Builder:
 
     def _name(self, pattern: tuple[str, Path], **words: str) -> str:
         name = named(pattern[0], **words)
+        if len(name) > limits.NODE_NAME_CHARACTERS:  # rule S03 reports names that are only a little too long
+            message = (
+                f"the generated name {name[:40]!r}... is too long (limit {limits.NAME_CHARACTERS} characters)"
+            )
+            raise LimitError(pattern[1] or ("sites", words["site"]), message)
         if "{" in name and (unknown := _WORD.search(name)):
             message = f"a naming pattern cannot use {unknown[0]} here"
             hint = f"use {' and '.join(f'{{{word}}}' for word in words)}"

@@ -52,7 +52,7 @@ METHODS = frozenset(
     ("items", "keys", "values", "get", "startswith", "endswith", "lower", "upper", "split", "strip", "cycle")
 )
 STEPS = 1_000_000  # under a second; a loop over all roles of the largest system fits
-STEPS_PER_DOCUMENT = 20_000_000  # a short loop in each of the most roles that a document may have
+STEPS_PER_DOCUMENT = 10_000_000  # a short loop in each of the most roles that a document may have
 FILE_NAME = "<file template>"
 _CHARACTERS_PER_STEP = 64
 _LARGEST_NUMBER = 2**63

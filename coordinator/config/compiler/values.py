@@ -16,6 +16,7 @@ from coordinator.config.compiler import layout, parameters, placeholders, source
 
 Path = findings.Path
 Filler = placeholders.Filler
+VALUES = 5_000_000  # fifty for each of the most roles that a document may have
 _ESCAPE = "to pass the braces to the program, write {{literal:{0}}}"
 
 
@@ -35,6 +36,7 @@ class Shared:
         self._joined: dict[tuple[placeholders.Text, tuple[str, ...]], str] = {}
         self._interned: dict[str, str] = {}
         self._characters = 0
+        self._values = 0
         self.template_steps = 0
 
     def join(self, text: placeholders.Text, values: tuple[str, ...], path: Callable[[], Path]) -> str:
@@ -45,6 +47,17 @@ class Shared:
             self._charge(sum(map(len, pieces)), path)
             result = self._joined[text, values] = "".join(pieces)
         return result
+
+    def count(self, values: int, path: Callable[[], Path]) -> None:
+        """Account for values that are about to be filled in or copied. Raises `LimitError`."""
+        self._values += values
+        if self._values > VALUES:
+            message = f"the roles together have too many values to fill in (limit {VALUES:,})"
+            raise layout.LimitError(
+                path(),
+                message,
+                "use fewer placeholders or shorter lists in the templates that many roles share",
+            )
 
     def intern(self, text: str, path: Callable[[], Path]) -> str:
         """Return the shared string that equals a rendered text. Raises `LimitError`."""
@@ -111,6 +124,8 @@ class Context:
         """Fill in plain data. If `typed` is set, a text that is only `{var:name}` takes the variable's type."""
         if isinstance(value, str):
             return self.text(value, filler, typed=typed) if "{" in value else value
+        if isinstance(value, list | dict):
+            self.shared.count(len(value), self.path)
         if isinstance(value, list):
             return [self.value(item, filler, typed=typed) for item in value]
         if isinstance(value, dict):
@@ -122,6 +137,7 @@ class Context:
         parsed = self.shared.scanner.text(text, filler)
         if not parsed.slots:
             return text
+        self.shared.count(len(parsed.slots), self.path)
         if typed and parsed.pieces == (0,) and parsed.slots[0].kind == placeholders.VARIABLE:
             return self._variable_slot(parsed.slots[0], filler)
         return self.shared.join(parsed, tuple([self._slot(slot, filler) for slot in parsed.slots]), self.path)
@@ -138,7 +154,7 @@ class Context:
         return msgspec.UNSET
 
     def _evaluated(self, name: str, value: Any, path: Path, filler: Filler) -> Any:  # noqa: ANN401 plain data
-        if not self.shared.scanner.varies(value, filler):
+        if not isinstance(value, list | dict) and not self.shared.scanner.varies(value, filler):
             return value
         if name in self._evaluating:
             cycle = " -> ".join((*self._evaluating[self._evaluating.index(name) :], name))

@@ -6,6 +6,7 @@ import pytest
 
 from coordinator import limits
 from coordinator.config import expansion, model, standby
+from coordinator.config.compiler import values
 from tests.support.source_documents import check, check_text, compiled, data, only_finding, roles, shop
 
 AGENT = "roles: {agent: {type: process, params: {command: [agent]}, run_on: %s}}"
@@ -189,3 +190,20 @@ def test_tiercast_1_rejects_the_new_keys_and_names_the_schema():
     assert "tiercast/2" in next(
         finding.message for finding in result.findings if finding.path == ("variables",)
     )
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"site_templates": {"branch": {"description": "x" * 3000}}},
+        {"site_templates": {"branch": {"names": {"role": "{site}{role}" + "x" * 200}}}},
+        {"site_templates": {"branch": {"roles": {"shop1": {"params": {"environment": {"A": "x" * 3000}}}}}}},
+        shop(command=["{var:tax}", *["x"] * 50]),
+    ],
+)
+def test_what_every_site_copies_counts_against_the_limits(change, monkeypatch):
+    monkeypatch.setattr(limits, "DOCUMENT_BYTES", 5000)
+    monkeypatch.setattr(values, "VALUES", 100)
+    result = check_text(json.dumps(data(change)))
+    assert result.document is None
+    assert [finding.rule for finding in result.findings] == ["S19"]
