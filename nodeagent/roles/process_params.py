@@ -26,7 +26,9 @@ Text = Annotated[str, msgspec.Meta(min_length=1)]
 Words = tuple[Text, ...]
 Duration = probe_params.Duration
 Mode = Annotated[str, msgspec.Meta(pattern=r"^0?[0-7]{3}$(?!\n)", examples=["0644"])]
-Account = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9_][A-Za-z0-9._-]{0,63}$(?!\n)")]
+Account = Annotated[
+    str, msgspec.Meta(pattern=r"^[A-Za-z0-9_][A-Za-z0-9._-]{0,63}$(?!\n)", examples=["www-data", "shop"])
+]
 Size = Annotated[str, msgspec.Meta(pattern=units.SIZE_PATTERN, examples=["512M", "1.5G"])]
 IO_PRIORITIES = {"idle": 3 << 13, "low": 2 << 13 | 7, "normal": 0, "high": 2 << 13}
 """Class and level for ioprio_set(2)."""
