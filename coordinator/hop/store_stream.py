@@ -1,16 +1,17 @@
 """A connection over which one server copies the coordinator's store to another. It shares the coordinator's port.
 
 The connection starts with `PREFACE` instead of a TLS handshake, so it needs no port of its own. Mutual TLS
-follows, and then length-prefixed messages in both directions.
+follows, and then length-prefixed messages in both directions. Artifacts use the same kind of connection with another
+`Service`.
 
 Invariants: the peer is authenticated before the first message. Messages have a size limit. The connection is
-closed if the peer is silent for `limits.SILENT_S`.
+closed if the peer is silent for too long.
 """
 
 import asyncio
 import contextlib
 import socket
-from typing import Final
+from typing import Final, NamedTuple
 
 from coordinator import errors, limits
 from coordinator.hop import link
@@ -23,12 +24,28 @@ MESSAGE_BYTES: Final = 2 * limits.STORE_TXN_BYTES  # one transaction of the log,
 BUFFER_BYTES: Final = 1024 * 1024
 
 
+class Service(NamedTuple):
+    """What a connection is used for, and its limits."""
+
+    preface: bytes
+    message_bytes: int
+    silent_s: float
+
+
+STORE: Final = Service(PREFACE, MESSAGE_BYTES, limits.SILENT_S)
+
+
 class Stream:
     """One end of the connection, after the handshake."""
 
     def __init__(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, peer: peers.PeerIdentity
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        peer: peers.PeerIdentity,
+        service: Service = STORE,
     ) -> None:
+        self._service = service
         self.peer = peer
         self._reader = reader
         self._writer = writer
@@ -36,7 +53,7 @@ class Stream:
     async def send(self, data: bytes) -> None:
         """Send a message, and wait until the write buffer has space again. Raises `UnreachableError`."""
         try:
-            async with asyncio.timeout(limits.SILENT_S):
+            async with asyncio.timeout(self._service.silent_s):
                 self._writer.writelines((len(data).to_bytes(HEADER_BYTES, "big"), data))
                 await self._writer.drain()
         except (OSError, TimeoutError) as wrong:
@@ -46,9 +63,9 @@ class Stream:
         """The next message. Raises `UnreachableError`, `ProtocolError`."""
         try:
             size = int.from_bytes(await self._read(HEADER_BYTES), "big")
-            if size > MESSAGE_BYTES:
+            if size > self._service.message_bytes:
                 raise errors.ProtocolError(
-                    f"a message in the store transfer is too large: {size} bytes (limit {MESSAGE_BYTES})"
+                    f"a message in the transfer is too large: {size} bytes (limit {self._service.message_bytes})"
                 )
             return await self._read(size)
         except (OSError, TimeoutError, EOFError) as wrong:
@@ -60,7 +77,7 @@ class Stream:
         """
         parts = []
         while size:
-            async with asyncio.timeout(limits.SILENT_S):
+            async with asyncio.timeout(self._service.silent_s):
                 part = await self._reader.read(min(size, BUFFER_BYTES))
             if not part:
                 raise EOFError("closed")
@@ -74,26 +91,28 @@ class Stream:
             self._writer.close()
 
 
-async def accept(connected: socket.socket, until: float, own: link.Own) -> Stream:
-    """Accept a connection that starts with `PREFACE`. Raises `OSError`, `ProtocolError` or `IdentityError`."""
+async def accept(connected: socket.socket, until: float, own: link.Own, service: Service = STORE) -> Stream:
+    """Accept a connection that starts with the service's preface. Raises `OSError`, `ProtocolError` or `IdentityError`."""
     loop, data = asyncio.get_running_loop(), b""
     async with asyncio.timeout_at(until):
-        while len(data) < len(PREFACE):
-            piece = await loop.sock_recv(connected, len(PREFACE) - len(data))
+        while len(data) < len(service.preface):
+            piece = await loop.sock_recv(connected, len(service.preface) - len(data))
             data += piece
-            if not piece or not PREFACE.startswith(data):
+            if not piece or not service.preface.startswith(data):
                 raise errors.ProtocolError(
-                    "the client sent neither a TLS handshake nor a request for a copy of the store"
+                    "the client sent neither a TLS handshake nor a request for a known service"
                 )
         reader = asyncio.StreamReader(limit=BUFFER_BYTES)
         protocol = asyncio.StreamReaderProtocol(reader)
         transport, _ = await loop.connect_accepted_socket(
             lambda: protocol, connected, ssl=own.server, ssl_handshake_timeout=limits.HELLO_S
         )
-    return _stream(reader, asyncio.StreamWriter(transport, protocol, reader, loop), own)
+    return _stream(reader, asyncio.StreamWriter(transport, protocol, reader, loop), own, service)
 
 
-async def dial(address: str, port: int, own: link.Own, local_address: str | None = None) -> Stream:
+async def dial(
+    address: str, port: int, own: link.Own, local_address: str | None = None, service: Service = STORE
+) -> Stream:
     """Connect to a coordinator, from the source address `local_address` if given. Raises `UnreachableError` or
     `IdentityError`.
     """
@@ -103,7 +122,7 @@ async def dial(address: str, port: int, own: link.Own, local_address: str | None
         if local_address is not None:
             connected.bind((local_address, 0))
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S):
-            reader, writer = await _encrypted(connected, (address, port), own)
+            reader, writer = await _encrypted(connected, (address, port), own, service.preface)
     except (OSError, TimeoutError) as wrong:
         connected.close()
         raise errors.UnreachableError(
@@ -112,15 +131,15 @@ async def dial(address: str, port: int, own: link.Own, local_address: str | None
     except BaseException:
         connected.close()
         raise
-    return _stream(reader, writer, own)
+    return _stream(reader, writer, own, service)
 
 
 async def _encrypted(
-    connected: socket.socket, place: tuple[str, int], own: link.Own
+    connected: socket.socket, place: tuple[str, int], own: link.Own, preface: bytes
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     loop = asyncio.get_running_loop()
     await loop.sock_connect(connected, place)
-    await loop.sock_sendall(connected, PREFACE)
+    await loop.sock_sendall(connected, preface)
     reader = asyncio.StreamReader(limit=BUFFER_BYTES)
     protocol = asyncio.StreamReaderProtocol(reader)
     transport, _ = await loop.create_connection(
@@ -129,9 +148,11 @@ async def _encrypted(
     return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
 
-def _stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, own: link.Own) -> Stream:
+def _stream(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, own: link.Own, service: Service
+) -> Stream:
     try:
-        return Stream(reader, writer, own.peer(writer.transport))
+        return Stream(reader, writer, own.peer(writer.transport), service)
     except errors.IdentityError:
         writer.transport.abort()
         raise

@@ -1,7 +1,7 @@
 """Provides Linux system calls that are missing from Python builds for an old C library, such as those of
 conda-forge.
 
-Each function behaves like the function of the same name in `os` or `signal`, and uses that function if it exists.
+If `os` or `signal` has a function of the same name, the function here behaves like it and uses it where it exists.
 All raise `OSError`.
 """
 
@@ -11,6 +11,7 @@ import signal
 
 P_PIDFD = 3
 _MFD_CLOEXEC = 1
+_PR_SET_PDEATHSIG = 1
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = (
     424,
     434,
@@ -36,6 +37,20 @@ def pidfd_send_signal(descriptor: int, number: int) -> None:
         signal.pidfd_send_signal(descriptor, number)
     else:
         _call(_PIDFD_SEND_SIGNAL, descriptor, number, 0, 0)
+
+
+def syncfs(path: os.PathLike[str]) -> None:
+    """Write the whole file system that contains `path` to disk. For many files, this is much faster than `fsync`."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        _checked(_LIBC.syncfs(descriptor))
+    finally:
+        os.close(descriptor)
+
+
+def signal_on_parent_exit(number: int) -> None:
+    """Make the kernel send this process a signal when its parent exits."""
+    _checked(_LIBC.prctl(_PR_SET_PDEATHSIG, int(number), 0, 0, 0))
 
 
 def _call(*arguments: int) -> int:

@@ -13,6 +13,7 @@ if sys.version_info >= (3, 14):
         ZstdDecompressor,
         ZstdDict,
         ZstdError,
+        ZstdFile,
         compress,
     )
 else:
@@ -23,6 +24,7 @@ else:
         ZstdDecompressor,
         ZstdDict,
         ZstdError,
+        ZstdFile,
         compress,
     )
 
@@ -33,5 +35,6 @@ __all__ = [
     "ZstdDecompressor",
     "ZstdDict",
     "ZstdError",
+    "ZstdFile",
     "compress",
 ]
