@@ -1,0 +1,112 @@
+"""The messages of an artifact connection. The client sends requests, and the server responds to each in order."""
+
+from typing import Annotated
+
+import msgspec
+
+PREFACE = b"artifacts/1\n"
+CHUNK_BYTES = 256 * 1024
+BASES = 8
+
+Digest = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}$(?!\n)")]
+Base = Annotated[str, msgspec.Meta(pattern=r"^(?:[0-9a-f]{64})?$(?!\n)")]
+Name = Annotated[str, msgspec.Meta(max_length=200)]
+Size = Annotated[int, msgspec.Meta(ge=0, le=2**40)]
+Text = Annotated[str, msgspec.Meta(max_length=1000)]
+
+
+class Message(msgspec.Struct, frozen=True, array_like=True):
+    """The base of all messages."""
+
+
+class Hello(Message, frozen=True, tag=1):
+    """The client's first message, which has no response."""
+
+    admission: bytes
+    """The client's signed membership record."""
+
+
+class Want(Message, frozen=True, tag=2):
+    """Requests an artifact. The response is any number of `Waiting`, and then `Offer` or `Refused`."""
+
+    digest: Digest
+    name: Name
+    bases: Annotated[tuple[Digest, ...], msgspec.Meta(max_length=BASES)] = ()
+    """The versions that the client has, the most useful first."""
+    suspect: bool = False
+    """The last download was damaged, so the server should check its cached pack."""
+
+
+class Read(Message, frozen=True, tag=3):
+    """Requests a part of the offered pack. The response is `Data`."""
+
+    offset: Size
+    length: Annotated[int, msgspec.Meta(ge=1, le=CHUNK_BYTES)]
+
+
+class Keep(Message, frozen=True, tag=4):
+    """Asks another coordinator to fetch an artifact. The response is any number of `Waiting`, and then `Kept`."""
+
+    digest: Digest
+    name: Name
+
+
+class Progress(msgspec.Struct, frozen=True, array_like=True):
+    """How far a download has come."""
+
+    done: Size = 0
+    total: Size = 0
+    """The size of the pack, or 0 while it is unknown."""
+    left_s: Size | None = None
+    problem: Text = ""
+    """Why the download is not advancing. It continues automatically."""
+    failure: Text = ""
+    """An error code if the problem needs an operator, as a full disk does."""
+
+    @property
+    def text(self) -> str:
+        """Describe the progress, as in `40%, about 3 min`. The text is empty if nothing is known yet."""
+        parts = [f"{self.done * 100 // self.total}%"] if self.total else []
+        if self.problem:
+            parts.append(self.problem if self.failure else f"retrying: {self.problem}")
+        elif self.total and self.done >= self.total:
+            parts.append("verifying")
+        elif self.left_s is not None:
+            parts.append(f"about {_roughly(self.left_s)}")
+        return ", ".join(parts)
+
+
+def _roughly(seconds: int) -> str:
+    if seconds < 58:
+        return f"{max(5, 5 * round(seconds / 5))} s"
+    return f"{round(seconds / 60)} min" if seconds < 2 * 3600 else f"{round(seconds / 3600)} h"
+
+
+class Waiting(Message, frozen=True, tag=6):
+    """The server is still fetching or preparing the artifact."""
+
+    progress: Progress
+
+
+class Offer(Message, frozen=True, tag=7):
+    pack_id: Digest
+    base: Base
+    size: Size
+
+
+class Data(Message, frozen=True, tag=8):
+    data: bytes
+
+
+class Refused(Message, frozen=True, tag=9):
+    reason: Text
+
+
+class Kept(Message, frozen=True, tag=10):
+    """The artifact is on this coordinator's disk."""
+
+
+Request = Hello | Want | Read | Keep
+Response = Waiting | Offer | Data | Refused | Kept
+REQUEST = msgspec.msgpack.Decoder(Request)
+RESPONSE = msgspec.msgpack.Decoder(Response)

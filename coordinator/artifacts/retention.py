@@ -1,0 +1,65 @@
+"""Decides which versions a server or a site relay keeps, and which it offers as the base of a patch. Pure."""
+
+import re
+from collections.abc import Collection, Mapping, Sequence
+
+import msgspec
+
+from coordinator.artifacts import messages, store
+
+UNUSED_S = 24 * 3600.0
+"""How long the artifacts of a removed role are kept, so that the removal can be rolled back without a download."""
+RECENT_S = 600.0  # servers may still be downloading what a relay has served this recently
+RELAY_VERSIONS = 3  # the previous, the current and the prepared one
+_VERSION = re.compile(r"[-_.]?v?[0-9].*")
+
+
+def family(name: str) -> str:
+    """Return the part of a name that the versions of one application share: `shop` for `shop/2` and `shop-2.1`."""
+    return name.rpartition("/")[0] or _VERSION.sub("", name)
+
+
+def bases(held: Sequence[store.Held], digest: str, name: str) -> tuple[str, ...]:
+    """Return the other stored versions of the same application, in the order of `held`."""
+    intact = (one for one in held if not one.is_damaged)
+    others = (one.digest for one in intact if one.digest != digest and family(one.name) == family(name))
+    return tuple(others)[: messages.BASES]
+
+
+def unused_at_relay(held: Sequence[store.Held], pinned: Collection[str], now: float) -> list[str]:
+    """Return the digests that a relay can remove. `pinned` are those that the roles of its site use."""
+    families = {family(one.name) for one in held if one.digest in pinned}
+    ranks: dict[str, int] = {}
+    unused = []
+    for one in sorted(held, key=lambda one: -one.used_at):
+        group, idle_s = family(one.name), now - one.used_at
+        ranks[group] = ranks.get(group, 0) + 1
+        is_spare = ranks[group] <= RELAY_VERSIONS and (group in families or idle_s < UNUSED_S)
+        if not (one.digest in pinned or is_spare or idle_s < RECENT_S):
+            unused.append(one.digest)
+    return unused
+
+
+class Ran(msgspec.Struct, frozen=True):
+    """The artifacts with which one role of a server has been ready."""
+
+    current: tuple[str, ...]
+    previous: tuple[str, ...] = ()
+    removed_at: float | None = None
+    """When the role stopped using artifacts on this server, in seconds since 1970."""
+
+
+def remember(
+    history: Mapping[str, Ran], ready: Mapping[str, tuple[str, ...]], wanted: Collection[str], now: float
+) -> dict[str, Ran]:
+    """Update a server's history. `ready` has the digests of the ready roles, and `wanted` all roles with artifacts."""
+    result = {}
+    for role, ran in history.items():
+        removed_at = None if role in wanted else now if ran.removed_at is None else ran.removed_at
+        if removed_at is None or now - removed_at < UNUSED_S:
+            result[role] = Ran(ran.current, ran.previous, removed_at)
+    for role, digests in ready.items():
+        before = result.get(role)
+        if before is None or before.current != digests:
+            result[role] = Ran(digests, () if before is None else before.current)
+    return result

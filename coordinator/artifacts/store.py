@@ -1,0 +1,189 @@
+"""The folder in which one coordinator, site relay or server agent keeps artifacts. This module is cheap to import.
+
+    DIGEST/files/      the artifact's files
+    DIGEST/manifest    the list of those files; missing once the files are known to be damaged
+    DIGEST/name        the name under which the artifact was first stored
+    DIGEST/verified    exists while the files may be used; otherwise it is called `unverified`
+    packs/             packs that were made or received, named DIGEST-BASE
+    partial/           incomplete packs, named by their id
+    scratch/           work in progress
+
+Invariant: a folder DIGEST appears in one rename, after all of its files have been verified and written to disk.
+"""
+
+import contextlib
+import os
+import pathlib
+import re
+import shutil
+import stat
+import tempfile
+
+import msgspec
+
+from coordinator import errors
+from coordinator.support import units
+
+DIGEST = re.compile(r"[0-9a-f]{64}")
+FILES, MANIFEST, NAME, VERIFIED, UNVERIFIED = "files", "manifest", "name", "verified", "unverified"
+PASSABLE = 0o711  # a program may run as another user
+RESERVE_BYTES, RESERVE_SHARE = 64 * 1024 * 1024, 20
+"""An artifact never takes the last 64 MiB of a disk, or the last twentieth of a small one."""
+
+
+class Held(msgspec.Struct, frozen=True):
+    """One artifact in a store. The times are seconds since 1970."""
+
+    digest: str
+    name: str
+    stored_at: float
+    used_at: float
+    is_damaged: bool = False
+
+
+class Store(msgspec.Struct, frozen=True):
+    """The paths and the cheap operations of a store. `content` has the operations that read files."""
+
+    root: pathlib.Path
+    read_only: bool = False
+    """Whether the folders of the artifacts are write-protected too, because programs run from them."""
+
+    def create(self) -> None:
+        """Create the store's folders if they are missing. Raises `OSError`."""
+        if not self.root.is_dir():
+            self.root.mkdir(parents=True, exist_ok=True)
+            self.root.chmod(PASSABLE if self.read_only else 0o700)
+        for folder in (self.packs, self.partials, self.scratch):
+            folder.mkdir(mode=0o700, exist_ok=True)
+
+    @property
+    def packs(self) -> pathlib.Path:
+        return self.root / "packs"
+
+    @property
+    def partials(self) -> pathlib.Path:
+        return self.root / "partial"
+
+    @property
+    def scratch(self) -> pathlib.Path:
+        return self.root / "scratch"
+
+    def folder(self, digest: str) -> pathlib.Path:
+        return self.root / _checked(digest)
+
+    def files(self, digest: str) -> pathlib.Path:
+        return self.folder(digest) / FILES
+
+    def pack(self, digest: str, base: str = "") -> pathlib.Path:
+        return self.packs / f"{_checked(digest)}-{_checked(base) if base else ''}"
+
+    def partial(self, pack_id: str) -> pathlib.Path:
+        return self.partials / _checked(pack_id)
+
+    def has(self, digest: str) -> bool:
+        """Return whether the artifact is complete and verified."""
+        return os.access(self.folder(digest) / VERIFIED, os.F_OK)
+
+    def mark(self, digest: str, *, verified: bool) -> None:
+        """Allow or forbid the use of an artifact. This is a rename, so it works on a full disk. Raises `OSError`."""
+        old, new = (UNVERIFIED, VERIFIED) if verified else (VERIFIED, UNVERIFIED)
+        try:
+            (self.folder(digest) / old).replace(self.folder(digest) / new)
+        except FileNotFoundError:
+            if verified:
+                (self.folder(digest) / new).touch()
+
+    def condemn(self, digest: str) -> None:
+        """Record that an artifact is damaged, so that it is not used as a base until it has been repaired."""
+        self.mark(digest, verified=False)
+        (self.folder(digest) / MANIFEST).unlink(missing_ok=True)
+
+    def held(self) -> tuple[Held, ...]:
+        """Return the artifacts, verified or not, the most recently stored first."""
+        result = [_held(folder) for folder in listing(self.root) if DIGEST.fullmatch(folder.name)]
+        return tuple(sorted(result, key=lambda held: (-held.stored_at, held.digest)))
+
+    def remove(self, digest: str) -> None:
+        """Remove an artifact and every pack that leads to it or from it. Raises `OSError`."""
+        self.mark(digest, verified=False)
+        for pack in listing(self.packs):
+            if digest in pack.name:
+                pack.unlink(missing_ok=True)
+        remove_tree(self.folder(digest))
+
+    def new_scratch(self) -> pathlib.Path:
+        self.create()
+        return pathlib.Path(tempfile.mkdtemp(dir=self.scratch))
+
+    def expire(self, packs_before: float, scratch_before: float) -> None:
+        """Remove the packs and the abandoned work that were last used before these times. Raises `OSError`."""
+        for folder, before in (
+            (self.packs, packs_before),
+            (self.partials, packs_before),
+            (self.scratch, scratch_before),
+        ):
+            for path in listing(folder):
+                with contextlib.suppress(FileNotFoundError):
+                    if path.stat().st_mtime < before:
+                        remove_tree(path)
+
+
+def _held(folder: pathlib.Path) -> Held:
+    try:
+        name = (folder / NAME).read_text(encoding="utf-8", errors="replace")
+        times = (folder / NAME).stat().st_mtime, folder.stat().st_mtime
+    except OSError:
+        return Held(folder.name, "", 0.0, 0.0, is_damaged=True)
+    return Held(folder.name, name, *times, is_damaged=not (folder / MANIFEST).exists())
+
+
+def listing(folder: pathlib.Path) -> list[pathlib.Path]:
+    """Return the entries of a folder, or none if it does not exist."""
+    try:
+        return list(folder.iterdir())
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+
+
+def touch(path: pathlib.Path) -> None:
+    """Record that an artifact or a pack has been used."""
+    with contextlib.suppress(OSError):
+        os.utime(path)
+
+
+def check_space(folder: pathlib.Path, needed_bytes: int) -> None:
+    """Raise `NoSpaceError` if writing this much would leave the disk without its reserve."""
+    usage = shutil.disk_usage(folder)
+    needed_bytes += min(RESERVE_BYTES, usage.total // RESERVE_SHARE)
+    if usage.free < needed_bytes:
+        raise errors.NoSpaceError(
+            f"not enough free disk space: {units.written_size(usage.free)} free, "
+            f"{units.written_size(needed_bytes)} needed"
+        )
+
+
+def remove_tree(path: pathlib.Path) -> None:
+    """Remove a file or a folder, even if it contains write-protected folders. Raises `OSError`."""
+    if path.is_symlink() or not path.is_dir():
+        path.unlink(missing_ok=True)
+        return
+    unprotect(path)
+    shutil.rmtree(path)
+
+
+def unprotect(root: pathlib.Path) -> None:
+    """Make a folder and the folders below it writable for their owner. Raises `OSError`."""
+    folders = [os.fspath(root)]
+    while folders:
+        folder = folders.pop()
+        mode = stat.S_IMODE(os.stat(folder).st_mode)  # noqa: PTH116 scandir yields strings
+        if mode & stat.S_IRWXU != stat.S_IRWXU:
+            os.chmod(folder, mode | stat.S_IRWXU)  # noqa: PTH101 as above
+        with os.scandir(folder) as entries:
+            folders += [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
+
+
+def _checked(digest: str) -> str:
+    if not DIGEST.fullmatch(digest):
+        raise errors.UsageError(f"invalid digest {digest[:80]!r}", hint="a digest has 64 hexadecimal digits")
+    return digest

@@ -1,0 +1,224 @@
+"""The pure state machine that downloads one artifact. It never gives up.
+
+The shell performs the outputs in order. If no output is left, it waits for the next message. If an output fails, the
+shell discards the remaining ones and passes `Failed`.
+
+The receiver requests only as much as the line delivers within `QUEUE_S`, so a download keeps the line busy without
+building a queue in front of heartbeats and configuration changes.
+
+Invariants: a byte that is on disk is not requested again unless the pack turned out to be damaged. The download is
+`done` only after the shell has verified and stored the artifact.
+"""
+
+import collections
+import math
+
+import msgspec
+
+from coordinator.artifacts import messages
+from coordinator.support import backoff
+
+QUEUE_S = 0.4
+WINDOW_MIN_BYTES, WINDOW_MAX_BYTES = 8 * 1024, 4 * 1024 * 1024
+CHUNK_MIN_BYTES = 4 * 1024
+RETRY_FIRST_S, RETRY_LIMIT_S = 0.2, 5.0
+DAMAGED_RETRY_LIMIT_S = 600.0  # each attempt downloads the whole pack again
+BYPASS_AFTER_S = 60.0  # a relay that restarts is back long before that
+RATE_SPAN_S = 15.0
+UNREACHABLE, DAMAGED_PACK, DAMAGED_BASE = "unreachable", "damaged_pack", "damaged_base"
+
+
+class Connected(msgspec.Struct, frozen=True):
+    """The result of `Dial`."""
+
+
+class Opened(msgspec.Struct, frozen=True):
+    """The result of `Open`."""
+
+    size: int
+    """The number of bytes of the pack that are already on disk."""
+
+
+class Installed(msgspec.Struct, frozen=True):
+    """The result of `Install`."""
+
+
+class Failed(msgspec.Struct, frozen=True):
+    """The connection has ended, or an output has failed. Any code but the three above is a fault of this machine."""
+
+    code: str
+    detail: str
+
+
+Input = Connected | Opened | Installed | Failed | messages.Response
+
+
+class Dial(msgspec.Struct, frozen=True):
+    """Close the current connection, wait, and connect to the source with this number, modulo the number of sources."""
+
+    source: int
+    delay_s: float
+    bypass: bool
+    """Whether the fallback sources are included, because no preferred source has responded for a long time."""
+
+
+class Open(msgspec.Struct, frozen=True):
+    """Open the partial file of a pack for appending."""
+
+    offer: messages.Offer
+
+
+class Append(msgspec.Struct, frozen=True):
+    data: bytes
+
+
+class Install(msgspec.Struct, frozen=True):
+    """Verify and unpack the complete pack. If the pack or its base is damaged, delete the pack."""
+
+    offer: messages.Offer
+
+
+Output = Dial | Open | Append | Install | messages.Want | messages.Read
+
+
+class Window:
+    """The number of bytes that may be requested at a time, controlled by the delay as in LEDBAT (RFC 6817)."""
+
+    def __init__(self) -> None:
+        self.size = float(WINDOW_MIN_BYTES)
+        self._fastest_s = math.inf
+
+    @property
+    def chunk_bytes(self) -> int:
+        return min(messages.CHUNK_BYTES, max(CHUNK_MIN_BYTES, int(self.size) // 8))
+
+    def measure(self, length: int, round_trip_s: float) -> None:
+        """Grow while responses arrive without much queueing, and shrink when they are delayed."""
+        self._fastest_s = min(self._fastest_s, round_trip_s)
+        headroom = 1 - (round_trip_s - self._fastest_s) / QUEUE_S
+        self.size = min(WINDOW_MAX_BYTES, max(WINDOW_MIN_BYTES, self.size + length * max(-0.5, headroom)))
+
+
+class Download:
+    """The download of one artifact."""
+
+    def __init__(self, want: messages.Want, now: float) -> None:
+        self.done = False
+        self.progress = messages.Progress()
+        self._want = want
+        self._source = 0
+        self._failures = 0
+        self._damaged = 0
+        self._heard_at = now
+        self._was_served = False
+        self._bypass = False
+        self._offer: messages.Offer | None = None
+        self._window = Window()
+        self._requested = 0
+        self._pending: collections.deque[tuple[int, float]] = collections.deque()
+        """The length and the time of each unanswered `Read`."""
+        self._arrivals: collections.deque[tuple[float, int]] = collections.deque()
+
+    def begin(self) -> tuple[Output, ...]:
+        return (Dial(0, 0.0, bypass=False),)
+
+    def handle(self, event: Input, now: float) -> tuple[Output, ...]:
+        match event:
+            case Connected():
+                return (self._want,)
+            case messages.Waiting(progress) if self._offer is None:
+                self._served(now)
+                self.progress = progress if progress.total or progress.problem else self._halted("", "")
+                return ()
+            case messages.Offer() if self._offer is None and event.base in ("", *self._want.bases):
+                self._served(now)
+                self._offer = event
+                return (Open(event),)
+            case Opened(size):
+                return self._resume(size, now)
+            case messages.Data(data) if self._pending and len(data) == self._pending[0][0]:
+                return (Append(data), *self._received(now))
+            case Installed():
+                self.done = True
+                return ()
+            case Failed(code, detail):
+                return self._retry(code, detail, now)
+            case messages.Refused(reason):
+                return self._retry(UNREACHABLE, reason, now)
+            case _:
+                return self._retry(UNREACHABLE, "the source sent an unexpected response", now)
+
+    def _served(self, now: float) -> None:
+        self._heard_at, self._was_served = now, True
+
+    def _halted(self, problem: str, failure: str) -> messages.Progress:
+        return messages.Progress(self.progress.done, self.progress.total, None, problem[:400], failure)
+
+    def _resume(self, size: int, now: float) -> tuple[Output, ...]:
+        assert self._offer is not None
+        is_retried_install = size >= self._offer.size and self.progress.failure
+        if not is_retried_install:  # the failure stays visible until the installation has succeeded
+            self.progress = messages.Progress()
+        self.progress = msgspec.structs.replace(self.progress, done=size, total=self._offer.size)
+        self._requested, self._window = size, Window()
+        self._arrivals = collections.deque([(now, size)])
+        return self._request(now)
+
+    def _received(self, now: float) -> tuple[Output, ...]:
+        length, requested_at = self._pending.popleft()
+        self._window.measure(length, now - requested_at)
+        self._served(now)
+        self._failures = 0
+        done, total = self.progress.done + length, self.progress.total
+        if now - self._arrivals[-1][0] >= 1.0:
+            self._arrivals.append((now, done))
+        while len(self._arrivals) > 2 and now - self._arrivals[0][0] > RATE_SPAN_S:
+            self._arrivals.popleft()
+        since, before = self._arrivals[0]
+        left_s = math.ceil((total - done) * (now - since) / (done - before)) if now - since >= 1.0 else None
+        self.progress = messages.Progress(done, total, left_s)
+        return self._request(now)
+
+    def _request(self, now: float) -> tuple[Output, ...]:
+        assert self._offer is not None
+        if self.progress.done >= self._offer.size:
+            return (Install(self._offer),)
+        reads = []
+        while self._requested < self._offer.size:
+            length = min(self._window.chunk_bytes, self._offer.size - self._requested)
+            if self._requested + length - self.progress.done > self._window.size:
+                break
+            reads.append(messages.Read(self._requested, length))
+            self._pending.append((length, now))
+            self._requested += length
+        return tuple(reads)
+
+    def _retry(self, code: str, detail: str, now: float) -> tuple[Output, ...]:
+        delay_s = backoff.delay_s(self._failures, RETRY_FIRST_S, RETRY_LIMIT_S)
+        self._failures += 1
+        if code == DAMAGED_BASE and self._offer is not None:
+            bases = tuple(base for base in self._want.bases if base != self._offer.base)
+            self._want = msgspec.structs.replace(self._want, bases=bases)
+        elif code == DAMAGED_PACK:
+            delay_s = backoff.delay_s(self._damaged, RETRY_FIRST_S, DAMAGED_RETRY_LIMIT_S)
+            self._damaged += 1
+            self._want = messages.Want(
+                self._want.digest,
+                self._want.name,
+                self._want.bases if self._damaged == 1 else (),
+                suspect=True,
+            )
+        if code in {DAMAGED_BASE, DAMAGED_PACK}:
+            self.progress = messages.Progress(problem=f"{detail}; downloading it again"[:400])
+        else:
+            self.progress = self._halted(detail, "" if code == UNREACHABLE else code)
+        if code != UNREACHABLE:
+            self._heard_at = now + delay_s  # the time was spent here, not waiting for a source
+        if self._was_served:
+            self._source = 0
+        else:
+            self._source += 1
+            self._bypass = self._bypass or now - self._heard_at >= BYPASS_AFTER_S
+        self._offer, self._was_served = None, False
+        self._pending.clear()
+        return (Dial(self._source, delay_s, self._bypass),)
