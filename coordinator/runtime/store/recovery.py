@@ -1,10 +1,13 @@
-"""`tiercast store recover`: restores the store from the newest configuration that running servers hold.
+"""Implements `tiercast store recover`, which rebuilds the store from the newest configuration on the running
+servers.
 
-The highest (generation, revision) found is adopted as (generation + 1, revision): every server accepts it, because
-its generation is higher, and restarts nothing, because its digest is the same. Trust is the newest found, with the
-revocations of all combined; admissions are the newest of each server. It is never automatic: a person sees what was
-found and which servers did not answer. Law: only verified objects count; the old store is moved aside, not
-overwritten.
+The highest (generation, revision) found is adopted as (generation + 1, revision). Every server accepts it because
+its generation is higher, and restarts nothing because its digest is the same. The recovered store has the newest
+trust bundle found, the revocations from all sources, and the newest membership record of each server.
+
+Recovery is never automatic: an operator first sees what was found and which servers did not respond.
+
+Invariants: only verified objects are used. The old store is moved aside, never overwritten.
 """
 
 import contextlib
@@ -33,7 +36,7 @@ ROLLOUT_BYTES = 3
 
 
 class Source(msgspec.Struct, frozen=True):
-    """One place with a configuration."""
+    """A place in which a configuration was found."""
 
     name: str
     content: mirror.Content
@@ -41,12 +44,12 @@ class Source(msgspec.Struct, frozen=True):
 
     @property
     def version(self) -> names.Version:
-        """The version that could be adopted from it."""
+        """Return the version that could be adopted from this source, or `NO_VERSION` if it is incomplete."""
         return names.NO_VERSION if self.body is None or self.content.record is None else self.content.version
 
 
 class Found(msgspec.Struct, frozen=True):
-    """The results of the search, on which a person decides."""
+    """The search results, which the operator reviews before confirming the recovery."""
 
     best: Source
     trust: mirror.SignedTrust
@@ -54,11 +57,11 @@ class Found(msgspec.Struct, frozen=True):
     admissions: Mapping[names.ServerId, mirror.SignedAdmission]
     sources: tuple[Source, ...]
     silent: tuple[str, ...]
-    """Servers, or addresses, that did not answer."""
+    """The names or addresses of the servers that did not respond."""
     state: mvcc.State
-    """State of the store or snapshot, with its history; empty where there is none."""
+    """The state of the store or snapshot, including its history. It is empty if neither could be read."""
     reason: str
-    """Why the local store cannot be read; empty where it can."""
+    """Why the local store cannot be read, or an empty string."""
     end: log.Position
 
     @property
@@ -69,7 +72,7 @@ class Found(msgspec.Struct, frozen=True):
 
     @property
     def missing(self) -> tuple[names.ServerName, ...]:
-        """Servers of the document without an admission in any answer."""
+        """Return the servers in the document for which no membership record was found."""
         document = model.decode(self.best.body or b"")
         known = {item.content.name for item in self.admissions.values()}
         return tuple(sorted(name for name in topology.places(document) if name not in known))
@@ -85,10 +88,11 @@ def look(
     into: access.Access | None = None,
     say: Callable[[str], None] = lambda _line: None,
 ) -> Found:
-    """Read the local store, or where it is empty the one of `into`; then ask the running servers, and those at
-    `addresses`. `say` gets a line before each wait.
+    """Search for the newest configuration in the local store (or in `into` if that is unreadable) and on the
+    running servers.
 
-    Raises `InUseError`, `NotFoundError`, `DamagedError`, `IdentityError`.
+    The servers at `addresses` are queried too. `say` receives a progress line before each wait. Raises
+    `InUseError`, `NotFoundError`, `DamagedError` or `IdentityError`.
     """
     here = server_state.load(ground.layout, ground.clock)
     state, end, reason = _stored(ground, here, file, into)
@@ -106,7 +110,8 @@ def look(
     best, answers = _best(sources), [item for item in request.values() if item is not None]
     if best is None:
         raise errors.NotFoundError(
-            "nothing was found", hint="give a --snapshot, or --ask ADDRESS of some server"
+            "no configuration was found to recover from",
+            hint="pass a snapshot with --snapshot FILE, or a running server with --ask ADDRESS",
         )
     named = {item.server for item in answers}
     silent = [place.title for place, item in request.items() if item is None and place.title not in named]
@@ -127,7 +132,7 @@ def _best(sources: Sequence[Source]) -> Source | None:
 
 
 def _admitted(here: server_state.Home, sources: list[Source]) -> server_state.Home:
-    """The state of this server with its newest known admission, which other servers check."""
+    """Return this server's state with its newest known membership record, which the other servers check."""
     me = here.identity.server_id
     result = _newest([admission for source in sources for admission in source.content.admissions.values()])
     trust = max(
@@ -150,7 +155,7 @@ def _newest(admissions: Iterable[mirror.SignedAdmission]) -> dict[names.ServerId
 
 
 def _places(best: Source | None, here: server_state.Home) -> list[fleet_query.Place]:
-    """The other servers of the newest document found so far; a newer one may name others."""
+    """Return the other servers in the newest document found so far. A newer document may list different ones."""
     if best is None:
         return []
     document = model.decode(best.body or b"")
@@ -166,11 +171,13 @@ def _places(best: Source | None, here: server_state.Home) -> list[fleet_query.Pl
 def _stored(
     ground: handover.StoreEnv, here: server_state.Home, file: pathlib.Path | None, into: access.Access | None
 ) -> tuple[mvcc.State, log.Position, str]:
-    """The state of the snapshot or of the local store; an empty one and the reason where neither can be read."""
+    """Return the state of the snapshot or the local store. If it cannot be read, return an empty state and the
+    reason.
+    """
     if file is not None:
         loaded = files.load_snapshot(file)
         if loaded.header.cluster != here.identity.cluster:
-            raise errors.IdentityError("the snapshot is of another cluster")
+            raise errors.IdentityError("the snapshot belongs to another cluster")
         return loaded.state, loaded.header.end, ""
     used = engine.load(here.root)
     if used is not None:
@@ -186,7 +193,7 @@ def _stored(
 
 
 def _of_state(state: mvcc.State, here: server_state.Home) -> tuple[Source, ...]:
-    """The configuration that the store would serve, where it verifies completely."""
+    """Return the configuration in the store, if all of it passes verification."""
     items = {item.key: item for _key, item in state.keys.pairs()}
     trust, target = items.get(keys.TRUST), items.get(keys.TARGET)
     if trust is None or target is None:
@@ -210,16 +217,18 @@ def _of_state(state: mvcc.State, here: server_state.Home) -> tuple[Source, ...]:
 
 
 def _of_seed(here: server_state.Home) -> tuple[Source, ...]:
-    """The configuration that `init` made, and an admission by which other servers recognise this one."""
+    """Return the configuration that `init` created, which includes a membership record for this server."""
     data = here.root.read(bootstrap.FILE)
     if data is None:
         return ()
     first = bootstrap.decode(data)
-    return (Source("the seed of init", bootstrap.content(first, here.identity.cluster), first.body),)
+    return (Source("the initial configuration", bootstrap.content(first, here.identity.cluster), first.body),)
 
 
 def _of_ledgers(ground: handover.StoreEnv, here: server_state.Home) -> Iterator[Source]:
-    """From the ICs on this server, which mirror the configuration and all admissions."""
+    """Yield the configurations in the caches of this server's site relays, which also have all membership
+    records.
+    """
     keyring = signing.Keyring.trusting(here.first_trust, here.identity.cluster)
     for head in sorted(ground.layout.state.glob(f"*/{ledger.HEAD}")):
         book = ledger.Ledger(disk.DirectoryDisk(head.parent))
@@ -235,11 +244,11 @@ def _of_ledgers(ground: handover.StoreEnv, here: server_state.Home) -> Iterator[
 
 
 def adopt(ground: handover.StoreEnv, result: Found, into: access.Access | None = None) -> str:
-    """Create a store with the found configuration, in etcd or with one member, and save it as accepted by this
-    server; the old store is moved aside.
+    """Create a new store from the search result, in etcd or with one Raft member, and record it as accepted by
+    this server.
 
-    Returns a note on where the old one is. Raises `InUseError` while the server runs, `NotFoundError` without the
-    authority, `OSError`, and what etcd refuses.
+    The old store is moved aside, and the returned note says where it is. Raises `InUseError` if the server is
+    running, `NotFoundError` if it has no authority keys, `OSError`, or an error from etcd.
     """
     with lock.DirectoryLock(ground.layout.root):
         here = server_state.load(ground.layout, ground.clock)
@@ -278,7 +287,9 @@ def _put_aside(ground: handover.StoreEnv) -> str:
 def _accepted(
     ground: handover.StoreEnv, here: server_state.Home, result: Found, held: Mapping[bytes, bytes]
 ) -> None:
-    """A server that has lost its own copy would otherwise not start MIC."""
+    """Write the recovered configuration to the server's cache. A server that lost its cache would otherwise never
+    start the coordinator.
+    """
     me = here.identity.server_id
     raws = {
         mirror.TRUST_KEY: held[keys.TRUST],
@@ -293,7 +304,7 @@ def _accepted(
 
 
 def _with(state: mvcc.State, operations: tuple[commands.Put, ...]) -> mvcc.State:
-    """The state after one more transaction, whose size is limited by the document only."""
+    """Return the state after applying `operations` as one transaction, without the usual size limit."""
     fresh = msgspec.structs.replace(state, sealed=())
     after, result = mvcc.apply(fresh, commands.Txn((), operations))
     assert isinstance(result, mvcc.Applied), result
@@ -347,9 +358,10 @@ def _puts(ground: handover.StoreEnv, here: server_state.Home, result: Found) -> 
 
 
 def _signer(root: effects.Disk, identity: authority.Identity, result: Found) -> signing.Signer:
-    """The newest signing key, of this directory or sealed to this server in the store, from which MIC takes it over.
+    """Return the newest signing key, either from this directory or from the store's encrypted copy for this
+    server.
 
-    Raises `IdentityError` where the servers would refuse what it signs.
+    Raises `IdentityError` if the servers no longer trust that key.
     """
     held, trust = authority.Authority.load(root), result.trust.content
     sealed = result.state.keys.get(keys.sealed(identity.server_id))
@@ -360,8 +372,10 @@ def _signer(root: effects.Disk, identity: authority.Identity, result: Found) -> 
     signer = held.signer()
     if signer.key_id not in {key.id for key in trust.keys}.difference(trust.retired):
         raise errors.IdentityError(
-            "nothing was changed: the signing key here is not one that the cluster trusts, because it was rotated since",
-            hint="import the copy that `tiercast server export-keys` made after the rotation, or name a --snapshot made after it",
+            "the cluster no longer trusts this server's signing key, because the key was rotated; "
+            "nothing was changed",
+            hint="import a backup that `tiercast server export-keys` made after the rotation, or pass a "
+            "--snapshot taken after it",
         )
     return signer
 
@@ -371,7 +385,7 @@ def _message(version: names.Version, former: str) -> str:
 
 
 def _trust(result: Found, signer: signing.Signer, version: names.Version) -> bytes:
-    """The newest trust, signed anew where revocations of other sources are added."""
+    """Return the newest trust bundle. It is signed again if revocations from other sources have to be added."""
     body = result.trust.content
     if result.trust.raw and set(body.revoked) == set(result.revoked):
         return result.trust.raw
@@ -380,22 +394,28 @@ def _trust(result: Found, signer: signing.Signer, version: names.Version) -> byt
 
 
 def summary(result: Found) -> Iterator[str]:
-    """The findings that a person reads before the decision."""
+    """Yield the summary that the operator reads before confirming the recovery."""
     if result.reason:
         yield f"store     cannot be read: {result.reason}"
     for source in sorted(result.sources, key=lambda item: item.version, reverse=True):
         yield f"found     {source.version} {source.content.digest[:12]}  {source.name}"
-    yield f"silent    {', '.join(result.silent) or 'none: every other server answered'}"
+    yield f"offline   {', '.join(result.silent) or 'none: every other server answered'}"
     yield f"adopt     {result.best.version} of {result.best.name}, as {result.version}"
     if result.state.revision == 0:
-        yield "lost      history, drafts, audit, tokens but the first: neither store nor snapshot was readable"
+        yield (
+            "lost      history, drafts, the audit log and all tokens except the first: no store or "
+            "snapshot was readable"
+        )
     else:
         first, last = max(history_revision(result.state), default=0) + 1, result.best.version.revision - 1
         if first <= last:
             some = f"revision {first}" if first == last else f"revisions {first} to {last}"
             yield f"lost      records of {some}, if there were any"
     if result.missing:
-        yield f"lost      the admissions of {', '.join(result.missing)}: servers that run bring them back; else enroll them again"
+        yield (
+            f"lost      the membership records for {', '.join(result.missing)}: running servers "
+            "restore theirs; enroll the others again"
+        )
 
 
 def history_revision(state: mvcc.State) -> Iterator[int]:

@@ -54,7 +54,7 @@ def test_the_new_generation_is_above_every_one_that_was_seen() -> None:
     assert told.missing == ("c1",)
     lines = "\n".join(recovery.summary(told))
     assert "adopt     r1 of s0, as g2.r1" in lines
-    assert "enroll them again" in lines
+    assert "enroll the others again" in lines
 
 
 @pytest.mark.parametrize(
@@ -103,7 +103,9 @@ def test_keys_from_before_a_rotation_sign_only_where_the_store_has_the_new_ones(
     new = signing.SigningKey(after.signer().key_id, b"")
     body = msgspec.structs.replace(body, keys=(*body.keys, new), retired=(old.key_id,))
     told = msgspec.structs.replace(told, trust=msgspec.structs.replace(told.trust, content=body))
-    with pytest.raises(errors.IdentityError, match="nothing was changed: the signing key here"):
+    with pytest.raises(
+        errors.IdentityError, match=r"no longer trusts this server's signing key.*nothing was changed"
+    ):
         recovery._signer(world.disk, here, told)
 
     for owner, found_here in ((certificates.new_key(), False), (key, True)):
