@@ -284,7 +284,8 @@ def _of_library(refused: web.HTTPException, request: web.Request) -> web.Respons
     code = statuses.code_of(refused.status)
     hint = "/api/openapi.json lists all paths" if code in {"not_found", "method"} else ""
     values = {
-        "not_found": f"unknown path {request.path[:100]}",
+        # Released command lines recognise an unknown path by this wording.
+        "not_found": f"there is nothing at {request.path[:100]}",
         "method": f"{request.method[:20]} is not supported at {request.path[:100]}",
     }
     response = _problem(base.Problem(code, values.get(code, refused.reason.lower()), hint), request[_ID])
