@@ -40,6 +40,7 @@ LINKS = 4096  # per listener; above the 1,000 children of a herd
 UNKNOWN = 1024  # unauthenticated connections of a listener: 1,000 handshakes at once, some 60 MB of TLS
 LISTEN_BACKLOG = 1024  # 100 made 500 connects take 3-5 s
 ACK_ROLES = 32  # unhealthy roles named in one ack
+ROLLOUT_STAGES = 32  # each stage takes its healthy time, so a rollout with more would last for hours
 EARLY_SERVERS = 256  # named one by one in a stage of a rollout: every server stores the target
 DETAIL_CHARACTERS = 400
 BOOTS = 2**40  # of one server; a node's own counter is a million times larger and still fits 64 bits

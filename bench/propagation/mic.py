@@ -161,7 +161,7 @@ def activation(ctx: context.RequestContext, body: bytes, document: expansion.Exp
         rollouts={**past.rollouts, rollout_id: rollout},
     )
     pruned, after = state.prune(after, frozenset())
-    ctx.begun[rollout_id] = ctx.clock.monotonic()
+    ctx.rollout_progress.activated_at[rollout_id] = ctx.clock.monotonic()
     operations = (
         *chunks.split(keys.body(digest), body),
         commands.put(keys.record(version.revision), _raw(content.record)),
@@ -169,7 +169,7 @@ def activation(ctx: context.RequestContext, body: bytes, document: expansion.Exp
         commands.put(keys.rollout(rollout_id), records.encode(rollout)),
         *pruned,
         *revision_changes.puts(version.revision, _CHANGES),
-        revision_traces.begun(version.revision, _CALLER, ctx.begun[rollout_id]),
+        revision_traces.begun(version.revision, _CALLER, ctx.rollout_progress.activated_at[rollout_id]),
     )
     guard = commands.compare_mod(keys.TARGET, past.target_mod)
     return context.Change(operations, after, compare=(guard,), caller=_CALLER, publish=True)

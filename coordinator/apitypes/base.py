@@ -87,7 +87,9 @@ class Validated(msgspec.Struct, frozen=True):
     findings: tuple[Fault, ...]
 
 
-class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Plan(apitypes_stages.Options, frozen=True, forbid_unknown_fields=True):
+    """Takes the rollout options of `Apply`."""
+
     source: Source
     full: bool = False
     """The text lists everything, not only the first items."""
@@ -126,21 +128,33 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     allow_removals: int = -1
     """At most so many servers and roles may go; -1: most of a large system may not."""
     steps: int = 0
-    """A change that needs several steps is refused; -1: it is carried out; a number: it pauses after so many."""
+    """0 rejects a change that needs a migration, -1 runs all of its steps, and a positive number pauses after that many."""
     strand: tuple[str, ...] = ()
-    """Servers that may have to join again, so no step waits for them."""
+    """Offline servers that no step of a migration waits for. They may need a new address to reconnect."""
     stages: tuple[str, ...] = ()
-    """Let it out in stages: `1`, `10%`, `site:NAME`, `server:NAME`, `rest`. Without `rest` it waits before the last."""
+    """Roll out in these stages: `1`, `10%`, `site:NAME`, `server:NAME`, `label:KEY=VALUE` or `rest`. Without `rest`, the
+    rollout pauses before the remaining servers.
+    """
     stage_s: float = 30.0
-    """How long all servers of a stage must be ready before the next one begins."""
+    """How long the servers of a stage must stay healthy before the next stage starts."""
     keep: int = 1
-    """In stages, so many roles of each kind stay up, or all but one where there are no more."""
+    """How many replicas of each template stay up during a staged rollout."""
     stages_default: bool = False
-    """The stages are a habit: those that add no server are left out, and what cannot go in stages is made at once."""
+    """The stages are a default: those that add no server are dropped, and a change that cannot be staged is not."""
     at_once: bool = False
-    """Not in stages, whatever the document says about its rollout."""
+    """Ignore the stages and the maintenance window of the document."""
     confirm_s: float = 0.0
-    """Without `cfg.confirm` within this time, the revision before comes back, on every server by itself."""
+    """Every server reverts the change on its own unless it is confirmed within this time."""
+    by: apitypes_stages.By = ""
+    """With `site`, stages consist of whole sites. The default comes from the document."""
+    keep_per: apitypes_stages.KeepPer = ""
+    """Whether `keep` counts replicas in the whole system or at each site."""
+    window: str = ""
+    """A maintenance window such as `22:00-05:00`, which takes the place of the document's."""
+    auto_revert: bool = False
+    """Revert the change automatically if a server fails."""
+    replace: bool = False
+    """End the rollout in progress, and start this one in its place."""
 
 
 class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -156,6 +170,8 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     steps: int = 0
     """As in `Apply`."""
     strand: tuple[str, ...] = ()
+    """As in `Apply`."""
+    replace: bool = False
     """As in `Apply`."""
 
 
@@ -174,7 +190,9 @@ class Applied(msgspec.Struct, frozen=True):
     migration: str = ""
     """The migration that makes the change in several steps; `version` is that of the first one."""
     staged: bool = False
-    """It is let out in stages; its rollout has an id once it is active everywhere."""
+    """The revision is rolled out in stages or in a maintenance window. `rollout` is empty until it is active."""
+    auto_revert: bool = False
+    """The coordinator watches the servers, and reverts the change if one of them fails."""
 
 
 class WaitRollout(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -25,7 +25,7 @@ class MigrationView(msgspec.Struct, frozen=True):
 
     id: str
     state: str
-    """`running`, `paused`, `done` or `cancelled`."""
+    """`running`, `paused`, `done` or `cancelled`; also `stopped` after a failure in a stage."""
     author: str
     message: str
     begun: float
@@ -56,3 +56,11 @@ class MigrationView(msgspec.Struct, frozen=True):
     index: int = 0
     outdated: tuple[str, ...] = ()
     """Join lines and contexts with an address that ends, or has ended, each with what to type."""
+    waiting_for: str = ""
+    """As in the view of a rollout."""
+    reason: str = ""
+    """What the current step is waiting for, or why the migration was paused, stopped or aborted."""
+    hint: str = ""
+    """How to end that wait."""
+    failed: bool = False
+    """The migration was reverted automatically, because a server failed or nobody confirmed it."""

@@ -1,22 +1,22 @@
-"""Waits for a change in several steps, then for the rollout of its last one.
+"""Waits for a migration, and then for the servers to converge on its last step.
 
-Law: when waiting stops, the migration goes on; a lost connection says nothing about its result.
+The migration continues when the wait ends, and a lost connection says nothing about its outcome.
 """
 
 import msgspec
 
 from coordinator import errors, names
 from coordinator.apitypes import migration
-from coordinator.cli import exits, rollout_wait, session
+from coordinator.cli import exits, polling, rollout_wait, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import migrations
 from coordinator.host import contexts
 
 PATH = f"{api_client.CFG}/migration"
-LOOK_S = 10.0
+POLL_S = 10.0
 PAUSE_S = 0.5
-TRY_S = 3.0  # how long an address is tried, and how soon again
-GOES_ON = "the migration goes on: tiercast migration show --watch"
+TRY_S = 3.0  # how long a new address of the API is tried, and how soon again
+CONTINUES = "the migration continues: tiercast migration show --watch"
 
 
 class Waited(msgspec.Struct, frozen=True):
@@ -25,12 +25,12 @@ class Waited(msgspec.Struct, frozen=True):
     view: migration.MigrationView | None
     exit: exits.Exit
     body: bytes = b"null"
-    """The last view as the API sent it."""
+    """The last view, as the API sent it."""
     rollout: rollout_wait.Waited | None = None
-    """That of the last step."""
+    """The rollout of the last step."""
 
     def line(self, wall_s: float) -> str:
-        """Its last state, in a line."""
+        """Return the last known state in one line."""
         return (
             "no answer about the migration in time"
             if self.view is None
@@ -43,106 +43,95 @@ class Waiter:
 
     def __init__(
         self,
-        shown: session.Session,
+        console: session.Session,
         client: api_client.Client,
         wanted: str = "",
         first: names.Version = names.NO_VERSION,
     ) -> None:
-        """`wanted` is its id, and `first` the revision of its first step; empty: the one that is under way, or the last."""
-        self._shown = shown
-        self._client = client
+        """`wanted` is the id of the migration and `first` its first revision. By default, wait for the latest one."""
+        self._console = console
+        self._poller = polling.Poller(console, client)
         self._wanted = wanted
         self._first = first
         self._view: migration.MigrationView | None = None
         self._body = b"null"
-        self._told = ""
-        self._back: bool | None = None
-        self._tried: set[str] = set()
-        """Addresses that have answered."""
+        self._was_returning: bool | None = None
+        self._reached: set[str] = set()
 
     def wait(self, level: rollout_wait.Level, timeout_s: float) -> Waited:
-        """Wait until it ends, pauses, or the timeout is over. Raises `TiercastError` for errors that retrying cannot
-        resolve.
-        """
-        end = self._shown.clock.monotonic() + timeout_s
+        """Wait until the migration ends or halts. Raises `TiercastError` for errors that are not temporary."""
+        clock = self._console.clock
+        deadline = clock.monotonic() + timeout_s
         try:
-            while self._is_under_way and self._shown.clock.monotonic() < end:
-                self._look(end)
+            while self._is_running and clock.monotonic() < deadline:
+                self._poll(deadline)
         except KeyboardInterrupt:
-            self._shown.message(f"detached; {GOES_ON}")
+            self._console.message(f"detached; {CONTINUES}")
             return Waited(self._view, exits.Exit.INTERRUPTED, self._body)
         view = self._view
-        if view is None or self._is_under_way:
-            self._shown.message(GOES_ON)
-            away = (
-                view is not None
-                and view.waits_for
-                and all(row.sync in migrations.AWAY for row in view.waits_for)
+        if view is None or self._is_running:
+            self._console.message(CONTINUES)
+            is_offline = (
+                view and view.waits_for and all(row.sync in migrations.OFFLINE for row in view.waits_for)
             )
-            return Waited(view, exits.Exit.ABSENT if away else exits.Exit.TIMED_OUT, self._body)
-        if view.state == "paused":
-            return Waited(view, exits.Exit.OK, self._body)
-        if view.id != (self._wanted or view.id) or view.back != self._back:
-            return Waited(view, exits.Exit.SUPERSEDED, self._body)
-        left_s = max(1.0, end - self._shown.clock.monotonic())
-        rollout = rollout_wait.Waiter(self._shown, self._client, view.rollout).wait(level, left_s)
-        return Waited(view, rollout.exit, self._body, rollout)
+            return Waited(view, exits.Exit.ABSENT if is_offline else exits.Exit.TIMED_OUT, self._body)
+        if view.state in {"paused", "stopped"}:
+            return Waited(view, exits.Exit.OK if view.state == "paused" else exits.Exit.FAILED, self._body)
+        if (
+            not self._is_wanted(view)
+            or view.back != self._was_returning
+            or (view.state == "cancelled") != view.back
+        ):
+            return Waited(view, exits.Exit.FAILED if view.failed else exits.Exit.SUPERSEDED, self._body)
+        waiter = rollout_wait.Waiter(self._console, self._poller.client, view.rollout)
+        rollout = waiter.wait(level, max(1.0, deadline - clock.monotonic()))
+        return Waited(view, exits.Exit.FAILED if view.failed else rollout.exit, self._body, rollout)
+
+    def _is_wanted(self, view: migration.MigrationView) -> bool:
+        return self._wanted in {"", view.id}
 
     @property
-    def _is_under_way(self) -> bool:
+    def _is_running(self) -> bool:
         view = self._view
-        return view is None or (view.state == "running" and view.id == (self._wanted or view.id))
+        return view is None or (
+            view.state == "running" and view.waiting_for != "confirmation" and self._is_wanted(view)
+        )
 
-    def _look(self, end: float) -> None:
-        now = self._shown.clock.monotonic()
-        wait_s = min(TRY_S if self._view and self._view.asks else LOOK_S, end - now)
-        index = self._view.index if self._view else 0
-        path = f"{PATH}?index={index}&wait={wait_s:.3f}s" if self._view else PATH
-        try:
-            answer = self._client.call(
-                api_client.Ask(path=path, timeout_s=wait_s + rollout_wait.SLACK_S, patient=False)
-            )
-        except errors.TiercastError as error:
-            if api_client.code_of(error) not in rollout_wait.PASSING:
-                raise
-            self._tell(rollout_wait.retrying(self._client, error))
-            self._shown.sleep(min(PAUSE_S, max(0.0, end - now)))
+    def _poll(self, deadline: float) -> None:
+        clock, last = self._console.clock, self._view
+        started = clock.monotonic()
+        wait_s = min(TRY_S if last and last.asks else POLL_S, deadline - started)
+        response = self._poller.get(PATH, last.index if last else None, wait_s)
+        view = None if response is None else response.as_(migration.MigrationView)
+        if response is None or view is None or (not self._is_wanted(view) and view.version < self._first):
+            self._poller.pause(PAUSE_S, deadline)  # no response, or a cached view of an earlier migration
             return
-        view = answer.as_(migration.MigrationView)
-        if view.id != (self._wanted or view.id) and view.version < self._first:
-            # The migration before, which a web role without MIC remembers.
-            self._shown.sleep(min(PAUSE_S, max(0.0, end - now)))
-            return
-        self._view, self._body = view, answer.body
-        self._back = view.back if self._back is None else self._back
-        waits = [(row.server, row.sync) for row in view.waits_for]
-        quiet = f"{view.state} {view.done} {view.back} {waits} {view.waits} {view.problem}"
-        self._tell(migrations.line(view, self._shown.clock.wall()), quiet)
-        self._ask_at(view.asks)
-        if self._shown.clock.monotonic() - now < rollout_wait.PAUSE_MIN_S:
-            self._shown.sleep(min(rollout_wait.PAUSE_MIN_S, max(0.0, end - now)))
+        self._view, self._body = view, response.body
+        self._was_returning = view.back if self._was_returning is None else self._was_returning
+        blocking = [(row.server, row.sync) for row in view.waits_for]
+        state = (
+            f"{view.state} {view.done} {view.back} {blocking} {view.waits} {view.problem} {view.waiting_for}"
+        )
+        self._poller.report(migrations.line(view, clock.wall()), state)
+        self._switch_to(view.asks)
+        if clock.monotonic() - started < rollout_wait.PAUSE_MIN_S:
+            self._poller.pause(rollout_wait.PAUSE_MIN_S, deadline)
 
-    def _ask_at(self, urls: tuple[str, ...]) -> None:
-        """Ask at the addresses that an administrator must have used before the next step, and go on there: the present
-        one may end with that step.
-        """
+    def _switch_to(self, urls: tuple[str, ...]) -> None:
+        """Use the new addresses of the API. The next step waits for that, because it may remove the current address."""
         for url in urls:
-            if url in self._tried:
+            if url in self._reached:
                 continue
-            known = self._shown.system()
-            others = tuple(server for server in known.servers if server != url)
+            system = self._console.system()
             try:
-                self._shown.client(contexts.Context(url, known.ca, known.token)).call(
+                self._console.client(contexts.Context(url, system.ca, system.token)).call(
                     api_client.Ask(path=PATH, timeout_s=TRY_S, patient=False)
                 )
             except errors.TiercastError:
-                continue  # the line says what is waited for, and how to ask by hand
-            self._tried.add(url)
-            self._client = self._shown.client(contexts.Context((url, *others), known.ca, known.token))
-            self._shown.learn(url)
-
-    def _tell(self, line: str, quiet: str = "") -> None:
-        """In a log, only what changes is printed; `quiet` is the line without its times."""
-        if self._shown.terminal or (quiet or line) != self._told:
-            self._shown.progress(line)
-        self._told = quiet or line
+                continue  # the progress line tells the user how to reach the address from another machine
+            self._reached.add(url)
+            others = tuple(server for server in system.servers if server != url)
+            self._poller.client = self._console.client(
+                contexts.Context((url, *others), system.ca, system.token)
+            )
+            self._console.learn(url)

@@ -69,7 +69,7 @@ def write(path: str, plan: Saved) -> None:
     """
     place = pathlib.Path(path).absolute()
     if not place.parent.is_dir():
-        raise errors.UsageError(f"there is no folder {place.parent}", hint="name another file")
+        raise errors.UsageError(f"there is no directory {place.parent}", hint="choose another path")
     try:
         disk.DirectoryDisk(place.parent).write(place.name, msgspec.json.encode(plan) + b"\n")
     except OSError as wrong:
@@ -98,13 +98,13 @@ def read(words: Sequence[str]) -> Saved | None:
         raise errors.UsageError(f"cannot read {words[0]}: {redaction.reason(wrong)}") from wrong
     except (msgspec.DecodeError, decoding.NotTextError) as wrong:
         raise errors.UsageError(
-            f"{words[0]} is a plan that cannot be used: {redaction.reason(wrong)}",
-            hint="plan again with --out",
+            f"the plan {words[0]} is damaged: {redaction.reason(wrong)}",
+            hint="run `tiercast plan --out` again",
         ) from None
     if plan.tiercast_plan != FORMAT:
         raise errors.UsageError(
-            f"{words[0]} is a plan of another version (got {plan.tiercast_plan}, have {FORMAT})",
-            hint="plan again with --out",
+            f"the plan {words[0]} has format {plan.tiercast_plan}, but this version reads format {FORMAT}",
+            hint="run `tiercast plan --out` again",
         )
     return plan
 
@@ -125,9 +125,11 @@ def _check_format(name: str, text: str) -> None:
 def check(plan: Saved, if_revision: int | None) -> None:
     """Check that the plan can be applied. Raises `RefusedError`, `ConflictError`."""
     if plan.verdict == "refused":
-        raise errors.RefusedError("this plan was refused when it was made", hint="plan again with --out")
+        raise errors.RefusedError(
+            "this plan was rejected when it was created", hint="run `tiercast plan --out` again"
+        )
     if if_revision is not None and if_revision != plan.base[1]:
         raise errors.ConflictError(
-            f"the plan is on top of another revision (got --if-revision {if_revision}, have {plan.base[1]})",
-            hint="leave out --if-revision, or plan again",
+            f"the plan is based on revision {plan.base[1]}, but --if-revision is {if_revision}",
+            hint="omit --if-revision, or plan again",
         )

@@ -1,6 +1,6 @@
-"""Waits for a rollout by its id, across restarts of the server that answers, until it settles or the timeout ends.
+"""Waits until the servers have converged on the active revision, or until the timeout.
 
-Law: when waiting stops, the rollout goes on; a lost connection says nothing about its result.
+The rollout continues when the wait ends, and a lost connection says nothing about its outcome.
 """
 
 import enum
@@ -8,24 +8,23 @@ import urllib.parse
 
 import msgspec
 
-from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.cli import exits, session
+from coordinator.cli import exits, polling, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import rollouts
 from coordinator.host import durations
+from coordinator.support import backoff
 
-LOOK_S = 2.0  # maximum interval between updates of the elapsed time on a terminal
-LOOK_LOG_S = 20.0  # in a log, only changes are printed
+POLL_S = 2.0  # a terminal shows the elapsed time at least this often
+POLL_LOG_S = 20.0  # a log only shows changes
 PAUSE_MIN_S = 0.2
-PAUSE_MAX_S = 1.0  # a restart takes seconds; a longer pause would add to them
-SLACK_S = 10.0  # a long poll may be answered this much later
-PASSING = frozenset({"no_quorum", "no_coordinator", "busy", "timed_out", "unreachable", "lost", "slow"})
-_OVER = frozenset({"converged", "failed", "aborted", "superseded"})
+PAUSE_MAX_S = 1.0  # a restart takes seconds, and a longer pause would add to them
+PASSING, SLACK_S, retrying = polling.TEMPORARY, polling.SLACK_S, polling.retrying
+_ENDED = frozenset({"converged", "failed", "aborted", "superseded"})
 
 
 class Level(enum.StrEnum):
-    """The state at which waiting ends."""
+    """Which servers to wait for."""
 
     NONE = "none"
     REACHABLE = "reachable"
@@ -38,97 +37,54 @@ class Waited(msgspec.Struct, frozen=True):
     view: base.RolloutView | None
     exit: exits.Exit
     body: bytes = b"null"
-    """The last rollout view as the API sent it."""
-
-
-def retrying(client: api_client.Client, error: errors.TiercastError) -> str:
-    """`no answer from https://..., retrying`, and why."""
-    if error.message.startswith("no answer from"):
-        return f"{error.message}, retrying"
-    return f"no answer from {client.place}, retrying: {error.message}"
+    """The last view, as the API sent it."""
 
 
 class Waiter:
     """Waits for one rollout and prints its progress."""
 
-    def __init__(self, shown: session.Session, client: api_client.Client, rollout: str) -> None:
-        self._shown = shown
-        self._client = client
+    def __init__(self, console: session.Session, client: api_client.Client, rollout: str) -> None:
+        self._console = console
+        self._poller = polling.Poller(console, client)
         self._rollout = rollout
-        self._path = f"{api_client.CFG}/rollouts/{urllib.parse.quote(rollout, safe='')}"
-        self._last: api_client.Answer | None = None
         self._view: base.RolloutView | None = None
-        self._reported = ""
+        self._body = b"null"
 
     def wait(self, level: Level, timeout_s: float) -> Waited:
-        """Wait until the rollout settles at that level. Raises `TiercastError` for errors that retrying cannot
-        resolve.
-        """
-        begun = self._shown.clock.monotonic()
+        """Wait until the rollout reaches the level. Raises `TiercastError` for errors that are not temporary."""
         try:
-            self._until(level, begun, begun + timeout_s)
+            self._until(level, timeout_s)
         except KeyboardInterrupt:
-            self._shown.message(f"detached; the rollout goes on: tiercast status {self._rollout} -w")
-            return self._ended(exits.Exit.INTERRUPTED)
+            self._console.message(f"detached; the rollout continues: tiercast status {self._rollout} -w")
+            return Waited(self._view, exits.Exit.INTERRUPTED, self._body)
         if self._view is None:
-            return self._ended(exits.Exit.TIMED_OUT)
-        return self._ended(exits.of_state(self._view.state, absent_matter=level is Level.ALL))
+            return Waited(None, exits.Exit.TIMED_OUT)
+        return Waited(
+            self._view, exits.of_state(self._view.state, absent_matter=level is Level.ALL), self._body
+        )
 
-    def _until(self, level: Level, begun: float, end: float) -> None:
-        pause_s = PAUSE_MIN_S
-        while (now := self._shown.clock.monotonic()) < end:
-            before = self._view.index if self._view else None
-            try:
-                self._look(min(self._patience_s, end - now))
-            except errors.TiercastError as error:
-                self._pass(error, now - begun)
-            else:
-                assert self._view is not None
-                self._show(self._view, self._shown.clock.monotonic() - begun)
-                if self._settled(level, self._view):
+    def _until(self, level: Level, timeout_s: float) -> None:
+        clock, is_terminal = self._console.clock, self._console.terminal
+        path = f"{api_client.CFG}/rollouts/{urllib.parse.quote(self._rollout, safe='')}?by_site=false"
+        started, pauses = clock.monotonic(), 0
+        while (now := clock.monotonic()) < started + timeout_s:
+            index = self._view.index if self._view else None
+            wait_s = min(POLL_S if is_terminal else POLL_LOG_S, started + timeout_s - now)
+            response = self._poller.get(path, index, wait_s, f"{durations.written(now - started)}  ")
+            if response is not None:
+                view = self._view = response.as_(base.RolloutView)
+                self._body = response.body
+                self._report(view, clock.monotonic() - started)
+                if view.state in _ENDED or (view.state == "reached" and level is not Level.ALL):
                     return
-                if self._view.index != before:
-                    pause_s = PAUSE_MIN_S
+                if view.index != index or clock.monotonic() - now >= PAUSE_MIN_S:
+                    pauses = 0
                     continue
-                if self._shown.clock.monotonic() - now >= PAUSE_MIN_S:
-                    continue
-            self._shown.sleep(min(pause_s, max(0.0, end - self._shown.clock.monotonic())))
-            pause_s = min(2 * pause_s, PAUSE_MAX_S)
+            self._poller.pause(backoff.delay_s(pauses, PAUSE_MIN_S, PAUSE_MAX_S), started + timeout_s)
+            pauses += 1
 
-    @property
-    def _patience_s(self) -> float:
-        return LOOK_S if self._shown.terminal else LOOK_LOG_S
-
-    def _look(self, wait_s: float) -> None:
-        index = self._view.index if self._view else 0
-        query = "by_site=false" + (f"&index={index}&wait={wait_s:.3f}s" if self._view else "")
-        path = f"{self._path}?{query}"
-        answer = self._client.call(api_client.Ask(path=path, timeout_s=wait_s + SLACK_S, patient=False))
-        self._view = answer.as_(base.RolloutView)
-        self._last = answer
-
-    def _pass(self, error: errors.TiercastError, elapsed_s: float) -> None:
-        """Report a temporary error; raise any other."""
-        if api_client.code_of(error) not in PASSING:
-            raise error
-        line = f"{durations.written(elapsed_s)}  {retrying(self._client, error)}"
-        quiet = f"no answer: {api_client.code_of(error)}"
-        if self._shown.terminal or self._reported != quiet:
-            self._shown.progress(line)
-        self._reported = quiet
-
-    def _show(self, view: base.RolloutView, elapsed_s: float) -> None:
+    def _report(self, view: base.RolloutView, elapsed_s: float) -> None:
         first = view.blocking[0] if view.blocking else None
-        quiet = f"{view.state} {rollouts.numbers(view)} {first and (first.server, first.sync, first.reason)}"
-        if self._shown.terminal:
-            self._shown.progress(rollouts.glance(view, elapsed_s))
-        elif self._reported != quiet:
-            self._shown.progress(rollouts.progress(view, elapsed_s))
-        self._reported = quiet
-
-    @staticmethod
-    def _settled(level: Level, view: base.RolloutView) -> bool:
-        return view.state in _OVER or (view.state == "reached" and level is not Level.ALL)
-
-    def _ended(self, code: exits.Exit) -> Waited:
-        return Waited(self._view, code, self._last.body if self._last else b"null")
+        state = f"{view.state} {rollouts.numbers(view)} {first and (first.server, first.sync, first.reason)}"
+        line = rollouts.glance if self._console.terminal else rollouts.progress
+        self._poller.report(line(view, elapsed_s), state)

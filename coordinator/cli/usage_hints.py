@@ -125,6 +125,9 @@ def command(error: click.NoSuchCommand, root: click.Group, path: str, arguments:
 def option(error: click.NoSuchOption, root: click.Group, path: str, arguments: Sequence[str]) -> str:
     """Return a hint for an unknown option, or an empty string."""
     name, context = error.option_name, error.ctx
+    for here in _OPTIONS_ELSEWHERE.get(_in_full(name, arguments), ()):
+        if context is not None and any(here in one.opts for one in context.command.params):
+            return f"did you mean {here}?"
     if error.possibilities:
         return f"did you mean {error.possibilities[0]}?"
     if context is None:
@@ -133,9 +136,6 @@ def option(error: click.NoSuchOption, root: click.Group, path: str, arguments: S
         top = click.Context(root, info_name=root.name)
         used = next((word for word in arguments if root.get_command(top, word) is not None), "COMMAND")
         return f"put options after the command: {root.name} {used} {name} ..."
-    for here in _OPTIONS_ELSEWHERE.get(_in_full(name, arguments), ()):
-        if any(here in one.opts for one in context.command.params):
-            return f"did you mean {here}?"
     many = next(
         (one for one in context.command.params if isinstance(one, click.Argument) and one.nargs == -1), None
     )

@@ -15,6 +15,7 @@ from coordinator.config.rules import (
     placement,
     private_sites,
     role_references,
+    rollouts,
     rule_input,
     standbys,
     start_order,
@@ -47,6 +48,8 @@ _RULES: tuple[Callable[[rule_input.Scope, findings.Findings], None], ...] = (
     parameters.nothing,
     placement.domains,
     placement.requirements,
+    rollouts.settings,
+    rollouts.time_zones,
 )
 
 

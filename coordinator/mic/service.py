@@ -1,7 +1,7 @@
 """The active MIC: publishes to the tree of servers and answers requests. The I/O around `propagation.master`.
 
 It carries out the outputs of the state machine and the requests of people; `high_water_mark` and `startup` decide
-whether it may issue anything, `config.apply` makes the content of a change. It knows no sockets: the role `mic`
+whether it may issue anything, `rollout.transaction` makes the content of a change. It knows no sockets: the role `mic`
 attaches a driver. Laws: it issues nothing without leadership, and nothing while the store is not the newest copy (I1,
 I7); any doubt about its copy of the store ends it, and the next MIC reads the store anew.
 """
@@ -23,13 +23,12 @@ from coordinator.mic import dispatch
 from coordinator.mic.config import drafts, returning
 from coordinator.mic.holds import verbs
 from coordinator.mic.members import finish
-from coordinator.mic.migration import controller as migration_controller
 from coordinator.mic.migration import ways_in
 from coordinator.mic.monitoring import rollout_trace
 from coordinator.mic.people import domain_roster, login_attempts
 from coordinator.mic.programs import active_roles, followers
-from coordinator.mic.request import authentication, context, permissions, rollout, store_loss
-from coordinator.mic.rollout import controller, trials
+from coordinator.mic.request import authentication, context, controllers, permissions, rollout, store_loss
+from coordinator.mic.rollout import controller as rollout_controller
 from coordinator.mic.servers import enroll, rotate_keys, ws_certificate
 from coordinator.mic.state import high_water_mark, leadership
 from coordinator.mic.views import last_seen
@@ -50,6 +49,22 @@ _LOG = logs.Log("mic")
 
 Act = Callable[[Iterable[object]], None]
 _Answer = TypeVar("_Answer")
+
+
+async def _retire_keys(ctx: context.RequestContext) -> float:
+    """Retire the certificate authorities and signing keys that no server needs any more."""
+    if ctx.settled:
+        await rotate_keys.retire(ctx)
+    return RETIRE_LOOK_S
+
+
+CONTROLLERS = (
+    controllers.Controller("rollout", rollout_controller.reconcile, wakes_on_change=True),
+    controllers.Controller("rollout traces", rollout_trace.reconcile),
+    controllers.Controller("holds", verbs.expire),
+    controllers.Controller("store members", finish.reconcile),
+    controllers.Controller("old keys", _retire_keys),
+)
 
 
 class _Noticing:
@@ -151,17 +166,12 @@ class Mic:
             tasks.start_soon(self._see)
             tasks.start_soon(self._work, tasks)
             tasks.start_soon(self._count)
-            tasks.start_soon(self._retire)
-            tasks.start_soon(verbs.expire, self.ctx)
-            tasks.start_soon(migration_controller.run, self.ctx)
-            tasks.start_soon(controller.Controller(self.ctx).run)
-            tasks.start_soon(trials.run, self.ctx)
             tasks.start_soon(self._depart)
-            tasks.start_soon(finish.keep, self.ctx)
             tasks.start_soon(login_attempts.keep, self.ctx)
             tasks.start_soon(self.active_roles.run)
             tasks.start_soon(self.followers.run)
-            tasks.start_soon(rollout_trace.keep, self.ctx)
+            for controller in CONTROLLERS:
+                tasks.start_soon(controllers.run, self.ctx, controller)
             while (problem := self.ctx.step_down_reason) is None:
                 await self.ctx.notifier.changed()
             self._dismiss()
@@ -173,7 +183,7 @@ class Mic:
         """Close all links at once after losing leadership (I7); the next MIC judges the acks."""
         children = self.ctx.master.publisher.children.values()
         self.relays = frozenset(child.peer for child in children if child.hello.kind is messages.ChildKind.IC)
-        items = self.ctx.master.publisher.say_bye("this MIC is no longer the active one", AGAIN_S)
+        items = self.ctx.master.publisher.say_bye("this coordinator is no longer the leader", AGAIN_S)
         self.ctx.act(tuple(close for close in items if isinstance(close, events.Send | events.Close)))
 
     # --- periodic tasks -------------------------------------------------------------------------------------------
@@ -208,23 +218,12 @@ class Mic:
                 _LOG.warning("lease not renewed yet", reason=problem.message)
                 await anyio.sleep(leadership.RETRY_S)
 
-    async def _retire(self) -> None:
-        """Retire old CAs and signing keys that no server needs any more."""
-        while True:
-            await anyio.sleep(RETIRE_LOOK_S)
-            if self.ctx.recovery or not self.ctx.settled:
-                continue
-            try:
-                await rotate_keys.retire(self.ctx)
-            except errors.TiercastError as problem:
-                _LOG.warning("old keys not retired", reason=problem.message)
-
     async def _depart(self) -> None:
         """End once the store moves, and the caller who made it move has the answer."""
         while not self.ctx.moving:
             await self.ctx.notifier.changed()
         await anyio.sleep(ANSWERED_S)
-        self.ctx.step_down(leadership.MovedError("the store moves to other members"))
+        self.ctx.step_down(leadership.MovedError("the store is moving to other members"))
 
     async def _count(self) -> None:
         """Count how much of their quota the users' keys use."""
@@ -268,7 +267,7 @@ class Mic:
                 rest_s = last_seen.rest_s(self.ctx.clock.monotonic() - began)
                 await self.ctx.expect_revision()
             except errors.TiercastError as problem:
-                _LOG.warning("what was seen is not committed", reason=problem.message)
+                _LOG.warning("server states not saved", reason=problem.message)
                 await anyio.sleep(
                     limits.SEEN_COMMIT_S
                 )  # an error of the store ends this MIC elsewhere; here it is only skipped
@@ -290,13 +289,13 @@ class Mic:
         try:
             await enroll.park(self.ctx, server)
         except errors.TiercastError as problem:
-            _LOG.warning("server not parked", server=server, reason=problem.message)
+            _LOG.warning("server not marked as unassigned", server=server, reason=problem.message)
 
     async def _readmit(self, admission: objects.Admission) -> None:
         try:
             await enroll.readmit(self.ctx, admission)
         except errors.TiercastError as problem:
-            _LOG.warning("admission not renewed", server=admission.server_id, reason=problem.message)
+            _LOG.warning("membership record not renewed", server=admission.server_id, reason=problem.message)
 
     # --- requests -------------------------------------------------------------------------------------------------
 
@@ -335,7 +334,11 @@ class Mic:
             problem = drafts.problem(error)
         except Exception:  # noqa: BLE001 one bad request must not end MIC
             _LOG.crashed("request failed", verb=verb[:64])
-            problem = base.Problem("internal", "MIC failed at this request", "see its log")
+            problem = base.Problem(
+                "internal",
+                "the coordinator had an internal error while handling this request",
+                "see the coordinator's log",
+            )
         return problem.code, msgspec.json.encode(problem)
 
     async def _handle(

@@ -10,7 +10,7 @@ from coordinator import errors
 from coordinator.config import expansion, model
 from coordinator.host import logs
 from coordinator.mic import compatibility_mode, service
-from coordinator.mic.migration import older_changes
+from coordinator.mic.migration import merging
 from coordinator.mic.people import login_attempts
 from coordinator.mic.request import context
 from coordinator.mic.state import (
@@ -19,7 +19,6 @@ from coordinator.mic.state import (
     high_water_mark,
     keys,
     leadership,
-    migrations,
     records,
     state,
 )
@@ -65,11 +64,19 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Memor
     _check_key(ctx)
     await compatibility_mode.settle(ctx)
     await login_attempts.recall(ctx)
-    ctx.migration = await migrations.load(store)
-    await older_changes.take(ctx, held)
+    await merging.adopt_older_changes(ctx, held)
+    await _serve_previous(ctx)
     await _keep(held)
     _LOG.info("in office", term=held.term, version=str(past.version))
     return service.Mic(ctx)
+
+
+async def _serve_previous(ctx: context.RequestContext) -> None:
+    """Load the document that an unconfirmed revision reverts to, because a server that lacks it will request it."""
+    target = ctx.state.content.target
+    unconfirmed = None if target is None else target.content.unconfirmed
+    if unconfirmed is not None and (body := await ctx.body(unconfirmed.previous.revision)) is not None:
+        ctx.bodies.add(unconfirmed.previous.digest, body)
 
 
 async def _remember(
@@ -86,8 +93,8 @@ async def _remember(
         if not errors.lacking(problem):
             raise
         raise errors.NoSpaceError(
-            f"MIC cannot remember what it has issued, and does not take office: {redaction.reason(problem)}",
-            hint="make room there, or the disk writable; MIC tries again by itself",
+            f"the coordinator cannot record the latest revision on its disk, so it does not become the leader: {redaction.reason(problem)}",
+            hint="free some space or make the disk writable; the coordinator retries automatically",
         ) from problem
 
 
@@ -103,8 +110,8 @@ def _check_key(ctx: context.RequestContext) -> None:
     body = ctx.state.content.trust.content
     if ctx.signer.key_id not in {key.id for key in body.keys}.difference(body.retired):
         raise errors.IdentityError(
-            "the signing key here is not one that the cluster trusts",
-            hint="it was rotated: put the newest identity/authority/ of another member here",
+            "the system does not trust this server's signing key",
+            hint="the key was rotated; copy the latest identity/authority/ from another coordinator to this server",
         )
 
 

@@ -12,9 +12,9 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.config import document_pair
-from coordinator.mic.config import apply
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as request_rollout
+from coordinator.mic.rollout import submit
 from coordinator.mic.views import status
 
 NAME = "local root"
@@ -30,13 +30,13 @@ class Undone(msgspec.Struct, frozen=True):
 
 
 async def rollback(ctx: context.RequestContext, request: base.Rollback) -> Undone:
-    """Roll back as `local root`. Raises the same errors as `apply.rollback`."""
+    """Roll back as `local root`. Raises the same errors as `submit.rollback`."""
     caller = context.Caller(
         NAME, f"{ctx.deps.server}, this machine", VERB, "", entry=document_pair.Entry(local=True)
     )
-    meant = msgspec.structs.replace(request, to=request.to or request_rollout.back(ctx))
+    meant = msgspec.structs.replace(request, to=request.to or request_rollout.back(ctx), replace=True)
     try:
-        return Undone(await apply.rollback(ctx, caller, meant), meant.to)
+        return Undone(await submit.rollback(ctx, caller, meant), meant.to)
     except errors.TiercastError as refused:
         if not request.dry_run and ctx.step_down_reason is None and not ctx.recovery:
             await ctx.audit_refusal(caller, refused.code, refused.message)

@@ -31,3 +31,9 @@ def listing(
     if not rest or not listed:
         return separator.join(listed) or rest
     return separator.join(listed) + (" " if separator == ", " else separator) + rest
+
+
+def servers_ready(ready: int, reachable: int, total: int) -> str:
+    """Return the progress of a rollout, such as `5/6 servers ready, 1 offline`."""
+    offline = f", {total - reachable} offline" if total > reachable else ""
+    return f"{ready}/{total} {'server' if total == 1 else 'servers'} ready{offline}"

@@ -219,10 +219,7 @@ async def test_waiting_outlives_the_restart_of_whoever_answers(tmp_path: pathlib
             finally:
                 await runner.cleanup()
     assert process.returncode == 0
-    assert (
-        out
-        == "converged: revision 42, 2 sites, 6 servers, 14 roles, 412 ms (ready 6 of reachable 6 of asked 6)\n"
-    )
+    assert out == "converged: revision 42, 2 sites, 6 servers, 14 roles, 412 ms (6/6 servers ready)\n"
     assert f"no answer from {asked.url}: " in told + talk
     assert ", retrying" in told + talk
 
@@ -266,7 +263,7 @@ async def test_ctrl_c_at_a_terminal_detaches_and_aborts_nothing(tmp_path: pathli
             screen.type("y\n")
             await until(lambda: screen.shows("n2 (north): applying, role web2 is not ready yet"))
             process.send_signal(signal.SIGINT)
-            await until(lambda: screen.shows("detached; the rollout goes on: tiercast status ro-7 -w"))
+            await until(lambda: screen.shows("detached; the rollout continues: tiercast status ro-7 -w"))
             out = await anyio.to_thread.run_sync(lambda: process.communicate(timeout=WITHIN_S)[0])
         screen.close()
     assert process.returncode == 130

@@ -68,7 +68,7 @@ async def test_ctrl_c_while_waiting_detaches_and_says_how_to_go_on(tmp_path: pat
             await process.until(lambda: screen.shows("n2 (north): applying, role web2 is not ready yet"))
             screen.type(CTRL_C)
             await process.until(
-                lambda: screen.shows("detached; the rollout goes on: tiercast status ro-7 -w")
+                lambda: screen.shows("detached; the rollout continues: tiercast status ro-7 -w")
             )
             await left(running)
         assert running.returncode == 130

@@ -18,9 +18,7 @@ pytestmark = pytest.mark.timeout(600)  # the limits below do not count the time 
 DEMO_S = 110
 """Under two minutes."""
 ENDS_S = 400
-CLOSING = re.compile(
-    r"converged: revision 5, 2 sites, 6 servers, 16 roles, \d+ ms \(ready 6 of reachable 6 of asked 6\)"
-)
+CLOSING = re.compile(r"converged: revision 5, 2 sites, 6 servers, 16 roles, \d+ ms \(6/6 servers ready\)")
 
 
 @pytest.fixture

@@ -64,9 +64,9 @@ async def test_a_mic_whose_disk_takes_nothing_says_so_and_goes_on_once_it_does(
     ballast = disk.path / "ballast"
     fill(ballast)
     memory = startup.Memory(high_water_mark.HighWater(root), world.seed, None)
-    with pytest.raises(errors.NoSpaceError, match="does not take office") as refused:
+    with pytest.raises(errors.NoSpaceError, match="does not become the leader") as refused:
         await startup.open_mic(world.means, world.store, memory)
-    assert "make room" in refused.value.hint
+    assert "free some space" in refused.value.hint
     assert root.read(high_water_mark.NAME) is None
     ballast.unlink()
     memory = startup.Memory(high_water_mark.HighWater(root), world.seed, None)

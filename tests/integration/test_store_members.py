@@ -169,7 +169,7 @@ class Trio:
             return str(wrong)
 
     def converged(self) -> bool:
-        return towns.mic_says(self.world, " converged: ready 3 of reachable 3 of asked 3")
+        return towns.mic_says(self.world, " converged: 3/3 servers ready")
 
 
 @pytest.fixture(scope="module")
@@ -251,7 +251,7 @@ def test_a_frozen_mic_is_followed_by_another_while_a_rollout_goes_on(trio: Trio)
         trio.gate("second").touch()
         # Whatever is on the server of the frozen one cannot be ready; everything else is, and is told so.
         towns.until(
-            lambda: towns.mic_says(trio.world, "ready 2 of reachable 3 of asked 3"),
+            lambda: towns.mic_says(trio.world, "2/3 servers ready"),
             lambda: f"goes on: {trio.world.run('status')}",
         )
         towns.until(lambda: trio.said() == "second from greet revision 3", trio.said)
@@ -323,7 +323,7 @@ def test_a_lost_majority_leaves_a_store_of_one_member_and_everything_acknowledge
     assert "silent    c2, c3" in found
     assert "as g2.r4" in found
     towns.until(
-        lambda: towns.mic_says(trio.world, "ready 1 of reachable 1 of asked 3"),
+        lambda: towns.mic_says(trio.world, "1/3 servers ready, 2 offline"),
         lambda: f"c1 goes on by itself: {trio.world.run('status')}",
     )
     shown = trio.run("store", "status", "--dir", trio.dir("c1"))

@@ -130,7 +130,7 @@ class Moving:
         return sorted(str(one.relative_to(directory)) for one in found)
 
     def converged(self) -> bool:
-        return towns.mic_says(self.world, " converged: ready 3 of reachable 3 of asked 3")
+        return towns.mic_says(self.world, " converged: 3/3 servers ready")
 
 
 @pytest.fixture(scope="module")

@@ -84,7 +84,7 @@ class Pair:
         assert self.world.shells.pop("c1").wait(60) == 0
 
 
-READY = "ready 2 of reachable 2 of asked 2"
+READY = "2/2 servers ready"
 
 
 @pytest.fixture(scope="module")

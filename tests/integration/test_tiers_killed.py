@@ -94,7 +94,7 @@ def test_a_prepared_revision_is_checked_where_it_will_run_and_activated_by_its_n
     assert town.holders() == before, "nothing of it runs"
     file.write_text(town.document("prepared"))
     good = town.run("apply", "--prepare", str(file), "--yes", "--timeout", "60s")
-    assert f"revision {held + 2} held by 4 of 4" in good.out
+    assert f"revision {held + 2} is prepared on 4/4 servers" in good.out
     assert town.wrong() == []
     town.kill(towns.IC_NORTH)
     town.world.shells["n2"].kill()
@@ -142,7 +142,7 @@ def test_killed_between_two_stages_mic_goes_on_with_the_rollout(town: towns.Town
     town.kill(towns.MIC)
     town.revision, town.word = number, "staged"
     town.settled()
-    assert ": done" in town.run("rollout").out
+    assert town.run("rollout").out.startswith("done: ")
 
 
 def test_a_failing_stage_stops_and_an_abort_brings_the_old_word_back(town: towns.Town) -> None:
@@ -154,8 +154,22 @@ def test_a_failing_stage_stops_and_an_abort_brings_the_old_word_back(town: towns
     assert "n2 (north): failed" in ran.talk
     assert greeting(town, "n2") == "sick"
     assert greeting(town, "c2") == town.word
-    assert ": aborted" in town.run("rollout", "abort").out
+    assert town.run("rollout", "abort").out.startswith("aborted: ")
     town.settled()
+
+
+def test_a_failing_canary_is_reverted_without_an_operator(town: towns.Town) -> None:
+    file = town.world.root / "canary.yaml"
+    file.write_text(
+        town.document("canary").replace("until test -e", "exit 3; until test -e"), encoding="utf-8"
+    )
+    untouched = town.holders()["restartsc2"]
+    ran = town.world.run("apply", str(file), "--yes", "--stages", "server:n2,rest", "--auto-revert")
+    assert (ran.code, "reverted automatically: n2 (north): failed" in ran.talk) == (5, True), ran
+    town.settled()
+    assert town.holders()["restartsc2"] == untouched
+    history = msgspec.json.decode(town.run("history", "-o", "json").out)["revisions"]
+    assert [entry["outcome"] for entry in history[:2]] == ["aborted", "aborted"]
 
 
 def test_without_a_confirmation_the_old_word_comes_back(town: towns.Town) -> None:

@@ -71,7 +71,7 @@ def test_whoever_has_taken_the_last_way_in_comes_back_on_the_machine_of_mic(runn
     assert "ws1" in planned.talk
     done = running.run(*here, "--yes", "-m", "nobody got in")
     assert done.code == 0, done
-    assert done.last == "converged: revision 3 (ready 1 of reachable 1 of asked 1)"
+    assert done.last == "converged: revision 3 (1/1 server ready)"
     assert "converged" not in done.talk, "the closing line comes once"
     assert "revision 3 is active and restores revision 1" in done.talk
 

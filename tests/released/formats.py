@@ -66,7 +66,7 @@ def differences(known: registry.Format, before: list[str], added: dict[str, str]
 
 
 def _widened(line: str) -> str:
-    """Replace the released patterns of durations and sizes by today's, which accept every value that those did.
+    """Replace the released patterns of durations, sizes and stages by today's, which accept every value that those did.
 
     Rule D13 keeps the additional spellings away from released servers.
     """
@@ -74,6 +74,7 @@ def _widened(line: str) -> str:
         (r"^[0-9]{1,9}(\.[0-9]{1,3})?(ms|s|m|h)$(?!\n)", units.DURATION_PATTERN),
         (r"^[0-9]{1,5}[smh]$", units.DURATION_PATTERN),
         (r"^[1-9][0-9]{0,8}(K|M|G)$(?!\n)", units.SIZE_PATTERN),
+        (r"(site|server):[^ ,]+|rest)$", r"(site|server):[^ ,]+|rest|label:[^ ,=]+=[^,]*)$"),
     ):
         line = line.replace(old, new)
     return line

@@ -14,7 +14,7 @@ from coordinator.api.http import answer_cache as kept_answers
 from coordinator.api.http import forwarding
 from coordinator.api.requests import parameters
 from coordinator.api.responses import headers as api_answers
-from coordinator.apitypes import base, people, programs, routes, sessions, views
+from coordinator.apitypes import base, people, programs, routes, sessions, stages, views
 from coordinator.cli import plan_file
 from coordinator.cli.commands import domains, enroll
 from coordinator.cli.commands.configuration import apply, plan
@@ -32,10 +32,11 @@ from coordinator.mic.state import (
     bootstrap,
     high_water_mark,
     join_tokens,
-    migrations,
     moves,
     prepare_answers,
     records,
+    rollout_store,
+    rollout_summaries,
 )
 from coordinator.mic.views import status as views_status
 from coordinator.propagation import stopwatch
@@ -141,7 +142,8 @@ _MSGPACK: dict[str, Any] = {
     "value draft": records.Draft,
     "value texts": tuple[records.Text, ...],
     "value preparations": tuple[records.Preparation, ...],
-    "value migration": migrations.Migration,
+    "value migration": records.Migration,
+    "value rollout record": rollout_store.Stored,
     "value tries": records.Tried,
     "value active instance": records.Holder,
     "value staged": records.Staged,
@@ -243,6 +245,8 @@ EXAMPLES: dict[str, Any] = {
 
 NOT_STORED = {
     "in memory only": (login_limits.Kept, port.Point),
+    "part of a request": (stages.Options,),
+    "only its digest is stored": (rollout_summaries.Summaries,),
     "first part of any format": (format_number._Array,),
     "options of a command": (settings.Settings, apply.Choice, plan._Shape, parameters._Kind),
     "API of etcd": (etcd_messages.Refusal, etcd_messages.WatchLine),

@@ -91,7 +91,7 @@ class Five:
         """So many MICs, one of them active, and all servers ready."""
         wanted = ["active"] + ["standby"] * (mics - 1)
         towns.until(lambda: sorted(self.mics().values()) == wanted, lambda: f"{mics} MICs: {self.mics()}")
-        ready = "converged: ready 5 of reachable 5 of asked 5"
+        ready = "converged: 5/5 servers ready"
         towns.until(
             lambda: ready in self.world.run("status").out, lambda: f"converged: {self.world.run('status')}"
         )

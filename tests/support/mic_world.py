@@ -16,6 +16,7 @@ from coordinator.apitypes import base
 from coordinator.config import initial_document, model
 from coordinator.mic import service, startup
 from coordinator.mic.request import context
+from coordinator.mic.rollout import controller
 from coordinator.mic.state import bootstrap, high_water_mark, keys, membership
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import events, messages, objects
@@ -286,6 +287,11 @@ async def until(holds: Callable[[], object]) -> None:
     with anyio.fail_after(DEADLINE_S):
         while not holds():  # noqa: ASYNC110 what is waited for is state of MIC, which has no event of its own
             await anyio.sleep(0.005)
+
+
+async def reconcile(served: service.Mic) -> None:
+    """Let the rollout controller take its next action."""
+    await controller.reconcile(served.ctx)
 
 
 def state_of(served: service.Mic, name: str) -> objects.AdmissionState:

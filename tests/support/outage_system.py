@@ -287,7 +287,7 @@ class System:
     def converged(self) -> bool:
         """Whether `status` says so of all servers."""
         said = self.world.run("status").out
-        return f"converged: ready {len(SITES)} of reachable {len(SITES)} of asked {len(SITES)}" in said
+        return f"converged: {len(SITES)}/{len(SITES)} servers ready" in said
 
     def fill(self, name: str) -> pathlib.Path:
         """Leave no room on the disk of a server; removing the file gives it back."""

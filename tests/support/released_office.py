@@ -13,6 +13,7 @@ UNKNOWN = (
     keys.TRACES,
     keys.HOLDS,
     keys.MIGRATION,
+    keys.ROLLOUT,
     keys.STAGED,
     keys.TRIAL,
     keys.ACTIVE,

@@ -72,6 +72,14 @@ class Shops:
         assert held is not None
         return held.content
 
+    @property
+    def record(self) -> Any:
+        return self.at.ctx.state.latest_rollout.record
+
+    @property
+    def waiting(self) -> str:
+        return self.at.ctx.rollout_progress.waiting.code
+
     def running(self) -> dict[str, int]:
         """The revision that each shop is told to run."""
         return {

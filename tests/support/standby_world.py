@@ -156,6 +156,7 @@ class World:
         world = self
         clock = types.SimpleNamespace(monotonic=lambda: world.now)
         past = types.SimpleNamespace(
+            latest_rollout=types.SimpleNamespace(migration=None),
             expanded=expansion.expand(self.document()),
             version=names.Version(1, 1),
             content=types.SimpleNamespace(admissions={"u1": types.SimpleNamespace(content=ADMITTED)}),
@@ -181,7 +182,6 @@ class World:
             state=past,
             recovery="",
             step_down_reason=None,
-            migration=None,
             instances={},
             instance_waits={},
             switchovers={},

@@ -1,4 +1,4 @@
-"""Changes in several steps as lines for people."""
+"""Formats the state of a migration."""
 
 import datetime as dt
 from collections.abc import Iterator, Sequence
@@ -6,68 +6,73 @@ from collections.abc import Iterator, Sequence
 from coordinator.apitypes import base, migration
 from coordinator.cli.output import printing
 from coordinator.host import durations
+from coordinator.support import wording
 
-NAMED = 5
-AWAY = frozenset({"pending", "unknown", "lost", "stranded", "maintenance"})
-"""States of servers without a link."""
+OFFLINE = frozenset({"pending", "unknown", "lost", "stranded", "maintenance"})
+"""The states of servers that are not connected."""
 _DAY_S = 86_400.0
 _WEEK_DAYS = 6
 
 
 def line(view: migration.MigrationView, wall_s: float) -> str:
-    """`step 3 of 5: waits for w1, w2 (away since Tuesday); tiercast migration cancel goes back to revision 59`."""
+    """Return a line such as `step 3 of 5: waiting for w1, w2 (offline since Tuesday); ...`."""
+    active, start = view.version.revision, view.base.revision
     if view.state == "done":
-        return f"done: {printing.count(view.done, 'step')}; revision {view.version.revision} is active"
+        return f"done: {printing.count(view.done, 'step')}; revision {active} is active"
     if view.state == "cancelled":
-        return f"cancelled: revision {view.version.revision} is the document of revision {view.base.revision}"
+        result = (
+            f"revision {active} has the document of revision {start}"
+            if view.back
+            else f"revision {active} is active"
+        )
+        return f"cancelled: {result}{view.reason and f' ({view.reason})'}"
     step = f"step {min(view.done + 1, view.total)} of {view.total}"
     if view.back:
-        return f"back to revision {view.base.revision}, {step}: {_state(view, wall_s)}"
-    ends = f"tiercast migration cancel goes back to revision {view.base.revision}"
-    return f"{step}: {_state(view, wall_s)}; {ends}"
+        return f"returning to revision {start}, {step}: {_state(view, wall_s)}"
+    return f"{step}: {_state(view, wall_s)}; `tiercast rollout abort` restores revision {start}"
 
 
 def _state(view: migration.MigrationView, wall_s: float) -> str:
-    if view.state == "paused":
-        why = f", since {view.problem}" if view.problem else ""
-        return f"paused{why}; tiercast migration resume goes on"
+    if view.state in {"paused", "stopped"}:
+        command = "resume" if view.state == "paused" else "retry"
+        return (
+            f"{view.state}{view.problem and f' ({view.problem})'}; continue with `tiercast rollout {command}`"
+        )
     if view.problem:
-        return f"does not go on: {view.problem}"
+        return f"blocked: {view.problem}"
     if view.waits_for:
-        return f"waits for {waited(view.waits_for, view.left_out, wall_s)}"
-    return f"waits until {view.waits[0]}" if view.waits else "under way"
+        return f"waiting for {waited(view.waits_for, view.left_out, wall_s)}"
+    return f"waiting until {view.waits[0]}" if view.waits else view.reason or "in progress"
 
 
 def waited(rows: Sequence[base.Blocking], left_out: int, wall_s: float) -> str:
-    """`w1, w2 (away since Tuesday), n1 (applying)`; servers in the same state share a bracket."""
+    """List servers by state, as in `w1, w2 (offline since Tuesday), n1 (applying)`."""
     groups: dict[str, list[str]] = {}
-    for row in rows[:NAMED]:
-        known = row.sync in AWAY and row.since_s > 0.0
-        why = f"away {since(row.since_s, wall_s)}" if known else row.reason or row.sync
-        groups.setdefault(why, []).append(row.server)
-    more = len(rows) - NAMED + left_out
-    told = ", ".join(f"{', '.join(servers)} ({why})" for why, servers in groups.items())
-    return f"{told} and {more} more" if more > 0 else told
+    for row in rows[: wording.NAMES_LISTED]:
+        is_offline = row.sync in OFFLINE and row.since_s > 0.0
+        state = f"offline {since(row.since_s, wall_s)}" if is_offline else row.reason or row.sync
+        groups.setdefault(state, []).append(row.server)
+    listed = ", ".join(f"{', '.join(servers)} ({state})" for state, servers in groups.items())
+    return f"{listed} {wording.and_more(len(rows) - wording.NAMES_LISTED + left_out)}".rstrip()
 
 
 def since(span_s: float, wall_s: float) -> str:
-    """`since 3 h 10 m`, `since Tuesday`, `since 2026-11-02`."""
+    """Return `for 3 h 10 m`, `since Tuesday` or `since 2026-11-02`, depending on the length of the span."""
     if span_s < _DAY_S:
-        return f"since {durations.written(span_s)}"
+        return f"for {durations.written(span_s)}"
     moment = dt.datetime.fromtimestamp(wall_s - span_s, dt.UTC)
     return f"since {moment:%A}" if span_s < _WEEK_DAYS * _DAY_S else f"since {moment:%Y-%m-%d}"
 
 
 def page(view: migration.MigrationView, wall_s: float) -> Iterator[str]:
-    """Everything about one migration."""
-    why = f": {view.message}" if view.message else ""
-    yield f"{view.id} by {view.author}, {printing.moment(view.begun)}{why}"
+    """Yield the lines that describe a migration in full."""
+    yield f"{view.id} by {view.author}, {printing.moment(view.begun)}{view.message and f': {view.message}'}"
     yield line(view, wall_s)
-    for wait in view.waits:
-        yield f"  waits until {wait}"
+    yield from (f"  waiting until {condition}" for condition in view.waits)
+    if view.hint:
+        yield f"  hint: {view.hint}"
     if view.stranded:
-        yield f"  may not find back by themselves: {', '.join(view.stranded)}"
+        yield f"  may be unable to reconnect: {', '.join(view.stranded)}"
     if view.outdated:
-        yield f"  another address {'will be' if view.state in {'running', 'paused'} else 'is'} needed by"
-    for one in view.outdated:
-        yield f"    {one}"
+        yield f"  these {'need' if view.state in {'done', 'cancelled'} else 'will need'} a new address:"
+    yield from (f"    {item}" for item in view.outdated)

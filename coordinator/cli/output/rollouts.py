@@ -1,87 +1,84 @@
-"""The progress line and the closing line of a rollout, read by people and scripts."""
-
-from collections.abc import Sequence
+"""Formats the progress line and the closing line of a rollout. Scripts read the beginning of the closing line."""
 
 from coordinator.apitypes import base
 from coordinator.cli.output import printing
 from coordinator.host import durations
-
-NAMED = 5  # servers listed by name; the others are counted
+from coordinator.support import wording
 
 
 def progress(view: base.RolloutView, elapsed_s: float) -> str:
-    """The progress line: `12.3 s  running: ready 4 of reachable 5 of asked 6; waiting for n2 (north): applying, ...`."""
+    """Return a line such as `12.3 s  running: 4/6 servers ready, 1 offline; waiting for n2 (north): applying, ...`."""
     line = f"{durations.written(elapsed_s)}  {view.state}: {numbers(view)}"
-    waited = view.blocking or view.absent
-    if not waited or view.state == "converged":
-        return line
-    more = f", and {len(waited) - 1} more" if len(waited) > 1 else ""
-    text = f"waiting for {blocker(waited[0])}" if view.blocking else f"absent: {absentee(waited[0])}"
-    return f"{line}; {text}{more}"
+    if view.blocking and view.state != "converged":
+        return f"{line}; waiting for {_blocking(view, 1)}"
+    return f"{line}; offline: {_offline(view, 1)}" if view.absent and view.state != "converged" else line
 
 
 def glance(view: base.RolloutView, elapsed_s: float) -> str:
-    """The progress on one line of a terminal: the blocking servers and their reasons come first, before the line is
-    cut.
-    """
-    line = f"{durations.written(elapsed_s)}  {view.ready} of {view.reachable} ready"
-    if not view.blocking:
-        gone = view.absent if view.state != "converged" else ()
-        more = f" and {len(gone) - 1} more" if len(gone) > 1 else ""
-        return f"{line}, {view.state}" + (f"; {gone[0].server} ({gone[0].site}){more} absent" if gone else "")
-    first = view.blocking[0]
-    more = f" (and {len(view.blocking) - 1} more)" if len(view.blocking) > 1 else ""
-    return f"{line}; {first.server} ({first.site}){more}: {first.sync}{first.reason and f', {first.reason}'}"
+    """Return a short progress line for a terminal, which names the blocking server before the line is cut off."""
+    line = f"{durations.written(elapsed_s)}  {view.ready}/{view.asked} ready"
+    if view.blocking:
+        first, others = view.blocking[0], wording.and_more(view.reachable - view.ready - 1)
+        state = f"{first.sync}{first.reason and f', {first.reason}'}"
+        return f"{line}; {first.server} ({first.site}){others and f' {others}'}: {state}"
+    names = (f"{server.server} ({server.site})" for server in view.absent)
+    offline = wording.listing(names, 1, total=view.asked - view.reachable) if view.absent else ""
+    return f"{line}, {view.state}" + (f"; {offline} offline" if offline and view.state != "converged" else "")
 
 
 def closing(view: base.RolloutView) -> str:
-    """The closing line: `converged: revision N, S sites, A servers, K roles, T ms (ready R of reachable L of asked
-    A)`, and the absent servers.
-    """
+    """Return a line such as `converged: revision 42, 2 sites, 6 servers, 11 roles, 840 ms (6/6 servers ready)`."""
     line = (
         f"{view.state}: revision {view.version.revision}, {printing.count(view.sites, 'site')}, "
         f"{printing.count(view.asked, 'server')}, {printing.count(view.roles, 'role')}, {_took_ms(view):.0f} ms "
         f"({numbers(view)})"
     )
     if view.state in {"failed", "running", "aborted"} and view.blocking:
-        line += f"; {_listed([blocker(blocking) for blocking in view.blocking])}"
+        line += f"; {_blocking(view, wording.NAMES_LISTED)}"
     if view.state == "superseded" and view.outcome not in {"", "superseded"}:
-        line += f"; before that: {view.outcome}"
+        line += f"; its last state was {view.outcome}"
     if view.absent and view.state != "converged":
-        line += f"; absent: {_listed([absentee(blocking) for blocking in view.absent])}"
+        line += f"; offline: {_offline(view, wording.NAMES_LISTED)}"
     return line
 
 
 def ways_on(view: base.RolloutView) -> str:
-    """The commands that follow a failure; empty where there is none."""
+    """Return the commands to run after a failure, or an empty string if the rollout has not failed."""
     if view.state != "failed" or not view.blocking:
         return ""
-    return f"all reasons: tiercast describe {view.blocking[0].server}; the revision before: tiercast rollback"
+    return f"see the cause with `tiercast describe {view.blocking[0].server}`, or undo the change with `tiercast rollback`"
 
 
 def _took_ms(view: base.RolloutView) -> float:
-    """Until it ended: a rollout stays `reached` for as long as a server is absent."""
+    """Return the duration of the rollout. Time spent waiting for offline servers does not count."""
     reached_ms = view.reached_after_ms if "reached" in {view.state, view.outcome} else None
     known = (took_ms for took_ms in (view.converged_after_ms, reached_ms) if took_ms is not None)
     return next(known, view.elapsed_s * 1000)
 
 
 def numbers(view: base.RolloutView | base.NextRevision) -> str:
-    """The three counts of a rollout, in the form that all messages use."""
-    return f"ready {view.ready} of reachable {view.reachable} of asked {view.asked}"
+    """Return the counts of a rollout, such as `5/6 servers ready, 1 offline`."""
+    return wording.servers_ready(view.ready, view.reachable, view.asked)
 
 
-def blocker(blocking: base.Blocking) -> str:
-    """A reachable server that is not ready, with its reason."""
-    text = f"{blocking.sync}, {blocking.reason}" if blocking.reason else blocking.sync
-    return f"{blocking.server} ({blocking.site}): {text}, {printing.since(blocking.since_s)}"
+def _blocking(view: base.RolloutView, limit: int) -> str:
+    """List the reachable servers that are not ready. The view contains only a sample, so the total is computed."""
+    return wording.listing(
+        map(blocker, view.blocking), limit, total=view.reachable - view.ready, separator="; "
+    )
 
 
-def absentee(blocking: base.Blocking) -> str:
-    on_purpose = "in maintenance, " if blocking.sync == "maintenance" else ""
-    return f"{blocking.server} ({blocking.site}, {on_purpose}{printing.since(blocking.since_s)})"
+def _offline(view: base.RolloutView, limit: int) -> str:
+    return wording.listing(map(absentee, view.absent), limit, total=view.asked - view.reachable)
 
 
-def _listed(items: Sequence[str]) -> str:
-    more = f", and {len(items) - NAMED} more" if len(items) > NAMED else ""
-    return ", ".join(items[:NAMED]) + more
+def blocker(server: base.Blocking) -> str:
+    """Describe a reachable server that is not ready."""
+    state = f"{server.sync}, {server.reason}" if server.reason else server.sync
+    return f"{server.server} ({server.site}): {state}, {printing.since(server.since_s)}"
+
+
+def absentee(server: base.Blocking) -> str:
+    """Describe an offline server."""
+    maintenance = "in maintenance, " if server.sync == "maintenance" else ""
+    return f"{server.server} ({server.site}, {maintenance}{printing.since(server.since_s)})"

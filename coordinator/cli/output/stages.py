@@ -1,61 +1,72 @@
-"""A rollout in stages, as lines of text."""
+"""Formats a rollout and its stages."""
+
+from collections.abc import Iterator
 
 from coordinator.apitypes import stages
 from coordinator.cli import session
 from coordinator.cli.output import printing
+from coordinator.support import wording
 
-HEAD = ("STAGE", "STATE", "SERVERS", "RUN IT", "READY", "ABSENT", "NAMES")
+HEAD = ("STAGE", "STATE", "SERVERS", "UPDATED", "READY", "OFFLINE", "NAMES")
+IN_PROGRESS = frozenset({"running", "paused", "stopped"})
 
 
 def headline(view: stages.StagesView) -> str:
-    """`revision 43 in stages by ann (why): running, stage 2 of 3`."""
-    why = f" ({view.message})" if view.message else ""
-    where = "" if view.state == "done" else f", stage {view.stage} of {len(view.stages)}"
-    return f"revision {view.version.revision} in stages by {view.author}{why}: {view.state}{where}"
+    """Return a line such as `running: rollout of revision 43 by ann (new prices), stage 2 of 3`."""
+    subject = f"rollout of revision {view.version.revision}"
+    position = (
+        f", stage {view.stage} of {len(view.stages)}" if len(view.stages) > 1 and view.state != "done" else ""
+    )
+    if (steps := view.migration) is not None:
+        subject = f"migration {steps.id}" + (f" back to revision {view.base.revision}" if steps.back else "")
+        position = f", {steps.done} of {wording.count(steps.total, 'step')} taken{position}"
+    message = f" ({view.message})" if view.message else ""
+    state = "failed" if view.outcome == "failed" else view.state
+    return f"{state}: {subject} by {view.author}{message}{position}"
 
 
 def progress(view: stages.StagesView) -> str:
-    """One line for a person who waits."""
-    now = view.stages[view.stage - 1]
-    reason = f"; {view.reason}" if view.reason else ""
-    return (
-        f"stage {view.stage} of {len(view.stages)} ({now.stage}): {now.ready} of {now.servers} ready{reason}"
-    )
+    """Return the progress line for a user who is waiting."""
+    stage = view.stages[view.stage - 1]
+    line = f"stage {view.stage} of {len(view.stages)} ({stage.stage}): {stage.ready}/{stage.servers} servers ready"
+    return f"{line}; {view.reason}" if view.reason else line
 
 
-def lines(shown: session.Session, view: stages.StagesView) -> list[str]:
-    """Everything, a line for each stage."""
+def lines(console: session.Session, view: stages.StagesView) -> list[str]:
+    """Return the headline, a table of the stages, and the details."""
     rows = [
         (
-            one.stage,
-            one.state,
-            str(one.servers),
-            str(one.running),
-            str(one.ready),
-            str(one.absent),
-            _names(one),
+            stage.stage,
+            stage.state,
+            *map(str, (stage.servers, stage.running, stage.ready, stage.absent)),
+            wording.listing(stage.named, len(stage.named), total=stage.servers),
         )
-        for one in view.stages
+        for stage in view.stages
+        if stage.servers or len(view.stages) > 1
     ]
-    result = [session.clean(headline(view)), *printing.painted(shown, printing.table(HEAD, rows), 1)]
+    table = printing.painted(console, printing.table(HEAD, rows), 1) if rows else []
+    return [session.clean(headline(view)), *table, *map(session.clean, _details(view))]
+
+
+def _details(view: stages.StagesView) -> Iterator[str]:
     if view.reason:
-        result.append(session.clean(view.reason))
-    if view.state in {"running", "paused", "stopped"}:
-        result.append(f"all others run revision {view.base.revision}")
-    return result
-
-
-def _names(one: stages.Stage) -> str:
-    more = f" and {one.servers - len(one.named)} more" if one.servers > len(one.named) else ""
-    return ", ".join(one.named) + more
+        yield view.reason
+    if view.state not in IN_PROGRESS or view.outcome:
+        return
+    if not view.rollout and view.migration is None:
+        yield f"all other servers run revision {view.base.revision}"
+    if view.window:
+        yield f"maintenance window: {view.window}, in the time zone of each site"
+    if view.auto_revert:
+        yield "the change is reverted automatically if a server fails"
+    if view.confirmation is not None and view.confirmation.state == "waiting":
+        yield f"the change is reverted unless it is confirmed by {printing.moment(view.confirmation.until)}"
 
 
 def following(view: stages.StagesView) -> str:
-    """The commands that go on from here; empty where it needs none."""
-    match view.state:
-        case "stopped":
-            return "tiercast rollout retry, or tiercast rollout abort"
-        case "paused":
-            return "tiercast rollout resume, or tiercast rollout abort"
-        case _:
-            return ""
+    """Return the commands with which an operator can continue, or an empty string if none is needed."""
+    if view.outcome == "failed":
+        return "see the causes with `tiercast status`, or restore the previous revision with `tiercast rollout abort`"
+    if view.hint or view.state not in {"stopped", "paused"}:
+        return view.hint
+    return f"tiercast rollout {'retry' if view.state == 'stopped' else 'resume'}, or tiercast rollout abort"

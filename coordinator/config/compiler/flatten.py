@@ -282,6 +282,7 @@ class _Flattener:
             description=blueprint.field("description") or "",
             labels=site.labels | private,
             former=self._source.sites[names.SiteName(site.name)].former,
+            timezone=blueprint.field("timezone") or "",
         )
 
     def _server(self, server: layout.Server) -> model.Server:

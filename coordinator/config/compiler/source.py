@@ -79,6 +79,9 @@ class SiteTemplate(_Struct, frozen=True):
     domains: Annotated[tuple[str, ...] | None, described("The domains that the site serves.")] = None
     description: Annotated[str | None, described("Free text for readers.")] = None
     labels: Annotated[Labels, described("Labels, which are merged over the inherited ones.")] = {}
+    timezone: Annotated[
+        str | None, described("The IANA time zone of the site, such as `Europe/Berlin`. The default is UTC.")
+    ] = None
     network: Annotated[
         Literal["routed", "private"] | None,
         described("`private` if the site is behind NAT. The default is `routed`."),

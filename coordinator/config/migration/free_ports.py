@@ -58,5 +58,5 @@ def gates(places: Places, observed: kinds.Observed) -> tuple[kinds.Gate, ...]:
         for place in sorted(some, key=str)
     )
     return tuple(
-        kinds.Gate(f"{server} can listen at {place}", closed=why) for server, place, why in held if why
+        kinds.Gate(f"{server} can listen on {place}", closed=why) for server, place, why in held if why
     )

@@ -116,9 +116,9 @@ class Kind(Protocol):
 def settled(observed: Observed) -> tuple[Gate, ...]:
     """The gate of most second steps: every server has taken the active document, and the linked ones run it."""
     waited = sorted(observed.holders | observed.unready.keys())
-    return (Gate("every server has taken the step before", tuple(waited)),)
+    return (Gate("every server has applied the previous step", tuple(waited)),)
 
 
 def running(observed: Observed) -> tuple[Gate, ...]:
     """The gate between parts of a step: every linked server runs the active document."""
-    return (Gate("every linked server runs the step before", tuple(sorted(observed.unready))),)
+    return (Gate("every connected server is ready on the previous step", tuple(sorted(observed.unready))),)

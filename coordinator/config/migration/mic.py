@@ -27,7 +27,9 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         return kinds.Proposal(_kept(turn, draft))  # a server of mic changes its site first
     if not old or not new or _has(turn.observed, new):
         moves = bool(old and new) and old.keys() != new.keys()
-        return kinds.Proposal(draft, notes=(f"mic runs on {', '.join(sorted(new))}",) if moves else ())
+        return kinds.Proposal(
+            draft, notes=(f"the coordinator runs on {', '.join(sorted(new))}",) if moves else ()
+        )
     moved = {name for name in old.keys() & new.keys() if old[name] != new[name]}
     if moved:  # the new addresses come first, beside the old ones
         return kinds.Proposal(draft if old.keys() == new.keys() else _kept(turn, draft))
@@ -46,7 +48,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 def _linked(turn: kinds.Turn, new: Places) -> tuple[kinds.Gate, ...]:
     """The gate before the store is copied: each new member has a link."""
     away = new.keys() & turn.observed.absent - (turn.observed.members or frozenset())
-    return (kinds.Gate("each new member of the store is linked", tuple(sorted(away))),) if away else ()
+    return (kinds.Gate("each new member of the store is connected", tuple(sorted(away))),) if away else ()
 
 
 def places(expanded: expansion.Expanded) -> dict[names.ServerName, str]:

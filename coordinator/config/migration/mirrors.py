@@ -33,7 +33,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
                 draft = edits.role_at(draft, name, (home, old.server), turn.active.document)
                 continue
             draft, second = _beside(turn, draft, (old.name, home, old.server), new)
-            notes.append(f"{second} runs on {new.server} beside {name} on {old.server}")
+            notes.append(f"{second} runs on {new.server} in addition to {name} on {old.server}")
     gates = kinds.settled(turn.observed) if ready else ()
     return kinds.Proposal(draft, gates, notes=tuple(notes))
 

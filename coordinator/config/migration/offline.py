@@ -10,8 +10,8 @@ from coordinator.config.changes import transition
 from coordinator.config.migration import kinds, mic, steps
 
 SUPPOSED = (
-    "supposed: every server is linked and runs the first document, the store is where mic is, and programs with a standby are ready; "
-    "`tiercast plan` without --offline asks the system"
+    "this plan assumes that every server is connected and runs the old document, that the store is on the coordinator's servers, "
+    "and that programs with a standby are ready; omit --offline to use the real state"
 )
 """What only the system knows."""
 

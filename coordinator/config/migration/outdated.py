@@ -20,7 +20,9 @@ def contexts(old: model.Document, new: model.Document) -> Iterator[str]:
             continue
         heir = next((one for one in after if one.role == way.role), after[0])
         learns = (
-            " (those used before the last step learn it by themselves)" if heir.server == way.server else ""
+            " (contexts that are used before the last step are updated automatically)"
+            if heir.server == way.server
+            else ""
         )
         yield f"contexts with {way.url}{learns}: tiercast context servers {heir.url}"
 

@@ -4,6 +4,7 @@ import textwrap
 
 from coordinator.config.changes import rendering
 from coordinator.config.migration import steps
+from coordinator.support import wording
 
 INDENT = "    "
 
@@ -22,7 +23,7 @@ def page(way: steps.Way, *, full: bool, room: int = rendering.UNBOUNDED) -> rend
 
 def text(step: steps.Step) -> str:
     """What a step does."""
-    return "; ".join(step.notes) or "all changes that wait for nothing"
+    return "; ".join(step.notes) or "all changes without preconditions"
 
 
 def waits(step: steps.Step) -> tuple[str, ...]:
@@ -36,8 +37,7 @@ def waits(step: steps.Step) -> tuple[str, ...]:
 
 def servers(names: tuple[str, ...]) -> str:
     """The first by name, and the number of others."""
-    more = f" and {len(names) - 5} more" if len(names) > 5 else ""
-    return ", ".join(names[:5]) + more
+    return wording.listing(names)
 
 
 def difference(step: steps.Step, *, full: bool, room: int) -> rendering.Rendered:
@@ -51,10 +51,10 @@ def back(way: steps.Way) -> str:
     """The last point from which one can go back."""
     last = next((number for number, step in enumerate(way.steps, 1) if step.final), 0)
     if last:
-        return f"there is no way back after step {last}: {way.steps[last - 1].final}"
-    return f"until step {len(way.steps)} `tiercast migration cancel` goes back, and later `tiercast rollback`"
+        return f"step {last} cannot be undone: {way.steps[last - 1].final}"
+    return f"to undo this, run `tiercast rollout abort` before step {len(way.steps)}, or `tiercast rollback` after it"
 
 
 def count(number: int) -> str:
     """`1 step`, `3 steps`."""
-    return "1 step" if number == 1 else f"{number} steps"
+    return wording.count(number, "step")

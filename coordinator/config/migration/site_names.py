@@ -19,9 +19,9 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         between = between or any(former in before for former in mine)
         if kept:
             sites[name] = msgspec.structs.replace(goal, former=(*goal.former, *kept))
-            notes.append(f"the site {', '.join(kept)} is called {name}")
+            notes.append(f"site {', '.join(kept)} is renamed to {name}")
         elif between and mine:
-            notes.append(f"the name {', '.join(mine)} goes")
+            notes.append(f"the former name {', '.join(mine)} is removed")
     if notes:
         draft = msgspec.structs.replace(draft, sites=sites)
     return kinds.Proposal(draft, kinds.settled(turn.observed) if between else (), notes=tuple(notes))

@@ -28,7 +28,7 @@ from coordinator.config.migration import (
 )
 from coordinator.config.rules import change_rules
 
-LESS = "apply a document that changes less at once"
+LESS = "split the change into smaller changes"
 STEPS = 64
 """More than any way needs; a plan that is longer runs in a circle."""
 
@@ -225,7 +225,7 @@ def _next(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
     if draft == pair.active.document:
         actions = [action for proposal in proposals for action in proposal.actions]
         if not actions:
-            message = "no step leads on from the active document"
+            message = "no further step is possible from the active document"
             return Refused((transition.Refusal("steps", message, (LESS,)),))
         return Step(draft, (actions[0].text,), gates, actions[0], final=final)
     invalid = _findings(draft, pair.goal.document, observed)
@@ -307,7 +307,9 @@ def _shared(draft: model.Document, goal: model.Document) -> Iterator[transition.
 
 def _invalid(finding: findings.Finding) -> transition.Refusal:
     steps = (LESS, *([finding.hint] if finding.hint else []))
-    return transition.Refusal(finding.rule, f"on the way, {finding.message}", steps)
+    return transition.Refusal(
+        finding.rule, f"an intermediate document would be invalid: {finding.message}", steps
+    )
 
 
 def _unsolved(refusal: transition.Refusal) -> transition.Refusal:
@@ -316,10 +318,10 @@ def _unsolved(refusal: transition.Refusal) -> transition.Refusal:
     if not ways and refusal.rule == "D4":
         ways = (
             "bring the old server back, and apply without --strand",
-            "or override D4 and D10 with a reason, where it is lost for good with the data",
+            "or override D4 and D10 with a reason, if the server and its data are permanently lost",
         )
     elif not ways:
-        first = "place a ws on a server that is linked" if refusal.rule == "D12" else "change less at once"
+        first = "place a ws on a connected server" if refusal.rule == "D12" else "make a smaller change"
         ways = (f"{first}, and apply", "then apply this document")
     return msgspec.structs.replace(refusal, steps=ways)
 
@@ -331,6 +333,6 @@ def _still_held(refusal: transition.Refusal) -> kinds.Gate:
 def _endless() -> transition.Refusal:
     return transition.Refusal(
         "steps",
-        f"the goal is not reached within {STEPS} steps",
+        f"the change needs more than {STEPS} steps",
         (LESS,),
     )

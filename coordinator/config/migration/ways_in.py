@@ -17,7 +17,7 @@ FOLLOWED = "ways_in.followed"
 """The fact that clients may follow the change at a former address; its value names the present one."""
 LEARN_S = 10.0
 """A client that follows a change asks again within seconds after its `ws` has restarted."""
-_KNOWN = "clients that follow it know"
+_KNOWN = "waiting clients have learned"
 
 Ways = tuple[admin_access.Way, ...]
 
@@ -35,7 +35,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     url = turn.observed.facts.get(FOLLOWED)
     if url is None or not _leaves_former(turn, made.document):
         return made
-    gate = kinds.Gate(f"{_KNOWN} {url}", closed=f"for {LEARN_S:g} s at most")
+    gate = kinds.Gate(f"{_KNOWN} {url}", closed=f"for at most {LEARN_S:g} s")
     return msgspec.structs.replace(made, gates=(*made.gates, gate))
 
 
@@ -68,13 +68,13 @@ def _kept_open(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 def _leaving(turn: kinds.Turn, draft: model.Document, staying: Ways, going: Ways) -> kinds.Proposal:
     """The draft, once one of those that stay has been used."""
-    notes = tuple(f"{way.role} leaves {way.url}" for way in going)
+    notes = tuple(f"{way.role} stops listening on {way.url}" for way in going)
     there = (way for way in staying if way.server not in turn.observed.absent)
     if any(turn.observed.facts.get(fact(way.place)) == ANSWERED for way in there):
         return kinds.Proposal(draft, notes=notes)
     urls = tuple(way.url for way in staying)
     gate = kinds.Gate(
-        f"an administrator has been answered at {' or '.join(urls)}",
+        f"an administrator has connected to {' or '.join(urls)}",
         tuple(sorted({way.server for way in staying} & turn.observed.absent)),
         f"tiercast status --server {urls[0]}",
         urls,
@@ -97,7 +97,7 @@ def _beside(turn: kinds.Turn, after: expansion.Expanded, old: Ways, new: Ways) -
         given = msgspec.structs.replace(alone, id=None, order=edits.next_order(whole))
         whole = edits.with_role(whole, second, given)
         whole = edits.role_at(whole, second, (sites[target.server], target.server), draft)
-    note = f"{second} answers at {target.url} beside {_urls(old)}"
+    note = f"{second} listens on {target.url} in addition to {_urls(old)}"
     return kinds.Proposal(whole, notes=(note,))
 
 

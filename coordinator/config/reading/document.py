@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import msgspec
 
 from coordinator import limits, role
-from coordinator.config import findings, model, notation, shape, shape_hints, validation
+from coordinator.config import findings, model, notation, rollout_settings, shape, shape_hints, validation
 from coordinator.config.compiler import flatten, source
 from coordinator.config.reading import document_stream, merge, positions, repair, scalars, variable_numbers
 from coordinator.support import decoding
@@ -93,6 +93,7 @@ def traced(sources: Sequence[Source], catalogue: role.Catalogue | None = None) -
         written, compiled, document = (
             _checked(parts, catalogue, collector, lost) if parts else (None, None, None)
         )
+        document = None if document is None else rollout_settings.portable(document)
         return Traced(Reading(document, _by_place(collector.result()), texts), parts, written, compiled)
 
 

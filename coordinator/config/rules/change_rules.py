@@ -31,7 +31,7 @@ BY_ABSENCE: frozenset[str] = frozenset({"D9", "D10", "D12"})
 Steps = tuple[str, ...]
 
 IN_STEPS: Steps = (
-    "`tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare, --stages and --confirm cannot be used for it",
+    "`tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare cannot be used for it",
 )
 """The advice for an obstacle that a migration resolves."""
 

@@ -15,7 +15,7 @@ from coordinator.apitypes import base
 from coordinator.config import addresses, expansion, findings, model, reading, validation
 from coordinator.config.changes import rendering
 from coordinator.host import compatibility
-from coordinator.mic.request import context
+from coordinator.mic.request import context, rollout
 from coordinator.mic.state import chunks, keys, records
 from coordinator.support import wording
 
@@ -93,18 +93,20 @@ def _check_names(called: Sequence[str]) -> None:
     """Raises `UsageError` on invalid file names: files are stored and findings are reported by name."""
     if len(called) > FILES:
         raise errors.UsageError(
-            f"too many files (got {len(called)}, have at most {FILES})", hint="put several into one"
+            f"too many files: {len(called)} (limit {FILES})", hint="combine some of the files"
         )
     twice = next((name for name, count in collections.Counter(called).items() if count > 1), None)
     if twice is not None:
-        raise errors.UsageError(f"two files are called {twice[:80]!r}", hint="give each a name of its own")
+        raise errors.UsageError(
+            f"two files have the name {twice[:80]!r}", hint="give each file a unique name"
+        )
     odd = next(
         (name for name in called if not name.isprintable() or not 0 < len(name) <= NAME_CHARACTERS), None
     )
     if odd is not None:
         raise errors.UsageError(
-            f"a file cannot be called that (got {odd[:80]!r})",
-            hint=f"1 to {NAME_CHARACTERS} characters that can be printed",
+            f"{odd[:80]!r} is not a valid file name",
+            hint=f"a name must have 1 to {NAME_CHARACTERS} printable characters",
         )
 
 
@@ -147,7 +149,9 @@ def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:
 async def _named(ctx: context.RequestContext, source: base.Source) -> Prepared:
     given = [bool(source.files), bool(source.draft), bool(source.revision)]
     if sum(given) != 1:
-        raise errors.UsageError(f"exactly one of files, draft, revision is given (got {sum(given)} of them)")
+        raise errors.UsageError(
+            f"the request must have exactly one of files, draft and revision, but has {sum(given)}"
+        )
     if source.revision:
         return await of_revision(ctx, source.revision)
     if source.draft:
@@ -178,7 +182,7 @@ async def draft(ctx: context.RequestContext, draft_id: str) -> tuple[base.File, 
     """The files of a draft. Raises `NotFoundError`."""
     if draft_id not in ctx.state.drafts:
         raise errors.NotFoundError(
-            f"there is no draft {draft_id[:64]}", hint="upload it again: the oldest drafts go"
+            f"there is no draft {draft_id[:64]}", hint="upload it again; only the most recent drafts are kept"
         )
     return await texts(ctx, keys.draft_text(draft_id))
 
@@ -195,7 +199,7 @@ async def kept_revision(ctx: context.RequestContext, revision: int) -> Prepared:
     body = await ctx.body(revision)
     if body is None:
         raise errors.NotFoundError(
-            f"there is no revision {revision}, or it is not kept any more", hint="tiercast history"
+            f"there is no revision {revision}, or it is no longer kept", hint="tiercast history"
         )
     document = await anyio.to_thread.run_sync(model.decode_by_parts, body)
     return Prepared(document, body, model.digest(body), (), ())
@@ -208,20 +212,29 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
     body = await ctx.body(revision)
     if body is None:
         raise errors.NotFoundError(
-            f"there is no revision {revision}, or it is not kept any more", hint="tiercast history"
+            f"there is no revision {revision}, or it is no longer kept", hint="tiercast history"
         )
     held = ctx.state.prepared
-    if revision > ctx.state.version.revision and (held is None or held.record.revision != revision):
+    is_known = (held is not None and held.record.revision == revision) or rollout.was_never_active(
+        ctx, revision
+    )
+    if revision > ctx.state.version.revision and not is_known:
         raise errors.NotFoundError(
-            f"revision {revision} was prepared and withdrawn", hint="apply its document anew"
+            f"revision {revision} was prepared and withdrawn", hint="apply its document again"
         )
     document = model.decode(body)
     result = await anyio.to_thread.run_sync(validation.validate, document, ctx.catalogue)
     if findings.invalid(result):
-        raise InvalidError(f"revision {revision} is not valid today", faults(result))
+        raise InvalidError(f"revision {revision} is no longer valid", faults(result))
     files = await texts(ctx, keys.document(revision))
     kept = tuple(records.Text(file.name, file.text) for file in files)
     return Prepared(document, body, model.digest(body), faults(result), kept)
+
+
+def of_document(document: model.Document, files: tuple[records.Text, ...] = ()) -> Prepared:
+    """Return a document that the coordinator has derived itself, such as a step of a migration."""
+    body = model.canonical(document)
+    return Prepared(document, body, model.digest(body), (), files)
 
 
 def valid(read_: reading.Reading) -> Prepared:

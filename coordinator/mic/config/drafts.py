@@ -27,7 +27,7 @@ async def upload(
     read = await document_source.read(ctx, arguments.files)
     result = document_source.faults(read.findings, read.texts)
     if read.document is None:
-        raise document_source.InvalidError("there is no document in it that could be saved", result)
+        raise document_source.InvalidError("the upload contains no document that could be saved", result)
     body = model.canonical(read.document)
     texts = tuple(records.Text(name, text) for name, text in read.texts.items())
     request = idempotency.digest(caller, arguments)
@@ -51,7 +51,7 @@ def _repeated(ctx: context.RequestContext, caller: context.Caller, request: str)
     for draft in ctx.state.drafts.values():
         if (draft.request, draft.author) == (caller.request, caller.name):
             if draft.request_digest != request:
-                raise idempotency.reused(f"it made {draft.id}")
+                raise idempotency.reused(f"it created {draft.id}")
             return draft
     return None
 
@@ -150,9 +150,9 @@ def _revision(ctx: context.RequestContext, record: objects.Record) -> base.Revis
 
 
 def _in_stages(ctx: context.RequestContext, version: names.Version) -> str:
-    """How a revision stands, or ended, that has only been let out in stages."""
-    held = ctx.state.staged
-    return held.state if held is not None and held.version == version else ""
+    """Return the state of the staged rollout of a revision that has not become active."""
+    record = ctx.state.latest_rollout.record
+    return record.state if record is not None and record.is_staged and record.version == version else ""
 
 
 def _state(ctx: context.RequestContext, version: names.Version) -> str:
@@ -164,7 +164,10 @@ def _state(ctx: context.RequestContext, version: names.Version) -> str:
     prepared = ctx.state.prepared
     if prepared is not None and prepared.record.revision == version.revision:
         return "prepared"
-    return "withdrawn" if version.revision > ctx.state.version.revision else "superseded"
+    is_withdrawn = version.revision > ctx.state.version.revision or rollout.was_never_active(
+        ctx, version.revision
+    )
+    return "withdrawn" if is_withdrawn else "superseded"
 
 
 async def drafts(
@@ -184,7 +187,7 @@ async def show(ctx: context.RequestContext, _caller: context.Caller, request: ba
     record = ctx.state.records.get(number)
     if record is None:
         raise errors.NotFoundError(
-            f"there is no revision {number}, or it is not kept any more", hint="tiercast history"
+            f"there is no revision {number}, or it is no longer kept", hint="tiercast history"
         )
     files = await _files(ctx, number) if request.document else ()
     return base.Shown(_revision(ctx, record), files)

@@ -32,6 +32,10 @@ _Made = TypeVar("_Made")
 LARGE_BYTES = 64 * 1024  # a plan of 1,000 servers takes a good part of a second
 
 
+class _Outlines(dict[names.Digest, names.Digest]):
+    """Maps the digest of a document to the digest of its outline, which is all that the rules of change read."""
+
+
 def ranges(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
     """By revision number, the servers that hold some revision from that number up to the active one; the revision may
     have been pruned.
@@ -78,12 +82,13 @@ async def held(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerN
 async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest | None:
     """The outline of a revision; None where its document has been pruned."""
     digest = ctx.state.records[revision].digest
-    if digest not in ctx.outlines:
+    outlines = ctx.component(_Outlines)
+    if digest not in outlines:
         document = await ctx.document(revision)
         if document is None:
             return None
-        ctx.outlines[digest] = await anyio.to_thread.run_sync(outline.outline, document)
-    return ctx.outlines[digest]
+        outlines[digest] = await anyio.to_thread.run_sync(outline.outline, document)
+    return outlines[digest]
 
 
 async def live(ctx: context.RequestContext, target: model.Document) -> tuple[transition.Live, ...]:
@@ -187,7 +192,7 @@ async def plan(
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
         entry=entry or document_pair.Entry(),
         older=older(ctx),
-        stepping=ctx.migration is not None and ctx.migration.head.is_under_way,
+        stepping=ctx.state.latest_rollout.migration is not None,
     )
     return await beside(ready, make)
 

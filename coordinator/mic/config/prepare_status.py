@@ -27,7 +27,7 @@ _Whom = TypeVar("_Whom")
 
 async def ask(ctx: context.RequestContext, prepared: state_state.Prepared) -> None:
     """Ask every linked server that has not reported success; at most once in `LOOK_S`."""
-    known, digest = ctx.looks, prepared.record.digest
+    known, digest = ctx.component(prepare_answers.Looks), prepared.record.digest
     async with known.turn:
         known.of(digest)
         now = ctx.clock.monotonic()
@@ -61,7 +61,7 @@ async def _ask(
     try:
         values[value] = code or msgspec.json.decode(data, type=prepare_answers.Answer)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        values[value] = "its answer cannot be read"
+        values[value] = "its response cannot be read"
 
 
 def _everybody(ctx: context.RequestContext) -> list[names.ServerId]:
@@ -107,7 +107,7 @@ def view(ctx: context.RequestContext, prepared: state_state.Prepared) -> prepare
 
 def _refusing(ctx: context.RequestContext, digest: str) -> Mapping[names.LinkId, master.Relay]:
     """ICs that cannot hold the body, by their link."""
-    relays, values = ctx.master.relays, ctx.looks.relays
+    relays, values = ctx.master.relays, ctx.component(prepare_answers.Looks).relays
     return {relay.link: relay for relay in relays if _state(values.get(relay.link), digest) == "refused"}
 
 
@@ -115,7 +115,7 @@ def _relays(ctx: context.RequestContext, digest: str) -> list[prepare.Relayed]:
     """ICs that do not hold it."""
     result = []
     for relay in ctx.master.relays:
-        answer = ctx.looks.relays.get(relay.link, "not asked yet")
+        answer = ctx.component(prepare_answers.Looks).relays.get(relay.link, "not asked yet")
         state, reason = _state(answer, digest), answer if isinstance(answer, str) else ""
         if isinstance(answer, prepare_answers.Answer) and state == "refused":
             reason = "; ".join(trouble.message for trouble in answer.troubles)
@@ -134,13 +134,13 @@ def _server(
     own, links = ctx.master.convergence.asked[server], ctx.master.convergence.facts[server].links
     if not links:
         return prepare.Checked(own.name, own.site, "absent")
-    answer = ctx.looks.servers.get(server)
+    answer = ctx.component(prepare_answers.Looks).servers.get(server)
     state = _state(answer, digest)
     if not isinstance(answer, prepare_answers.Answer):
         return prepare.Checked(own.name, own.site, state, reason=answer or "not asked yet")
     if state == "coming" and all(link in refusing for link in links):
         relay = refusing[next(reversed(links))]
-        reason = f"its IC {relay.role} on {relay.server} cannot hold it"
+        reason = f"its site relay {relay.role} on {relay.server} cannot store the revision"
         return prepare.Checked(own.name, own.site, "blocked", reason=reason)
     troubles = answer.troubles if state == "refused" else ()
     return prepare.Checked(own.name, own.site, state, troubles)

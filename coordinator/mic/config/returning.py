@@ -4,15 +4,13 @@ A server has no link for a second or two after its IC or MIC has moved. Laws: on
 at most `PATIENCE_S`; a server that fell silent, or left longer ago, is not waited for.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import TypeVar
+from collections.abc import Collection, Mapping
 
 import anyio
 
-from coordinator import errors, limits, names
+from coordinator import limits, names
 from coordinator.config.changes import transition
 from coordinator.config.rules import change_rules
-from coordinator.mic.config import apply
 from coordinator.mic.request import context
 from coordinator.propagation import convergence, server_facts
 
@@ -21,7 +19,6 @@ LINKED_AGAIN_S = 2 * limits.SILENT_S
 """A child notices within `limits.SILENT_S` that its parent is gone, and soon finds another one."""
 LOOK_S = 0.5
 
-_Answer = TypeVar("_Answer")
 _Servers = frozenset[names.ServerName]
 
 
@@ -68,19 +65,3 @@ async def waited(ctx: context.RequestContext) -> bool:
             with anyio.move_on_after(LOOK_S):
                 await ctx.notifier.wait()
     return True
-
-
-async def patiently(ctx: context.RequestContext, attempt: Callable[[], Awaitable[_Answer]]) -> _Answer:
-    """The answer of `attempt`, made once more where it was refused because of servers that are on their way back.
-
-    Raises what `attempt` raises.
-    """
-    try:
-        return await attempt()
-    except errors.TiercastError as error:
-        cause = error if isinstance(error, apply.RuledOutError) else error.__cause__
-        if not isinstance(cause, apply.RuledOutError) or not concerns(cause.refusals):
-            raise
-        if not await waited(ctx):
-            raise
-    return await attempt()

@@ -10,6 +10,7 @@ from coordinator.config.changes import transition, undone
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as request_rollout
+from coordinator.support import wording
 
 LOOKED_AT = 5  # revisions; each older one is another body to read
 NAMED = 3
@@ -60,9 +61,8 @@ def _settled(known: undone.Found, held: frozenset[undone.Place]) -> undone.Found
 
 def _told(ctx: context.RequestContext, number: int, places: tuple[undone.Place, ...]) -> transition.Warned:
     record = ctx.state.records[number]
-    more = f" and {len(places) - NAMED} more" if len(places) > NAMED else ""
     why = f" ({record.message})" if record.message else ""
-    told = ", ".join(map(undone.told, places[:NAMED]))
+    told = wording.listing(map(undone.told, places), NAMED)
     return transition.Warned(
-        RULE, f"the change of revision {number} by {record.author}{why} would be undone: {told}{more}"
+        RULE, f"the change of revision {number} by {record.author}{why} would be undone: {told}"
     )

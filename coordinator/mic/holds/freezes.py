@@ -12,6 +12,7 @@ from coordinator.config import model, topology
 from coordinator.config.changes import diff, transition
 from coordinator.mic.request import context
 from coordinator.mic.state import holds
+from coordinator.support import wording
 
 NAMED = 3
 _WITHOUT_EFFECT = ("schema", "requirements", "overrides", "transition", "rollout")
@@ -23,7 +24,7 @@ def check(ctx: context.RequestContext, made: transition.Plan, document: model.Do
     reason, site = _found(ctx, made.difference, document)
     if reason:
         thaw = f"tiercast thaw{site and f' --site {site}'}"
-        raise errors.RefusedError(reason, hint=f"wait for its end, or end it: {thaw}")
+        raise errors.RefusedError(reason, hint=f"wait until the freeze ends, or run `{thaw}`")
 
 
 def forbidden(ctx: context.RequestContext, difference: diff.Difference, document: model.Document) -> str:
@@ -45,8 +46,7 @@ def _found(
     for one in current:
         what = found.get(names.SiteName(one.site), found.get(None))
         if what:
-            more = f" and {len(what) - NAMED} more" if len(what) > NAMED else ""
-            told = f"{', '.join(what[:NAMED])}{more}"
+            told = wording.listing(what, NAMED)
             return f"site {one.site} is frozen {holds.told(one)}; this would change {told}", one.site
     return "", ""
 

@@ -3,7 +3,6 @@
 import math
 from collections.abc import Iterable, Mapping
 
-import anyio
 import msgspec
 
 from coordinator import errors, limits, names
@@ -68,7 +67,7 @@ async def end_maintenance(
         }
         meant = [_held(name, current) for name in dict.fromkeys(request.names)]
         if not meant:
-            raise errors.UsageError("no server and no site is named")
+            raise errors.UsageError("name at least one server or site")
         ended = [(holds.MAINTENANCE, *subject) for subject in meant]
         await _commit(ctx, caller, (), f"maintenance of {_listed(meant)} ended", ended)
     return apitypes_holds.Holds(views(ctx))
@@ -103,7 +102,7 @@ def _meant(ctx: context.RequestContext, words: Iterable[str]) -> list[_Subject]:
         found = [one for one in kinds if name in known.get(one, ())]
         if len(found) > 1:
             raise errors.UsageError(
-                f"{name} is a server and a site", hint=f"write server:{name} or site:{name}"
+                f"{name} is the name of both a server and a site", hint=f"write server:{name} or site:{name}"
             )
         if not found:
             hint = findings.near(name[:64], [*servers, *known["site"]], "tiercast servers; tiercast sites")
@@ -111,7 +110,7 @@ def _meant(ctx: context.RequestContext, words: Iterable[str]) -> list[_Subject]:
             raise errors.NotFoundError(f"there is no {sort} {name[:64]}", hint=hint)
         result.append((name, "") if found[0] == "server" else ("", name))
     if not result:
-        raise errors.UsageError("no server and no site is named")
+        raise errors.UsageError("name at least one server or site")
     return result
 
 
@@ -130,7 +129,9 @@ async def freeze(
         ctx.may_change()
         until, message = _lasting(ctx, request.until, request.seconds, request.message)
         if not message:
-            raise errors.UsageError("a freeze needs a reason, for the people it stops", hint="message, or -m")
+            raise errors.UsageError(
+                "a freeze needs a reason, which is shown to anyone whom it blocks", hint="add -m REASON"
+            )
         if request.site:
             _meant(ctx, (f"site:{request.site}",))
         new = records.Hold(
@@ -166,14 +167,16 @@ def _lasting(ctx: context.RequestContext, until: float, seconds: float, message:
     """Its end and its reason. Raises `UsageError`."""
     wall = ctx.clock.wall()
     if bool(until) == bool(seconds) or not math.isfinite(until + seconds):
-        raise errors.UsageError("its end is missing", hint="until, or seconds; --until 2h, --until 18:00")
+        raise errors.UsageError(
+            "exactly one end time or duration is required", hint="add --until 2h or --until 18:00"
+        )
     end = until or wall + seconds
     if end <= wall:
-        raise errors.UsageError("its end is in the past, by the clock of MIC")
+        raise errors.UsageError("the end time is in the past, according to the coordinator's clock")
     if end > wall + limits.HOLD_S:
-        raise errors.UsageError(f"its end is more than {limits.HOLD_S / 86400:.0f} days away")
+        raise errors.UsageError(f"the end time is more than {limits.HOLD_S / 86400:.0f} days away")
     if len(message) > limits.NOTE_CHARACTERS or not message.isprintable():
-        raise errors.UsageError(f"the reason is one line of at most {limits.NOTE_CHARACTERS} characters")
+        raise errors.UsageError(f"the reason must be one line of at most {limits.NOTE_CHARACTERS} characters")
     return end, message
 
 
@@ -184,13 +187,15 @@ async def _commit(
     detail: str,
     ended: Iterable[tuple[str, str, str]] = (),
 ) -> None:
-    """`turn` must be held. Raises `NoSpaceError`, and what a commit raises."""
+    """`write_lock` must be held. Raises `NoSpaceError`, and what a commit raises."""
     added = tuple(new)
     gone = {*ended, *(one.subject for one in added)}
     current = holds.in_force(ctx.state.holds, ctx.clock.wall())
     kept = (*(one for one in current if one.subject not in gone), *added)
     if len(kept) > limits.HOLDS:
-        raise errors.NoSpaceError(f"there are too many (got {len(kept)}, at most {limits.HOLDS})")
+        raise errors.NoSpaceError(
+            f"too many maintenance periods and freezes: {len(kept)} (limit {limits.HOLDS})"
+        )
     put = commands.put(keys.HOLDS, msgspec.msgpack.encode(kept)) if kept else commands.delete(keys.HOLDS)
     after = msgspec.structs.replace(ctx.state, holds=kept)
     change = context.Change((put,), after, caller=caller, detail=detail, publish=True)
@@ -225,14 +230,9 @@ def _event(
     )
 
 
-async def expire(ctx: context.RequestContext) -> None:
-    """Remove holds as they end, until cancelled: from then on their servers count as before."""
-    while True:
-        await anyio.sleep(LOOK_S)
-        if ctx.recovery or len(holds.in_force(ctx.state.holds, ctx.clock.wall())) == len(ctx.state.holds):
-            continue
-        try:
-            async with ctx.write_lock:
-                await _commit(ctx, None, (), "")
-        except errors.TiercastError as problem:
-            _LOG.warning("ended maintenance not removed yet", reason=problem.message)
+async def expire(ctx: context.RequestContext) -> float:
+    """Remove the holds that have ended, so that their servers count again."""
+    if len(holds.in_force(ctx.state.holds, ctx.clock.wall())) != len(ctx.state.holds):
+        async with ctx.write_lock:
+            await _commit(ctx, None, (), "")
+    return LOOK_S

@@ -4,9 +4,6 @@ Until then the old group's files and keys stay where they are, because they are 
 last, so that another MIC goes on here after a crash.
 """
 
-import anyio
-
-from coordinator import errors
 from coordinator.host import logs
 from coordinator.mic.members import prepare
 from coordinator.mic.request import context
@@ -20,24 +17,23 @@ LATE_S = 10.0  # a new member that has everything runs within seconds
 _LOG = logs.Log("mic")
 
 
-async def keep(ctx: context.RequestContext) -> None:
-    """Look until cancelled."""
-    since, late, pause_s = None, False, SOON_S
-    while True:
-        await anyio.sleep(pause_s)
-        pause_s = LOOK_S
-        if ctx.recovery or ctx.moving:
-            continue
-        try:
-            if ctx.migration is not None and not ctx.migration.head.is_under_way:
-                await prepare.cancel(ctx)
-            now = ctx.clock.monotonic()
-            waits = await finish(ctx, late=late)
-            since = (now if since is None else since) if waits else None
-            late = since is not None and now - since >= LATE_S
-            pause_s = SOON_S if waits and not late else LOOK_S
-        except errors.TiercastError as problem:
-            _LOG.warning("the move of the store is not over", reason=problem.message)
+class _Wait:
+    """When the end of the current move began to wait, and whether it has waited for `LATE_S`."""
+
+    since: float | None = None
+    is_late = False
+
+
+async def reconcile(ctx: context.RequestContext) -> float:
+    """Cancel the move of a migration that has ended, or complete a move that was decided."""
+    latest, wait = ctx.state.latest_rollout, ctx.component(_Wait)
+    if latest.summaries.migration is not None and latest.migration is None:
+        await prepare.cancel(ctx)
+    now = ctx.clock.monotonic()
+    waits = await finish(ctx, late=wait.is_late)
+    wait.since = (now if wait.since is None else wait.since) if waits else None
+    wait.is_late = wait.since is not None and now - wait.since >= LATE_S
+    return SOON_S if waits and not wait.is_late else LOOK_S
 
 
 async def finish(ctx: context.RequestContext, *, late: bool = False) -> tuple[str, ...]:

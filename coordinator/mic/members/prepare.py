@@ -55,7 +55,7 @@ async def prepare(
     """
     ctx.may_change()
     if len(wanted) not in {1, 3, 5}:
-        raise errors.RefusedError(f"a store has 1, 3 or 5 members (got {len(wanted)})")
+        raise errors.RefusedError(f"the store must have 1, 3 or 5 members, not {len(wanted)}")
     live = membership.by_name(ctx.state.content)
     missing = sorted(name for name in wanted if name not in live)
     if missing:
@@ -66,7 +66,9 @@ async def prepare(
         return ()
     move = await record(ctx)
     if move is not None and move.decided:
-        return ("the last move of the store is not over: its former members still have keys and data",)
+        return (
+            "the previous move of the store is not complete, because its former members still have keys and data",
+        )
     if move is None or not _leads_to(move, by_id):
         move = await _begun(ctx, by_id, present, caller, abandoned=_new(move, present))
     return await _waits(ctx, move, present)
@@ -135,7 +137,9 @@ def _check_quorum(present: _Present, placed: Mapping[names.ServerId, str]) -> No
     """Raises `RefusedError` where mic would be left without the store; the rules of change say it earlier and better."""
     left, needed = len(placed.keys() & present.addresses.keys()), len(present.addresses) // 2 + 1
     if left < (1 if present.status.shared else needed):
-        raise errors.RefusedError("mic would run where too few members of the store are", hint="plan again")
+        raise errors.RefusedError(
+            "the coordinator would run on too few members of the store", hint="plan again"
+        )
 
 
 def _placed(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
@@ -274,19 +278,23 @@ def _standing(status: port.StoreStatus, member: port.MemberStatus | None) -> str
     if member is None or member.silent_s is None or member.matched is None:
         return ""
     if member.silent_s > SILENT_S:
-        return "runs a member of the store that is silent"
-    return "" if status.committed - member.matched < LAG else "is behind with its member of the store"
+        return "has a store member that does not respond"
+    return "" if status.committed - member.matched < LAG else "has a store member that is lagging behind"
 
 
 async def _copying(ctx: context.RequestContext, seat: seats.Seat) -> str:
     said = None if ctx.copies is None else ctx.copies.taking(seat.server)
     if said is None:
-        return await order(ctx, seat.server, seat.address) or "begins to copy the store"
+        return await order(ctx, seat.server, seat.address) or "is starting to copy the store"
     if said.trouble:
-        return f"cannot take the store yet: {said.trouble}"
+        return f"cannot copy the store yet: {said.trouble}"
     if said.whole or said.behind == 0:
         return ""
-    return "copies the store" if said.behind < 0 else f"copies the store, {said.behind} entries are left"
+    return (
+        "is copying the store"
+        if said.behind < 0
+        else f"is copying the store, with {said.behind} entries left"
+    )
 
 
 # --- orders -----------------------------------------------------------------------------------------------------------
@@ -296,7 +304,7 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
     """Order the server to copy the store, or without an address to drop what it has of MIC; returns what is in the way."""
     ack = unplaced.ack(ctx, server)
     if ack is None:
-        return "has not said anything yet"
+        return "has not reported its state yet"
     ctx.orders += 1
     number = orders.Number(ctx.state.version.generation, ctx.may_change().term, ctx.orders)
     known = sorted(
@@ -306,9 +314,9 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
     made = orders.StoreOrder(server, ack.epoch.boot, number, address, parents)
     code, data = await ctx.ask(server, requests.STORE, orders.signed(ctx.signer, made))
     if code == "not_allowed":
-        return "runs a program that is too old for this: upgrade it first"
+        return "runs a version that is too old for this, and must be upgraded first"
     if code:
-        return f"does not follow: {data.decode(errors='replace')[:200] or code}"
+        return f"rejected the request: {data.decode(errors='replace')[:200] or code}"
     return data.decode(errors="replace")[:200]
 
 
@@ -318,7 +326,7 @@ async def left(ctx: context.RequestContext, server: names.ServerId) -> str:
     if seat is None or seat.content.state is objects.AdmissionState.EXPELLED:
         return ""
     problem = await order(ctx, server)
-    return f"{seat.content.name} still has the keys of MIC: it {problem}" if problem else ""
+    return f"{seat.content.name} still has the coordinator's keys: it {problem}" if problem else ""
 
 
 # --- for changes in several steps -----------------------------------------------------------------------------------

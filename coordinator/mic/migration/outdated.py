@@ -33,11 +33,11 @@ async def _join_lines(ctx: context.RequestContext, goal: model.Document) -> list
         if now[revision]:
             left = durations.written(line.expires - wall)
             result.append(
-                f"join line {line.id} for {line.server or 'any server'} (good for {left}): "
-                f"on that machine, say --at {now[revision]} instead"
+                f"join token {line.id} for {line.server or 'any server'} (valid for {left}): "
+                f"use --at {now[revision]} on that machine"
             )
     more = len(result) - NAMED
-    return [*result[:NAMED], f"{more} more join lines: tiercast token list"] if more > 0 else result
+    return [*result[:NAMED], f"{more} more join tokens: tiercast token list"] if more > 0 else result
 
 
 async def _join_address(ctx: context.RequestContext, revision: int, goal: model.Document) -> str:

@@ -72,25 +72,29 @@ async def trace(
         return msgspec.json.decode(kept.view, type=traces.TraceView)
     if not _is_seen(ctx, held):
         raise errors.NotFoundError(
-            f"no trace of revision {held.version.revision} is kept: another one, or another MIC, came before it had ended",
-            hint=f"how it ended: tiercast rollout status {held.version.revision}",
+            f"revision {held.version.revision} has no trace, because it was superseded or the coordinator changed before its rollout ended",
+            hint=f"to see its outcome, run `tiercast rollout status {held.version.revision}`",
         )
     return await _traced(ctx, held, kept or records.Trace())
 
 
-async def keep(ctx: context.RequestContext) -> None:
-    """Until cancelled: keep the trace of each rollout that ends, and again where absent servers have come since."""
-    kept: tuple[str, str] = "", ""
-    while True:
-        held = ctx.state.rollouts.get(ctx.state.rollout)
-        if held is not None and _is_seen(ctx, held):
-            state = str(request_rollout.now(ctx, held).state)
-            complete = state == convergence.RolloutState.CONVERGED
-            if state != _RUNNING and (kept[0] != held.id or (complete and kept[1] != state)):
-                kept = held.id, state
-                await _keep(ctx, held)
-                continue
-        await ctx.notifier.changed()
+class _Stored:
+    """The rollout whose trace was stored last, and its state at that time."""
+
+    rollout = ""
+    state = ""
+
+
+async def reconcile(ctx: context.RequestContext) -> None:
+    """Store the trace of the active rollout when it ends, and again once the offline servers have caught up."""
+    active, stored = ctx.state.rollouts.get(ctx.state.rollout), ctx.component(_Stored)
+    if active is None or not _is_seen(ctx, active):
+        return
+    state = str(request_rollout.now(ctx, active).state)
+    has_completed = state == convergence.RolloutState.CONVERGED and stored.state != state
+    if state != _RUNNING and (stored.rollout != active.id or has_completed):
+        stored.rollout, stored.state = active.id, state
+        await _keep(ctx, active)
 
 
 async def _keep(ctx: context.RequestContext, held: records.Rollout) -> None:
@@ -108,14 +112,14 @@ async def _keep(ctx: context.RequestContext, held: records.Rollout) -> None:
 
 def _is_seen(ctx: context.RequestContext, held: records.Rollout) -> bool:
     """Whether this MIC has activated it and follows it now."""
-    return request_rollout.is_active(ctx, held) and held.id in ctx.begun
+    return request_rollout.is_active(ctx, held) and held.id in ctx.rollout_progress.activated_at
 
 
 async def _traced(
     ctx: context.RequestContext, held: records.Rollout, begun: records.Trace
 ) -> traces.TraceView:
     now = request_rollout.now(ctx, held)
-    commit_ms = max(0.0, ctx.master.convergence.activated - ctx.begun[held.id]) * 1000
+    commit_ms = max(0.0, ctx.master.convergence.activated - ctx.rollout_progress.activated_at[held.id]) * 1000
     sites, slowest = _sites(ctx)
     ways = await _asked(ctx, held.version, [slowest[names.SiteName(site.site)] for site in sites[:DETAILED]])
     sites = [

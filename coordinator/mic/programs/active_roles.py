@@ -143,8 +143,8 @@ class ActiveRoles:
 
     def _lost(self) -> frozenset[names.ServerName]:
         """Servers that are expelled, or that the migration under way may leave behind."""
-        held = self._ctx.migration
-        stranded = held.head.stranded if held is not None and held.head.is_under_way else ()
+        migration = self._ctx.state.latest_rollout.migration
+        stranded = () if migration is None else migration.stranded
         known = membership.by_name(self._ctx.state.content)
         holders = {one.server for one in self.holders.values()}
         return frozenset((*stranded, *(holders - known.keys())))

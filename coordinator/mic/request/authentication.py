@@ -49,7 +49,7 @@ class Reception:
         master, domains = ctx.master_domain, ctx.state.document.domains
         if person.domain != master and person.domain not in domains:
             raise errors.UnauthenticatedError(
-                f"the domain {person.domain} is not in the document any more",
+                f"the domain {person.domain} is no longer in the document",
                 hint=f"ask an administrator of {master}",
             )
         return msgspec.structs.replace(caller, name=person.called(master), person=person)
@@ -76,7 +76,7 @@ class Reception:
         self._met.move_to_end(kind)
         if len(self._met) > KINDS_KEPT:
             self._met.popitem(last=False)
-        return f"; and {passed} more like it before" if passed else ""
+        return f"; {passed} similar requests before this one were not recorded" if passed else ""
 
 
 def _kind(caller: context.Caller, error: errors.TiercastError) -> tuple[str, str, str]:

@@ -10,7 +10,7 @@ import contextlib
 import functools
 import types
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 import anyio
 import anyio.to_thread
@@ -28,16 +28,15 @@ from coordinator.mic.state import (
     keys,
     leadership,
     membership,
-    migrations,
     moves,
-    prepare_answers,
     records,
+    rollout_progress,
     server_counts,
     state,
 )
 from coordinator.propagation import master
 from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import objects
+from coordinator.propagation.protocol import effective, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.store import commands, port
 from coordinator.support import redaction
@@ -46,6 +45,7 @@ from coordinator.trust import authority, passwords, signing
 _DETAIL_BYTES = 480  # with every other field at its longest an entry stays below limits.AUDIT_ENTRY_BYTES
 ASK_S = 10.0  # the caller's request times out after 30 s
 BODIES_SERVED = 4  # bases of deltas: the active one and those before it
+_Component = TypeVar("_Component")
 _Authority = authority.Authority  # from Python 3.14 on, a field hides the module of its name
 
 
@@ -136,9 +136,13 @@ class Notifier:
 
     async def changed(self) -> None:
         """Wait for the next `notify`."""
+        await self.next_change().wait()
+
+    def next_change(self) -> anyio.Event:
+        """Return the event that the next `notify` sets."""
         if self._change is None:
             self._change = anyio.Event()
-        await self._change.wait()
+        return self._change
 
 
 class RequestContext:
@@ -148,8 +152,6 @@ class RequestContext:
     """Requests for logs that wait at their servers."""
     lineage: port.Lineage | None = None
     """Tells whether the store has lost anything; None where its engine cannot."""
-    staged_waits = ""
-    """What the rollout in stages waits for."""
     copies: moves.Copies | None = None
     """Those that the store gives to future members."""
     moving = False
@@ -158,14 +160,6 @@ class RequestContext:
     """Sent about the store under this term; each has a greater number than those before."""
     log: kept_events.Log | None = None
     """Events that are kept, once they are read."""
-    migration: migrations.Held | None = None
-    """The change in several steps that is under way, or the last one."""
-    planning_s = 0.0
-    """How long the last look for its next step has computed."""
-    asked_at: frozenset[tuple[str, int]] = frozenset()
-    """Addresses and ports of the administration API where this MIC has had requests of administrators."""
-    followed_at = 0.0
-    """Monotonic second at which a client was told last how the migration goes."""
     instances: Mapping[tuple[names.ServerName, names.RoleName], str] = types.MappingProxyType({})
     """What each instance of a program with standbys does: `active`, `synced`, `standby`, `stopped` or `unknown`."""
     instance_waits: Mapping[str, str] = types.MappingProxyType({})
@@ -191,10 +185,8 @@ class RequestContext:
         self.laid_out: tuple[expansion.Expanded, Any] | None = None
         """The index of the active document that `placement_index` has computed."""
         self.password_workers = password_workers.PasswordWorkers(deps.password_cost, deps.random)
-        self.begun: dict[names.RolloutId, float] = {}
-        """By rollout, the monotonic second of its activation by this process."""
-        self.outlines: dict[names.Digest, names.Digest] = {}
-        """By digest of a document, the digest of its outline, which the rules of change read."""
+        self.rollout_progress = rollout_progress.Progress()
+        self.rollout_progress.follow(past.latest_rollout.in_progress, deps.clock)
         self.bodies = encoding.BodyCache()
         if past.body:
             self.bodies.add(past.content.digest, past.body)
@@ -215,12 +207,31 @@ class RequestContext:
         """Makes a newer authority durable on this machine."""
         self.kv = None if held is None else transactions.Keyspace(store, held, deps.clock, self.write_lock)
         """Writes the users' keys; None without leadership."""
-        self.looks = prepare_answers.Looks()
-        """Answers of servers about the prepared revision."""
+        self._components: dict[type, Any] = {}
         self._numbers = 0
         self._answers: dict[int, Callable[[str, bytes], None]] = {}
 
     # --- state ----------------------------------------------------------------------------------------------------
+
+    def component(self, kind: type[_Component]) -> _Component:
+        """Return this coordinator's one instance of a class, creating it on first use.
+
+        A module that needs state in memory defines its own class for it, and is the only one that changes that state.
+        """
+        if kind not in self._components:
+            self._components[kind] = kind()
+        instance: _Component = self._components[kind]
+        return instance
+
+    def views_changed(self) -> None:
+        """Wake the long polls after a change that neither a commit nor a server's report has announced."""
+        self.master.convergence.index += 1
+        self.notifier.notify()
+
+    @property
+    def is_writable(self) -> bool:
+        """Whether `may_change` would succeed."""
+        return not (self.recovery or self.office is None or self.step_down_reason or self.moving)
 
     @property
     def clock(self) -> effects.Clock:
@@ -400,7 +411,9 @@ class RequestContext:
         if past.body and past.content.digest not in self.bodies:
             self.bodies.add(past.content.digest, past.body)
             newest = sorted(past.records)[-BODIES_SERVED:]
-            self.bodies.keep(frozenset([past.content.digest, *(past.records[n].digest for n in newest)]))
+            others = () if past.content.target is None else effective.others(past.content.target.content)
+            named = (past.content.digest, *(pointer.digest for pointer in others))
+            self.bodies.keep(frozenset([*named, *(past.records[n].digest for n in newest)]))
         if past.prepared is not None:
             self.bodies.add(past.prepared.record.digest, past.prepared.body)
         self.act(self.master.serve(self.served(), now))

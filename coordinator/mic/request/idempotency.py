@@ -26,8 +26,8 @@ def digest(caller: context.Caller, request: msgspec.Struct) -> str:
 def reused(what: str) -> errors.ReusedKeyError:
     """`what` names the first request's effect."""
     return errors.ReusedKeyError(
-        f"this request id was used before, for something else ({what})",
-        hint="choose another Idempotency-Key for another request",
+        f"this idempotency key was already used for a different request ({what})",
+        hint="use a new Idempotency-Key for each request",
     )
 
 
@@ -39,7 +39,7 @@ def activation(ctx: context.RequestContext, caller: context.Caller, request: str
         if not caller.request or (rollout.request, rollout.author) != (caller.request, caller.name):
             continue
         if rollout.request_digest not in {"", request}:
-            raise reused(f"it made {rollout.version}")
+            raise reused(f"it created {rollout.version}")
         return rollout
     return None
 
@@ -52,7 +52,7 @@ def preparation(
         if not caller.request or (made.request, made.author) != (caller.request, caller.name):
             continue
         if made.request_digest != request:
-            raise reused(f"it prepared {made.version}, or took that back")
+            raise reused(f"it prepared or withdrew {made.version}")
         return made
     return None
 

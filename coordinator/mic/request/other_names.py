@@ -38,7 +38,7 @@ def hint(document: model.Document, word: str, seen: Collection[names.SiteName] |
     if held is not None:
         first = node.partition("+")[0]
         if address and first in roles:
-            return f"{word[:64]} is a worker node on {held}: tiercast describe {first}"
+            return f"{word[:64]} is a worker process on {held}: tiercast describe {first}"
         return f"that is an address of {held}: tiercast describe {held}"
     short = word.partition(".")[0]
     return f"did you mean {short!r}?" if short != word and (short in places or short in roles) else ""

@@ -56,7 +56,9 @@ def proven(verb: str, over: str | None) -> Proven | None:
         return None
     known = Proven(verb)
     if over not in PROVEN[known]:
-        raise errors.NotAllowedError(f"{known} is not asked over this link (got {over or 'no link'})")
+        raise errors.NotAllowedError(
+            f"this operation is not accepted from a connection of kind {over or 'none'}"
+        )
     return known
 
 
@@ -65,9 +67,11 @@ def route(verb: str, link: str | None) -> routes.Route:
     try:
         route = routes.BY_VERB[base.Verb(verb)]
     except ValueError:
-        raise errors.NotFoundError(f"no such verb (got {verb[:64]!r})") from None
+        raise errors.NotFoundError(f"no such verb: {verb[:64]!r}") from None  # web roles look for these words
     if link not in over(route):
-        raise errors.NotAllowedError(f"{route.verb} is not asked over this link (got {link or 'no link'})")
+        raise errors.NotAllowedError(
+            f"this operation is not accepted from a connection of kind {link or 'none'}"
+        )
     return route
 
 
@@ -87,18 +91,18 @@ def check(person: accounts.Person, request: routes.Route, master: str) -> None:
         return
     if not request.other_domains and person.domain != master:
         raise errors.NotAllowedError(
-            f"{verb} is for the master domain alone (got {person.domain}, have need of {master})",
+            f"only users of the master domain {master} may do this, and you belong to {person.domain}",
             hint=f"ask an administrator of {master}",
         )
     if person.rank < needed:
         raise errors.NotAllowedError(
-            f"{verb} needs another role (got {person.rank.word}, have need of {needed.word})",
+            f"this requires the role {needed.word}, but your role is {person.rank.word}",
             hint="ask an administrator of the master domain",
         )
     if not request.any_scope and not scopes.reach(person.scopes, area(verb), writes=request.mutates):
         held = ", ".join(map(str, person.scopes))
         wanted = scopes.Scope(area(verb), writes=request.mutates)
         raise errors.NotAllowedError(
-            f"the scopes of this token do not reach {verb} (got {held}, have need of {wanted})",
-            hint="use another token, or make one with that scope",
+            f"this requires the scope {wanted}, but the token only has {held}",
+            hint="use another token, or create one with that scope",
         )

@@ -32,7 +32,7 @@ def find(ctx: context.RequestContext, word: str) -> state_records.Rollout:
         held = max(of_revision, key=lambda one: one.started, default=None)
     if held is None:
         raise errors.NotFoundError(
-            f"there is no rollout {word[:64]}, or it is not kept any more",
+            f"there is no rollout {word[:64]}, or it is no longer kept",
             hint=findings.near(word[:64], list(known), "tiercast history"),
         )
     return held
@@ -68,7 +68,7 @@ def converged_ms(ctx: context.RequestContext, rollout: state_records.Rollout) ->
     reached = ctx.master.convergence.converged_at
     if reached is None:
         return None
-    begun = ctx.begun.get(rollout.id)
+    begun = ctx.rollout_progress.activated_at.get(rollout.id)
     if begun is not None:
         return (reached - begun) * 1000
     ago = ctx.clock.monotonic() - reached
@@ -80,7 +80,7 @@ def elapsed_s(ctx: context.RequestContext, rollout: state_records.Rollout) -> fl
     ended = converged_ms(ctx, rollout) if is_active(ctx, rollout) else rollout.converged_ms
     if ended is not None:
         return ended / 1000
-    begun = ctx.begun.get(rollout.id)
+    begun = ctx.rollout_progress.activated_at.get(rollout.id)
     if begun is not None:
         return ctx.clock.monotonic() - begun
     return max(0.0, ctx.clock.wall() - rollout.started)
@@ -98,23 +98,54 @@ def ended(ctx: context.RequestContext) -> bool:
 
 REVERTED = str(convergence.Sync.REVERTED)
 """The outcome of a revision that was not confirmed."""
+_FAILED = convergence.RolloutState.FAILED
+_UNDONE = frozenset({REVERTED, convergence.RolloutState.ABORTED})
+_BAD = _UNDONE | {_FAILED}
 _GOOD = frozenset({convergence.RolloutState.CONVERGED, convergence.RolloutState.REACHED})
 
 
-def outcome(ctx: context.RequestContext, revision: int) -> str:
-    """How the rollout of a revision ended, or stood when the next one overtook it; empty where that is not known.
+def superseded(ctx: context.RequestContext, rollout: state_records.Rollout) -> state_records.Rollout:
+    """Return the active rollout with the outcome that it keeps once the next revision replaces it."""
+    final, view = now(ctx, rollout), ctx.master.convergence
+    has_failures = any(
+        view.facts[server].sync is convergence.Sync.FAILED and not view.expected.is_ahead(server)
+        for server in view.asked
+    )
+    was_failing = not ctx.settled and rollout.state == _FAILED  # the servers have not reported yet
+    if has_failures or was_failing:
+        final = msgspec.structs.replace(final, state=_FAILED)
+    if final.state == convergence.RolloutState.CONVERGED:
+        return final
+    ran_everywhere = final.converged_ms is not None and final.state != _FAILED
+    last_state = convergence.RolloutState.CONVERGED if ran_everywhere else final.state
+    return msgspec.structs.replace(
+        final, state=convergence.RolloutState.SUPERSEDED, overtaken=final.overtaken or str(last_state)
+    )
 
-    What ran everywhere once has converged, whichever server was in trouble when the next revision came.
+
+def outcome(ctx: context.RequestContext, revision: int) -> str:
+    """Return how the rollout of a revision stands or ended, or an empty string if that is unknown.
+
+    A revision that was failing when it was superseded stays `failed`, even if it had converged before.
     """
-    for rollout in ctx.state.rollouts.values():
-        if rollout.version.revision == revision:
-            if rollout.overtaken == REVERTED:
-                return REVERTED
-            if rollout.converged_ms is not None and not is_active(ctx, rollout):
-                return str(convergence.RolloutState.CONVERGED)
-            shown = now(ctx, rollout)
-            return str(shown.overtaken or shown.state)
-    return ""
+    rollout = _of_revision(ctx, revision)
+    if rollout is None:
+        return ""
+    if is_active(ctx, rollout):
+        return str(now(ctx, rollout).state)
+    if rollout.overtaken not in _BAD and rollout.converged_ms is not None:
+        return str(convergence.RolloutState.CONVERGED)
+    return str(rollout.overtaken or rollout.state)
+
+
+def _of_revision(ctx: context.RequestContext, revision: int) -> state_records.Rollout | None:
+    return next((entry for entry in ctx.state.rollouts.values() if entry.version.revision == revision), None)
+
+
+def was_never_active(ctx: context.RequestContext, revision: int) -> bool:
+    """Return whether a revision was aborted during its stages."""
+    rollout = _of_revision(ctx, revision)
+    return rollout is not None and rollout.state == convergence.RolloutState.ABORTED
 
 
 def parent(ctx: context.RequestContext, revision: int) -> int:
@@ -126,23 +157,28 @@ def parent(ctx: context.RequestContext, revision: int) -> int:
 
 def _between_steps(ctx: context.RequestContext) -> range:
     """The revisions that the last change in several steps made on its way."""
-    if ctx.migration is None or ctx.migration.head.is_under_way:
+    latest, records = ctx.state.latest_rollout, ctx.state.records
+    head = latest.summaries.migration
+    if head is None or latest.migration is not None:
         return range(0)
-    head, records = ctx.migration.head, ctx.state.records
     goal, base = head.before if head.back else head.goal, head.base.revision
     last = max((one for one, record in records.items() if one > base and record.digest == goal), default=0)
     return range(base + 1, last)
 
 
 def back(ctx: context.RequestContext) -> int:
-    """The target of a rollback without a number; 0 where there is no revision before the active one.
+    """Return the revision that a rollback restores by default, or 0 if there is none before the active one.
 
-    The newest older revision with another document whose rollout converged or was reached, so that it is known to
-    run. Where there is none, the newest one that was not taken back for want of a confirmation, rather with another document.
-    Documents between two steps do not count.
+    That is the newest revision with another document that ran on all reachable servers. Failing that, it is the newest
+    one that did not fail, and then the newest one that was not undone. Intermediate steps of a migration never count.
     """
     active, records, between = ctx.state.version.revision, ctx.state.records, _between_steps(ctx)
-    older = sorted((one for one in records if one < active and one not in between), reverse=True)
-    other = [revision for revision in older if records[revision].digest != ctx.state.content.digest]
-    kept = (revision for revision in (*other, *older) if outcome(ctx, revision) != REVERTED)
-    return next((revision for revision in other if outcome(ctx, revision) in _GOOD), next(kept, 0))
+    older = sorted((number for number in records if number < active and number not in between), reverse=True)
+    outcomes = {number: outcome(ctx, number) for number in older}
+    other = [number for number in older if records[number].digest != ctx.state.content.digest]
+    candidates = (
+        *(number for number in other if outcomes[number] in _GOOD),
+        *(number for number in other if outcomes[number] not in _BAD),
+        *(number for number in (*other, *older) if outcomes[number] not in _UNDONE),
+    )
+    return next(iter(candidates), 0)

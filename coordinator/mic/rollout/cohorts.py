@@ -1,153 +1,141 @@
-"""Which servers belong to each stage of a rollout. Pure.
+"""Assigns servers to the stages of a rollout, and describes a set of servers compactly in a target.
 
-A stage is `3` or `10%` (so many of the servers that the change concerns, those of earlier stages included), `site:NAME`,
-`server:NAME`, or `rest`. Laws: every server is in one cohort at most; a name that adds no server is refused, and a number that
-adds none in a small system is left out; a number counts servers that can be reached, so that its stage tells something.
+The module is pure. Each server belongs to exactly one stage. `config.rollout_settings` defines the syntax of a stage.
 """
 
 import math
-import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 
 from coordinator import errors, limits, names
-from coordinator.config import findings
-from coordinator.mic.state import records
+from coordinator.config import findings, rollout_settings
+from coordinator.mic.state import records, rollout_record
 from coordinator.propagation.protocol import effective, objects
 
-REST = "rest"
-NAMED = limits.EARLY_SERVERS
-STAGES = 32  # more would be forgotten before they end
-_COUNT = re.compile(r"([1-9]\d{0,6})(%?)", re.ASCII)
+REST = rollout_settings.REST
+Early = objects.Early
 
 
 class Member(msgspec.Struct, frozen=True):
-    """A server that the change concerns."""
+    """A server that the change affects."""
 
     id: names.ServerId
     name: names.ServerName
     site: names.SiteName
-    linked: bool
+    online: bool
     last: bool = False
-    """It should not be among the first: MIC runs there."""
+    """The server runs the coordinator, so it should not be a canary."""
+    labels: Mapping[str, str] = {}
+    """The labels of its site, overridden by its own."""
 
 
-def divided(
-    stages: Sequence[str], members: Iterable[Member], revision: names.Version, *, lenient: bool = False
+_Unit = tuple[Member, ...]
+"""The servers that enter a stage together: one server, or with `--by site` all servers of one site."""
+
+
+def divide(
+    policy: rollout_record.Policy, members: Collection[Member], version: names.Version
 ) -> tuple[records.Cohort, ...]:
-    """The servers that each stage adds. Raises `UsageError` where a stage is none, or names no server, and `ConflictError`
-    where none of its servers can be reached.
+    """Return the servers that each stage adds, ending with `rest`.
 
-    `lenient`: all stages that add no server that can be reached are left out.
+    Raises `UsageError` if a named stage matches nothing, and `ConflictError` if all its servers are offline. A lenient
+    policy drops such stages. A number that adds nothing, because the system is small, is always dropped.
     """
-    if len(stages) > STAGES:
-        raise errors.UsageError(f"there are too many stages (got {len(stages)}, at most {STAGES})")
-    ordered = _ordered(tuple(members), revision)
-    taken: set[names.ServerId] = set()
-    result: list[records.Cohort] = []
-    for number, stage in enumerate(stages):
-        if stage == REST and number + 1 < len(stages):
-            raise errors.UsageError("`rest` is the last stage, and names all others")
-        found = [one for one in _meant(stage, ordered, taken) if one.id not in taken]
-        if lenient and stage != REST and not any(one.linked for one in found):
-            continue
-        if not found and taken and _COUNT.fullmatch(stage) and not _repeats(stage, stages[:number]):
-            continue
-        if not found and stage != REST:
-            raise errors.UsageError(
-                f"stage {stage} adds no server: {_why(stage, ordered)}",
-                hint="leave it out; `tiercast plan` shows what the change concerns",
-            )
-        if found and stage != REST and not any(one.linked for one in found):
-            raise errors.ConflictError(
-                f"no server of stage {stage} can be reached, so it would prove nothing",
-                hint="wait until one is back, or leave that stage out: the servers take the revision when they return",
-            )
-        if stage.startswith("site:") and len(found) > NAMED:
-            raise errors.UsageError(
-                f"stage {stage} has too many servers (got {len(found)}, at most {NAMED})",
-                hint="use a share, such as 10%",
-            )
-        taken.update(one.id for one in found)
-        result.append(records.Cohort(stage, tuple(one.id for one in found)))
-    return tuple(result)
+    units = _units(members, version, by_site=policy.by_site)
+    remaining, cohorts = units, list[records.Cohort]()
+    for stage in policy.stages:
+        if stage == REST:
+            break
+        chosen = _matching(stage, units, remaining)
+        servers = tuple(member.id for unit in chosen for member in unit)
+        if any(map(_is_online, chosen)):
+            cohorts.append(records.Cohort(stage, servers))
+            taken = frozenset(servers)
+            remaining = [unit for unit in remaining if unit[0].id not in taken]
+        elif not policy.lenient and (":" in stage or not cohorts):
+            raise _unusable(stage, units, is_offline=bool(chosen) or ":" not in stage)
+    return (*cohorts, records.Cohort(REST, tuple(member.id for unit in remaining for member in unit)))
 
 
-def _repeats(stage: str, before: Sequence[str]) -> bool:
-    """Whether a number is not above one of the same kind before it, so that it adds no server in any system."""
-    number, share = _COUNT.fullmatch(stage), "%" in stage
-    assert number is not None
-    earlier = (_COUNT.fullmatch(one) for one in before if ("%" in one) == share)
-    return any(one is not None and int(one[1]) >= int(number[1]) for one in earlier)
+def _units(members: Collection[Member], version: names.Version, *, by_site: bool) -> list[_Unit]:
+    """Order the servers by their position, which lets `early` describe a large stage with one number."""
+    ordered = sorted(members, key=lambda member: _position(version, member.id))
+    grouped: dict[str, list[Member]] = {}
+    for member in ordered:
+        grouped.setdefault(member.site if by_site else member.id, []).append(member)
+    units = [tuple(group) for group in grouped.values()]
+    return sorted(units, key=lambda unit: any(member.last for member in unit))
 
 
-def _ordered(members: tuple[Member, ...], revision: names.Version) -> tuple[Member, ...]:
-    """In the order of their shares, so that a target can name more of them than fit it by name."""
-
-    def place(one: Member) -> tuple[bool, int]:
-        last = one.last and len(members) <= NAMED
-        return last, effective.position(revision.generation, revision.revision, one.id)
-
-    return tuple(sorted(members, key=place))
+def _position(version: names.Version, server: names.ServerId) -> int:
+    return effective.position(version.generation, version.revision, server)
 
 
-def _meant(stage: str, ordered: Sequence[Member], taken: set[names.ServerId]) -> Iterable[Member]:
-    """Raises `UsageError`."""
-    if stage == REST:
-        return ordered
-    if count := _COUNT.fullmatch(stage):
-        linked = [one for one in ordered if one.linked]
-        number = math.ceil(len(linked) * int(count[1]) / 100) if count[2] else int(count[1])
-        if count[2] and int(count[1]) > 100:
-            raise errors.UsageError(f"stage {stage} is more than all")
-        wanted = number - len(taken)
-        return [one for one in linked if one.id not in taken][: max(0, wanted)]
-    kind, _, name = stage.partition(":")
-    if kind == "site":
-        return [one for one in ordered if one.site == name]
-    if kind == "server":
-        return [one for one in ordered if one.name == name]
-    raise errors.UsageError(
-        f"not a stage (got {stage[:64]!r})", hint="write 1, 10%, site:NAME, server:NAME or rest"
+def _is_online(unit: _Unit) -> bool:
+    return any(member.online for member in unit)
+
+
+def _matching(stage: str, units: Sequence[_Unit], remaining: Sequence[_Unit]) -> list[_Unit]:
+    if ":" in stage:
+        return [unit for unit in remaining if any(stage in _selectors(member) for member in unit)]
+    count = int(stage.removesuffix("%"))
+    if stage.endswith("%"):
+        count = math.ceil(sum(map(_is_online, units)) * count / 100)
+    missing = count - (len(units) - len(remaining))
+    return list(filter(_is_online, remaining))[: max(0, missing)]
+
+
+def _selectors(member: Member) -> Iterable[str]:
+    labels = (f"label:{key}={value}" for key, value in member.labels.items())
+    return (f"site:{member.site}", f"server:{member.name}", *labels)
+
+
+def _unusable(stage: str, units: Sequence[_Unit], *, is_offline: bool) -> errors.TiercastError:
+    if is_offline:
+        return errors.ConflictError(
+            f"every server of stage {stage} is offline, so the stage would not test the change",
+            hint="wait until a server reconnects, or remove the stage",
+        )
+    known = {selector for unit in units for member in unit for selector in _selectors(member)}
+    if stage in known:
+        return errors.UsageError(
+            f"stage {stage} adds no server, because earlier stages already include its servers",
+            hint="remove the stage, or move it forward",
+        )
+    return errors.UsageError(
+        f"stage {stage[:80]} adds no server, because it matches no server that the change affects",
+        hint=findings.near(stage[:80], sorted(known), "run `tiercast plan` to see the affected servers"),
     )
-
-
-def _why(stage: str, ordered: Sequence[Member]) -> str:
-    kind, colon, name = stage.partition(":")
-    if not colon:
-        if any(one.linked for one in ordered):
-            return "earlier stages have so many already"
-        return "none can be reached" if ordered else "the change concerns no server"
-    known = [one.site if kind == "site" else one.name for one in ordered]
-    if name in known:
-        return "it is in an earlier stage"
-    near = findings.near(name[:64], sorted(set(known)), "")
-    return f"the change concerns no {kind} of that name" + (f"; {near}" if near else "")
 
 
 def early(
-    held: records.Staged, running: Iterable[names.ServerId], sites: Mapping[names.ServerId, names.SiteName]
-) -> objects.Early:
-    """The target's description of the servers that run the prepared revision.
+    version: names.Version,
+    released: Collection[names.ServerId],
+    sites: Mapping[names.ServerId, names.SiteName],
+    optional: Collection[names.ServerId] = (),
+) -> Early:
+    """Describe the `released` servers among those in `sites`, which are all that the change affects.
 
-    Up to `NAMED` are named. Beyond that, sites whose stage is over stand for their servers, and the others are a share.
+    A small set is listed by id. A large one is described by whole sites and by a range of positions, and only the servers
+    that these miss are listed. The range may also include `optional` servers.
     """
-    left = tuple(dict.fromkeys(running))
-    if len(left) <= NAMED:
-        return objects.Early(servers=left)
-    over = [
-        one.text.removeprefix("site:") for one in held.stages[: held.stage] if one.text.startswith("site:")
-    ]
-    named = {server for one in held.stages if ":" in one.text for server in one.servers}
-    others = [server for server in left if sites.get(server) not in over]
-    places = [
-        effective.position(held.version.generation, held.version.revision, server)
-        for server in others
-        if server not in named
-    ]
-    return objects.Early(
-        tuple(map(names.SiteName, over)),
-        tuple(server for server in others if server in named),
-        max(places, default=-1) + 1,
+    if len(released) <= limits.EARLY_SERVERS:
+        return Early(servers=tuple(sorted(released)))
+    held_back = [server for server in sites if server not in released]
+    below = min(
+        (_position(version, server) for server in held_back if server not in optional),
+        default=effective.POSITIONS,
     )
+    incomplete = {sites[server] for server in held_back}
+    beyond = sorted(server for server in released if _position(version, server) >= below)
+    return Early(
+        tuple(sorted({sites[server] for server in beyond} - incomplete)),
+        tuple(server for server in beyond if sites[server] in incomplete),
+        below,
+    )
+
+
+def fits(description: Early) -> bool:
+    """Return whether a target may carry this description."""
+    return len(description.servers) <= limits.EARLY_SERVERS

@@ -1,149 +1,177 @@
-"""Carries out what the judge decides about a rollout in stages.
+"""The one loop that drives every rollout: observe, decide, and carry out the decision in one transaction."""
 
-Everything that it needs is in the store, so another MIC goes on where this one ended. Law: each step is one transaction, and
-is made only while the rollout is still as the judge has seen it.
-"""
-
-import anyio
 import msgspec
 
 from coordinator import errors
+from coordinator.apitypes import base
+from coordinator.config.migration import kinds
 from coordinator.host import logs
-from coordinator.mic.config import prepare_status, returning
+from coordinator.mic.config import prepare_status, returning, revision_traces
+from coordinator.mic.migration import actions
 from coordinator.mic.request import context
-from coordinator.mic.rollout import cohorts, judge, observation, staging, steering
-from coordinator.mic.state import keys, records
-from coordinator.store import commands
+from coordinator.mic.request import rollout as history
+from coordinator.mic.rollout import decide, engine, observation, request, transaction
+from coordinator.mic.state import rollout_progress, rollout_record
+from coordinator.mic.state.rollout_record import Record, State
 
-LOOK_S = 0.5
-CHECK_S = 30.0  # servers that do not answer by then are judged by how they run it
-AGAIN_S = 60.0  # after `retry`: a program that is started again may take so long
+POLL_S = 0.5  # timers and the reports of single servers do not wake the loop
+ACTION_POLL_S = 0.1  # most actions of a migration end soon after they begin
+AUTHOR = "MIC"
+"""The author of revisions and audit entries that the coordinator creates on its own."""
+
 _LOG = logs.Log("mic")
 
 
-class Controller:
-    """Of one MIC."""
+class _Action:
+    """The action of a migration that this coordinator has begun and that has not finished."""
 
-    def __init__(self, ctx: context.RequestContext) -> None:
-        self._ctx = ctx
-        self._held: records.Staged | None = None
-        self._judge: judge.Judge | None = None
-        self._began = 0.0
-        """Monotonic second of the first look at this rollout."""
+    migration = ""
 
-    async def run(self) -> None:
-        """Run until cancelled."""
-        while True:
-            held = self._ctx.state.staged
-            if held is None or held.state != "running" or self._ctx.recovery:
-                self._judge = None
-                await self._ctx.notifier.changed()
-                continue
-            try:
-                await self._step(held)
-            except errors.TiercastError as problem:
-                self._wait(f"not possible yet: {problem.message}")
-                _LOG.warning("rollout in stages delayed", reason=problem.message)
-            await anyio.sleep(LOOK_S)
 
-    def _wait(self, reason: str) -> None:
-        if self._ctx.staged_waits != reason:
-            self._ctx.staged_waits = reason
-            self._ctx.master.convergence.index += 1
-            self._ctx.notifier.notify()
+async def reconcile(ctx: context.RequestContext) -> float | None:
+    """Take the next action of the rollout in progress, and return the seconds until the next attempt."""
+    if ctx.state.latest_rollout.in_progress is None:
+        return None
+    try:
+        return await _reconcile(ctx)
+    except errors.TiercastError as problem:
+        if _show(ctx, decide.Wait("error", problem.message, problem.hint)):
+            _LOG.warning("rollout delayed", reason=problem.message)
+    except Exception:  # noqa: BLE001 the coordinator must keep running, so that the rollout can be aborted
+        text = "an internal error occurred; see the coordinator's log"
+        if _show(ctx, decide.Wait("error", text, "tiercast rollout abort")):
+            _LOG.crashed("rollout cannot continue")
+    return POLL_S
 
-    async def _step(self, held: records.Staged) -> None:
-        ctx, now = self._ctx, self._ctx.clock.monotonic()
-        if not ctx.settled:
-            self._wait("servers are connecting to this coordinator")
-            return
-        running = observation.early(ctx, held)
-        if self._judge is None or self._held is None or self._held.stage != held.stage:
-            self._began = now if self._judge is None else self._began
-            patience_s = AGAIN_S if held.reason.startswith("retry") and self._judge is None else 0.0
-            self._judge = judge.Judge(held, running, now, patience_s)
-        self._held = held
-        if not running and not await self._checked(held, now):
-            return
-        picture, back = ctx.master.convergence, returning.present(ctx)
-        if back & {
-            picture.asked[one].name for one in held.stages[held.stage].servers if one in picture.asked
-        }:
-            self._wait("servers that change their parent are linked again")
-            return
-        outputs = self._judge.handle(observation.look(ctx, held), now)
-        self._wait(self._judge.waiting)
-        for output in outputs:
-            await self._carry_out(output)
 
-    async def _checked(self, held: records.Staged, now: float) -> bool:
-        """Whether the servers have checked the revision; the rollout stops before it begins where one cannot run it."""
-        prepared = self._ctx.state.prepared
-        if prepared is None or prepared.record.revision != held.version.revision:
-            await self._carry_out(judge.Stop("its revision is not prepared any more"))
-            return False
-        await prepare_status.ask(self._ctx, prepared)
-        view = prepare_status.view(self._ctx, prepared)
-        refused = next((one for one in view.servers if one.state == "refused"), None)
-        if refused is not None:
-            why = "; ".join(trouble.message for trouble in refused.troubles)
-            await self._carry_out(judge.Stop(f"{refused.server} ({refused.site}) cannot run it: {why}"))
-            return False
-        late = view.counts.get("coming", 0) + view.counts.get("silent", 0)
-        if late and now - self._began < CHECK_S:
-            self._wait(f"{late} {'server is' if late == 1 else 'servers are'} still checking it")
-            return False
-        return True
-
-    async def _carry_out(self, output: judge.Output) -> None:
-        ctx, held = self._ctx, self._ctx.state.staged
-        if held is None or held.state != "running":
-            return  # a person was faster
-        match output:
-            case judge.Activate():
-                await self._activate(held)
-            case judge.Spread():
-                await self._spread(held)
-            case judge.Enter(stage):
-                ctx.staged_waits = ""
-                async with ctx.write_lock:
-                    if ctx.state.staged is held:
-                        await self._commit(msgspec.structs.replace(held, stage=stage))
-            case judge.Stop(reason) | judge.Pause(reason):
-                self._judge = None
-                status = "stopped" if isinstance(output, judge.Stop) else "paused"
-                async with ctx.write_lock:
-                    if ctx.state.staged is held:
-                        caller = context.Caller("MIC", "", "cfg.steer", "")
-                        await steering.change(ctx, held, caller, (status, reason))
-
-    async def _activate(self, held: records.Staged) -> None:
-        """Let out the rest; where a rule or a freeze forbids it meanwhile, the rollout stops."""
-        try:
-            await returning.patiently(self._ctx, lambda: staging.activate(self._ctx, held))
-        except (errors.RefusedError, errors.ConflictError, errors.NotFoundError) as problem:
-            await self._carry_out(judge.Stop(problem.message))
-
-    async def _spread(self, held: records.Staged) -> None:
-        ctx = self._ctx
-        assert self._judge is not None
-        async with ctx.write_lock:
-            target = ctx.state.content.target
-            if ctx.state.staged is not held or target is None:
-                return
-            sites = {server: item.site for server, item in ctx.master.convergence.asked.items()}
-            early = cohorts.early(held, self._judge.running, sites)
-            signed = steering.retargeted(ctx, prepared=target.content.prepared, early=early)
-            await ctx.commit(
-                context.Change(
-                    (commands.put(keys.TARGET, signed.raw),),
-                    msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed)),
-                    compare=(commands.compare_mod(keys.TARGET, ctx.state.target_mod),),
-                    publish=True,
+async def _reconcile(ctx: context.RequestContext) -> float | None:
+    record, prepared = ctx.state.latest_rollout.in_progress, ctx.state.prepared
+    if (
+        record
+        and prepared
+        and ctx.settled
+        and record.state is State.RUNNING
+        and observation.needs_checks(ctx, record)
+    ):
+        await prepare_status.ask(ctx, prepared)
+    async with ctx.write_lock:
+        record = ctx.state.latest_rollout.in_progress
+        if record is None:
+            return None
+        observed = await ctx.component(observation.Observer).observe(ctx, record)
+        decision = decide.decide(record, observed, ctx.clock.monotonic())
+        action = decision.step.action if isinstance(decision, decide.Migrate) else None
+        if action is None:
+            if ctx.component(_Action).migration == record.id and record.state is State.RUNNING:
+                await _count_action(ctx, record)  # the planner no longer proposes it, so it has finished
+            elif isinstance(decision, decide.Wait):
+                _show(ctx, decision)
+                is_long = (
+                    decision.code in {"operator", "window", "offline"} and not record.awaits_confirmation
                 )
-            )
+                return POLL_S * (4 if is_long else 1)
+            else:
+                await carry_out(ctx, record, decision, observed)
+            return 0.0
+    return await _run_action(ctx, record.id, action)
 
-    async def _commit(self, held: records.Staged) -> None:
-        put = commands.put(keys.STAGED, records.encode(held))
-        after = msgspec.structs.replace(self._ctx.state, staged=held)
-        await self._ctx.commit(context.Change((put,), after, publish=True))
+
+async def carry_out(
+    ctx: context.RequestContext,
+    record: Record,
+    decision: decide.Decision,
+    observed: decide.Observed,
+    operator: context.Caller | None = None,
+) -> None:
+    """Commit one decision. `operator` is the user who overrode a wait. The caller must hold `write_lock`."""
+    txn = transaction.Transaction(ctx, operator)
+    txn.detail = f"revision {record.version.revision}: skipped a wait"
+    try:
+        record = await _decided(txn, record, decision, observed)
+    except (errors.RefusedError, errors.NotFoundError) as problem:
+        is_temporary = isinstance(problem, request.RuledOutError) and returning.concerns(problem.refusals)
+        if operator is not None or (is_temporary and returning.present(ctx)):
+            raise
+        txn = transaction.Transaction(ctx, None)
+        prefix = "the automatic revert is not possible: " if isinstance(decision, decide.Revert) else ""
+        record = await _decided(txn, record, decide.Stop(prefix + problem.message), observed)
+    txn.save(record)
+    await txn.commit()
+
+
+async def _decided(
+    txn: transaction.Transaction, record: Record, decision: decide.Decision, observed: decide.Observed
+) -> Record:
+    """Add the writes of a decision to the transaction, and return the record that results."""
+    ctx, state_before = txn.ctx, record.state
+    match decision:
+        case decide.Release(servers):
+            record = engine.release(txn, record, decide.early(record, observed, servers))
+        case decide.Activate():
+            txn.caller, txn.request_digest = await _as_author(ctx, record), record.request_digest
+            record = await engine.activate_prepared(txn, record)
+        case decide.Advance():
+            record = rollout_record.advanced(record)
+        case decide.Skip(servers):
+            record = msgspec.structs.replace(record, skipped=(*record.skipped, *servers))
+        case decide.Stop(reason):
+            record = rollout_record.with_state(record, State.STOPPED, reason)
+        case decide.Revert(reason, is_expired):
+            txn.caller, txn.detail = context.Caller(AUTHOR, "", base.Verb.ROLLBACK, ""), reason
+            record = msgspec.structs.replace(record, reverted_automatically=True)
+            return await engine.revert(txn, record, reason, history.REVERTED if is_expired else engine.FAILED)
+        case decide.Migrate(step):
+            assert ctx.state.latest_rollout.documents is not None
+            txn.caller = context.Caller(AUTHOR, "", base.Verb.APPLY, "")
+            return await engine.begin_migration_step(txn, record, step, ctx.state.latest_rollout.documents)
+        case _:
+            pass  # `Finish`: saving a complete record ends it
+    if record.state is not state_before and record.reason:
+        txn.caller = txn.caller or context.Caller(AUTHOR, "", base.Verb.STEER, "")
+        txn.detail = f"revision {record.version.revision}, {record.state}: {record.reason}"
+        txn.announce(record, record.state, record.reason)
+    return record
+
+
+async def _as_author(ctx: context.RequestContext, record: Record) -> context.Caller:
+    """Return the caller in whose name, and in whose trace, a prepared revision is activated."""
+    trace = await revision_traces.of_revision(ctx, record.version.revision)
+    cause = "" if trace is None else trace.cause
+    return context.Caller(record.author, "staged rollout", base.Verb.APPLY, record.request, trace=cause)
+
+
+async def _run_action(ctx: context.RequestContext, migration: str, action: kinds.Action) -> float:
+    """Run an action of a migration without the write lock, so that other requests can continue."""
+    if all(gate.text != action.text for gate in ctx.rollout_progress.waiting.gates):
+        _show_action(ctx, action, "in progress")
+    if waits := await actions.ACTIONS[action.name](ctx, action.arguments):
+        ctx.component(_Action).migration = migration
+        _show_action(ctx, action, "; ".join(waits))
+        return ACTION_POLL_S
+    async with ctx.write_lock:
+        record = ctx.state.latest_rollout.in_progress
+        if record is not None and record.id == migration:
+            await _count_action(ctx, record)
+    return 0.0
+
+
+async def _count_action(ctx: context.RequestContext, record: Record) -> None:
+    txn = transaction.Transaction(ctx, None)
+    txn.save(rollout_record.after_migration_step(record))
+    await txn.commit()
+    ctx.component(_Action).migration = ""
+
+
+def _show_action(ctx: context.RequestContext, action: kinds.Action, status: str) -> None:
+    gates = (kinds.Gate(action.text, closed=status),)
+    _show(ctx, decide.Wait("migration", f"waiting until {action.text} ({status})", gates=gates))
+
+
+def _show(ctx: context.RequestContext, wait: decide.Wait) -> bool:
+    """Publish what the rollout is waiting for, and return whether that has changed."""
+    waiting = rollout_progress.Waiting(wait.code, wait.text, wait.hint, wait.gates)
+    if waiting == ctx.rollout_progress.waiting:
+        return False
+    ctx.rollout_progress.waiting = waiting
+    ctx.views_changed()
+    return True

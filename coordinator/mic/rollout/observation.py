@@ -1,106 +1,293 @@
-"""What the judge of a rollout in stages looks at, from MIC's picture of the servers."""
+"""Collects the input of `decide` from the coordinator's view of the servers."""
 
 import functools
+import math
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable
+
+import msgspec
 
 from coordinator import names
-from coordinator.config import expansion
+from coordinator.config import model, rollout_settings
+from coordinator.config.migration import kinds, steps, ways_in
+from coordinator.mic.config import plan, prepare_status, returning
+from coordinator.mic.holds import freezes
+from coordinator.mic.migration import observe
+from coordinator.mic.migration import ways_in as admin_access
 from coordinator.mic.request import context
-from coordinator.mic.rollout import judge, staging
-from coordinator.mic.state import holds, membership, records
+from coordinator.mic.rollout import decide, replicas
+from coordinator.mic.state import holds, rollout_record
+from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence
-from coordinator.propagation.protocol import effective
+from coordinator.propagation.protocol import effective, messages
+from coordinator.support import wording
+
+CHECK_S = 30.0  # a server that has not checked the revision by then is judged by how it runs the revision
+PLANNING_SHARE = 10  # planning for thousands of servers is slow, so it gets at most a tenth of the time
+
+_Sync, _Health = convergence.Sync, decide.Health
+_HEALTH = {
+    _Sync.CONVERGED: _Health.HEALTHY,
+    _Sync.FAILED: _Health.FAILED,
+    _Sync.REVERTED: _Health.FAILED,
+    _Sync.STRANDED: _Health.FAILED,
+    _Sync.LOST: _Health.LOST,
+    _Sync.MAINTENANCE: _Health.MAINTENANCE,
+}
+
+Check = Callable[
+    [context.RequestContext, Record, decide.Observed], Awaitable[decide.Wait | decide.Stop | None]
+]
 
 
-def early(ctx: context.RequestContext, held: records.Staged) -> tuple[names.ServerId, ...]:
-    """The servers that the present target lets run the prepared revision."""
+def is_released(ctx: context.RequestContext, record: Record, server: names.ServerId) -> bool:
+    """Return whether the target tells a server to run the revision of the record."""
+    target, entry = ctx.state.content.target, ctx.master.convergence.asked.get(server)
+    if record.activated or target is None or entry is None or not record.in_progress:
+        return record.activated
+    return effective.is_early(target.content, server, entry.site)
+
+
+class Observer:
+    """Remembers how long servers have been healthy, and caches what is expensive to compute."""
+
+    def __init__(self) -> None:
+        self._version = names.NO_VERSION
+        self._document: model.Document | None = None
+        self._healthy_since: dict[names.ServerId, float] = {}
+        self._healthy_s: dict[names.ServerId, float] = {}
+        self._planned: tuple[object, int, steps.Outcome] | None = None
+        self._plan_again_at = -math.inf
+
+    async def observe(self, ctx: context.RequestContext, record: Record) -> decide.Observed:
+        """Return the observed state of a rollout in progress."""
+        progress = ctx.rollout_progress
+        observed = decide.Observed(settled=ctx.settled, since=progress.since, confirm_by=progress.confirm_by)
+        if not ctx.settled:
+            return observed
+        if record.current is not None:
+            observed = await self._with_servers(ctx, record, observed)
+        elif record.state is rollout_record.State.RUNNING:
+            observed = msgspec.structs.replace(observed, next_step=await self._next_step(ctx, record))
+        for check in () if record.activated and record.current else PRECONDITIONS:
+            if blocked := await check(ctx, record, observed):
+                return msgspec.structs.replace(observed, blocked=blocked)
+        return observed
+
+    async def _with_servers(
+        self, ctx: context.RequestContext, record: Record, observed: decide.Observed
+    ) -> decide.Observed:
+        if record.version != self._version:
+            self._version, self._document = record.version, None
+            self._healthy_since, self._healthy_s = {}, {}
+        if self._document is None and record.policy.window:
+            self._document = await ctx.document(record.version.revision)
+        view, skipped = ctx.master.convergence, frozenset(record.skipped)
+        up, total, up_by_server = _count_replicas(ctx, record)
+        window_opens = functools.cache(functools.partial(self._window_opens, record, ctx.clock.wall()))
+        ignored, servers = frozenset(record.already_failing), {}
+        on_trial = frozenset(record.steps[record.step].servers).difference(record.released_offline)
+        for server in filter(view.asked.__contains__, record.servers):
+            entry, facts = view.asked[server], view.facts[server]
+            health = _Health.MAINTENANCE if server in skipped else _health(view, server, ignored)
+            released = is_released(ctx, record, server)
+            if released and health is _Health.OFFLINE and server in on_trial and _never_ready(facts, record):
+                health = _Health.LOST  # the previous coordinator saw it disconnect
+            restarting = Counter(record.restarts.get(server, ())) & up_by_server.get(server, Counter())
+            servers[server] = decide.Server(
+                server,
+                entry.name,
+                entry.site,
+                health,
+                "" if health is _Health.HEALTHY else view.reason(server),
+                facts.since,
+                released,
+                self._time_healthy(server, health, facts, ctx.clock.monotonic()) if released else None,
+                tuple(_key(record, name, entry.site) for name in restarting.elements()),
+                window_opens(entry.site),
+            )
+        return msgspec.structs.replace(observed, servers=servers, replicas_up=up, replicas=total)
+
+    def _time_healthy(
+        self, server: names.ServerId, health: decide.Health, facts: convergence.Facts, now: float
+    ) -> float | None:
+        if health is _Health.HEALTHY:
+            since = (
+                facts.since if facts.sync is _Sync.CONVERGED else self._healthy_since.setdefault(server, now)
+            )
+            self._healthy_s[server] = max(self._healthy_s.get(server, 0.0), now - since)
+        else:
+            self._healthy_since.pop(server, None)
+            if health in {_Health.UPDATING, _Health.FAILED}:
+                self._healthy_s.pop(server, None)
+        return self._healthy_s.get(server)
+
+    def _window_opens(self, record: Record, wall: float, site: names.SiteName) -> str:
+        if self._document is None or not record.policy.window:
+            return ""
+        window, zone = (
+            rollout_settings.Window.parse(record.policy.window),
+            rollout_settings.timezone(self._document, site),
+        )
+        return "" if window.is_open(wall, zone) else f"opens at {window.opens:%H:%M} {zone}"
+
+    async def _next_step(self, ctx: context.RequestContext, record: Record) -> steps.Outcome:
+        """Ask the migration planner, immediately after a change that can open a gate and otherwise at a limited rate."""
+        migration, documents, view = (
+            record.migration,
+            ctx.state.latest_rollout.documents,
+            ctx.master.convergence,
+        )
+        if migration is None or documents is None:
+            return steps.Done()
+        access, index = ctx.component(admin_access.Access), view.index
+        is_followed = ways_in.is_waited_for(ctx.rollout_progress.waiting.gates)
+        situation = (
+            migration,
+            ctx.state.version,
+            view.summary.state,
+            access.endpoints,
+            is_followed and access.followed_at,
+        )
+        if self._planned is not None and self._planned[0] == situation:
+            _, seen_index, outcome = self._planned
+            depends_on_servers_only = isinstance(outcome, steps.Wait) and not any(
+                g.closed for g in outcome.gates
+            )
+            is_recent = not isinstance(outcome, steps.Step) and ctx.clock.monotonic() < self._plan_again_at
+            if is_recent or (depends_on_servers_only and seen_index == index):
+                return outcome
+        _, destination = documents.ends(migration)
+        observed = await observe.observe(ctx, destination, frozenset(migration.stranded))
+        started = ctx.clock.monotonic()
+        outcome = await plan.beside(
+            ctx.state, functools.partial(steps.next_step, ctx.state.document, destination, observed)
+        )
+        if (
+            isinstance(outcome, steps.Refused)
+            and returning.concerns(outcome.refusals)
+            and returning.present(ctx)
+        ):
+            gate = kinds.Gate(
+                "the servers have reconnected", tuple(sorted(returning.present(ctx))), "they just left"
+            )
+            outcome = steps.Wait((gate,))
+        self._planned = situation, index, outcome
+        self._plan_again_at = started + (1 + PLANNING_SHARE) * (ctx.clock.monotonic() - started)
+        return outcome
+
+
+def _health(
+    view: convergence.Convergence, server: names.ServerId, ignored: frozenset[names.RoleName]
+) -> decide.Health:
+    facts = view.facts[server]
+    if server in view.excused:
+        return _Health.MAINTENANCE
+    if facts.sync is _Sync.FAILED and (down := replicas.down(facts)) and facts.ack is not None:
+        others = [role for role in facts.ack.roles if role.role in down - ignored]
+        if not any(role.outcome is facts.ack.outcome for role in others):
+            return _Health.UPDATING if others else _Health.HEALTHY
+    return _HEALTH.get(facts.sync, _Health.UPDATING if facts.reachable else _Health.OFFLINE)
+
+
+def _never_ready(facts: convergence.Facts, record: Record) -> bool:
+    """Return whether an offline server disconnected before it was ready on the revision of the record."""
+    was_ready = (
+        facts.ack is not None
+        and facts.ack.version == record.version
+        and facts.ack.level >= messages.Level.READY
+    )
+    return not (was_ready or facts.silent)
+
+
+def _key(record: Record, name: str, site: names.SiteName) -> decide.ReplicaSet:
+    return name, site if record.policy.keep_per_site else ""
+
+
+def _count_replicas(
+    ctx: context.RequestContext, record: Record
+) -> tuple[Counter[decide.ReplicaSet], Counter[decide.ReplicaSet], dict[names.ServerId, Counter[str]]]:
+    """Count the replicas that are up, all replicas on reachable servers, and the replicas that are up on each server."""
+    up, total, by_server = Counter[decide.ReplicaSet](), Counter[decide.ReplicaSet](), {}
+    view, sets = (
+        ctx.master.convergence,
+        {name for restarted in record.restarts.values() for name in restarted},
+    )
+    servers: Iterable[names.ServerId] = (
+        view.asked if sets and record.policy.keep and not record.activated else ()
+    )
+    for server in servers:
+        entry, facts = view.asked[server], view.facts[server]
+        is_expected = facts.links or (facts.reachable and is_released(ctx, record, server))
+        if is_expected and server not in view.excused and server not in record.skipped:
+            by_server[server], placed = replicas.on_server(ctx.state.expanded, entry.name, facts, sets)
+            for name, count in placed.items():
+                up[_key(record, name, entry.site)] += by_server[server][name]
+                total[_key(record, name, entry.site)] += count
+    return up, total, by_server
+
+
+# --- preconditions of a whole step ------------------------------------------------------------------------------------
+
+
+async def _no_freeze(
+    ctx: context.RequestContext, _record: Record, observed: decide.Observed
+) -> decide.Wait | None:
+    step, hint = observed.next_step, "end the freeze with `tiercast thaw`"
+    if isinstance(step, steps.Step) and step.plan is not None:
+        reason = freezes.forbidden(ctx, step.plan.difference, step.document)
+        return decide.Wait("freeze", reason, hint) if reason else None
+    ahead = {server.site for server in observed.servers.values() if not server.released}
+    for hold in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if observed.servers else ():
+        if not hold.site:
+            return decide.Wait("freeze", f"all changes are frozen {holds.told(hold)}", hint)
+        if hold.site in ahead:
+            hint = f"end the freeze with `tiercast thaw --site {hold.site}`"
+            return decide.Wait("freeze", f"site {hold.site} is frozen {holds.told(hold)}", hint)
+    return None
+
+
+def needs_checks(ctx: context.RequestContext, record: Record) -> bool:
+    """Return whether the revision is prepared and no server runs it yet."""
     target = ctx.state.content.target
-    prepared = None if target is None else target.content.prepared
-    if target is None or prepared is None or prepared.revision != held.version.revision:
-        return ()
-    asked = ctx.master.convergence.asked
-    found = (server for one in held.stages for server in one.servers if server in asked)
-    return tuple(s for s in found if effective.is_early(target.content, s, asked[s].site))
+    is_untried = target is not None and target.content.early is None and ctx.state.prepared is not None
+    return is_untried and record.current is not None and not record.activated
 
 
-def servers(
-    ctx: context.RequestContext, wanted: Iterable[names.ServerId]
-) -> dict[names.ServerId, judge.Server]:
-    """Those of them that the active revision still asks."""
-    picture, found = ctx.master.convergence, dict[names.ServerId, judge.Server]()
-    for server in wanted:
-        item, facts = picture.asked.get(server), picture.facts.get(server)
-        if item is None or facts is None:
-            continue
-        reason = "" if facts.sync is convergence.Sync.CONVERGED else picture.reason(server)
-        there = bool(facts.links) and server not in picture.excused
-        found[server] = judge.Server(f"{item.name} ({item.site})", str(facts.sync), reason, there)
-    return found
+async def _servers_can_run_it(
+    ctx: context.RequestContext, record: Record, _observed: decide.Observed
+) -> decide.Wait | decide.Stop | None:
+    if ctx.state.prepared is None or not needs_checks(ctx, record):
+        return None
+    checks = prepare_status.view(ctx, ctx.state.prepared)
+    for server in checks.servers:
+        if server.state == "refused":
+            causes = "; ".join(trouble.message for trouble in server.troubles)
+            return decide.Stop(f"{server.server} ({server.site}) cannot run the revision: {causes}")
+    checking = [server.server for server in checks.servers if server.state in {"coming", "silent"}]
+    if checking and ctx.clock.monotonic() - ctx.rollout_progress.since < CHECK_S:
+        listed = wording.listing(checking, 3, total=checks.counts["coming"] + checks.counts["silent"])
+        text = f"waiting up to {CHECK_S:.0f} s for {listed} to download and check the revision"
+        return decide.Wait("checks", text)
+    return None
 
 
-def look(ctx: context.RequestContext, held: records.Staged) -> judge.Look:
-    """Everything that the judge looks at."""
-    found = servers(ctx, (server for one in held.stages for server in one.servers))
-    kinds = {kind for some in held.restarts.values() for kind in some}
-    up, total = _roles(ctx, kinds) if held.keep else (Counter[str](), Counter[str]())
-    return judge.Look(found, up, total, _blocked(ctx, held))
-
-
-def _blocked(ctx: context.RequestContext, held: records.Staged) -> str:
-    """The freeze of everything, or of a site that the rollout has still to reach."""
-    current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
-    if not current:
-        return ""
-    asked, running = ctx.master.convergence.asked, frozenset(early(ctx, held))
-    ahead = {
-        asked[server].site
-        for one in held.stages
-        for server in one.servers
-        if server in asked and server not in running
+async def _no_server_is_reconnecting(
+    ctx: context.RequestContext, record: Record, observed: decide.Observed
+) -> decide.Wait | None:
+    if record.current is None:
+        return None
+    in_stage = {
+        observed.servers[server].name for server in record.current.servers if server in observed.servers
     }
-    for one in current:
-        if not one.site or one.site in ahead:
-            return f"{f'site {one.site} is' if one.site else 'all changes are'} frozen {holds.told(one)}"
-    return ""
+    if reconnecting := sorted(returning.present(ctx) & in_stage):
+        return decide.Wait(
+            "reconnect", f"waiting a few seconds for {wording.listing(reconnecting, 3)} to reconnect"
+        )
+    return None
 
 
-def _roles(ctx: context.RequestContext, kinds: set[str]) -> tuple[Counter[str], Counter[str]]:
-    """Roles by kind: those that are ready, and all."""
-    up, total = Counter[str](), Counter[str]()
-    live, facts = membership.by_name(ctx.state.content), ctx.master.convergence.facts
-    for server, counts in _placed(ctx.state.expanded).items():
-        counted = {kind: counts[kind] for kind in kinds & counts.keys()}
-        if counted:
-            total.update(counted)
-            held = facts.get(live[server].server_id) if server in live else None
-            if held is not None and held.sync is convergence.Sync.CONVERGED:
-                up.update(counted)
-    return up, total
-
-
-class _ById:
-    """Compares by identity, since a document is too large to be hashed at every look."""
-
-    def __init__(self, expanded: expansion.Expanded) -> None:
-        self.expanded = expanded
-
-    def __hash__(self) -> int:
-        return id(self.expanded)
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, _ById) and other.expanded is self.expanded
-
-
-def _placed(expanded: expansion.Expanded) -> Mapping[names.ServerName, Counter[str]]:
-    return _counted(_ById(expanded))
-
-
-@functools.lru_cache(maxsize=1)
-def _counted(held: _ById) -> Mapping[names.ServerName, Counter[str]]:
-    """By server, its running roles by kind."""
-    document = held.expanded.document
-    return {
-        server: Counter(staging.kind(document, role.name) for role in roles if role.running)
-        for server, roles in held.expanded.by_server.items()
-    }
+PRECONDITIONS: tuple[Check, ...] = (_no_freeze, _servers_can_run_it, _no_server_is_reconnecting)
+"""Checked in this order before a step releases or activates anything. They run under the write lock, so they must not
+wait for the network. A check that returns `Stop` fails the step.
+"""

@@ -1,152 +1,191 @@
-"""The verbs for the rollout in stages that is under way: look, pause, resume, retry, abort.
-
-An abort is one signed target without the prepared revision: the servers that ran it go back to the active one, which they
-kept. Law: each step is one transaction under the condition that nothing else has changed, so two people at once cannot undo
-each other unseen.
-"""
+"""The API operations with which an operator controls a rollout: pause, resume, retry, skip, abort and confirm."""
 
 import msgspec
 
 from coordinator import errors, names
-from coordinator.apitypes import stages
-from coordinator.mic.request import context, long_poll
-from coordinator.mic.rollout import announcement, observation
-from coordinator.mic.state import keys, records
-from coordinator.propagation import mirror, signed_revision
-from coordinator.propagation.protocol import objects
-from coordinator.store import commands
+from coordinator.apitypes import migration, prepare, stages
+from coordinator.mic.request import context, idempotency
+from coordinator.mic.rollout import controller, decide, engine, guards, observation, transaction, views
+from coordinator.mic.state import rollout_record, rollout_summaries
+from coordinator.mic.state.rollout_record import Record, State
+from coordinator.mic.views import status
 
-NAMED = 10
-_FROM = {
-    "pause": frozenset({"running"}),
-    "resume": frozenset({"paused"}),
-    "retry": frozenset({"stopped"}),
-    "abort": frozenset({"running", "paused", "stopped"}),
+_TRANSITIONS: dict[str, tuple[set[State], State | None]] = {
+    "pause": ({State.RUNNING}, State.PAUSED),
+    "resume": ({State.PAUSED}, State.RUNNING),
+    "retry": ({State.STOPPED}, State.RUNNING),
+    "abort": ({State.RUNNING, State.PAUSED, State.STOPPED}, State.ABORTED),
+    "skip": ({State.RUNNING}, None),
 }
-_AFTER = {"pause": "paused", "resume": "running", "retry": "running", "abort": "aborted"}
-
-
-async def look(
-    ctx: context.RequestContext, _caller: context.Caller, request: stages.Look
-) -> stages.StagesView:
-    """The rollout in stages, under way or the last one. Raises `NotFoundError`."""
-    await long_poll.until_above(ctx, request.index, request.wait_s)
-    return view(ctx, _held(ctx))
-
-
-def _held(ctx: context.RequestContext) -> records.Staged:
-    if ctx.state.staged is None:
-        raise errors.NotFoundError(
-            "no rollout in stages is under way", hint="tiercast apply FILES --stages 1,10%,rest"
-        )
-    return ctx.state.staged
+"""For each action, the states in which it is possible and the state that it leads to."""
 
 
 async def steer(
     ctx: context.RequestContext, caller: context.Caller, request: stages.Steer
 ) -> stages.StagesView:
-    """Pause, resume, retry or abort. Raises `NotFoundError`, `ConflictError` where it is not in that state."""
+    """Apply an action to the current rollout. Raises `NotFoundError`, `ConflictError` or `RefusedError`."""
     async with ctx.write_lock:
         ctx.may_change()
-        held = _held(ctx)
-        number = held.version.revision
-        if request.revision not in {0, number}:
+        record = views.selected(ctx, any_kind=request.any_kind)
+        if request.revision not in {0, record.version.revision}:
             raise errors.ConflictError(
-                f"another revision is in stages (got {request.revision}, have {number})",
+                f"the current rollout is that of revision {record.version.revision}, not {request.revision}",
                 hint="tiercast rollout",
             )
-        if held.state == _AFTER[request.action]:
-            return view(ctx, held)  # said twice, or by two people
-        if held.state not in _FROM[request.action]:
+        if request.action != "abort" and views.is_only_prepared(ctx, record):
             raise errors.ConflictError(
-                f"the rollout of revision {number} is {held.state}, so there is nothing to {request.action}",
-                hint=_instead(held),
+                f"revision {record.version.revision} is only prepared", hint=views.ACTIVATE
             )
-        await change(ctx, held, caller, (_AFTER[request.action], f"{request.action} by {caller.name}"))
-        return view(ctx, _held(ctx))
+        if request.action == "abort" and request.any_kind and views.is_unfinished(ctx, record):
+            record = rollout_record.with_state(record, State.RUNNING)
+        await _act(ctx, caller, record, request.action, ignore_window=request.now)
+        return views.view(ctx, views.selected(ctx, any_kind=request.any_kind), any_kind=request.any_kind)
 
 
-def _instead(held: records.Staged) -> str:
-    commands_ = [f"tiercast rollout {action}" for action, states in _FROM.items() if held.state in states]
-    return "; ".join(commands_) or "tiercast status; tiercast rollback"
+async def steer_migration(
+    ctx: context.RequestContext, caller: context.Caller, request: migration.Act
+) -> migration.MigrationView:
+    """Apply an action to the migration in progress. Raises like `steer`."""
+    async with ctx.write_lock:
+        ctx.may_change()
+        record = ctx.state.latest_rollout.in_progress
+        if record is None or record.migration is None:
+            raise errors.NotFoundError("no migration is in progress", hint="tiercast history")
+        if request.id not in {"", record.id}:
+            raise errors.ConflictError(
+                f"the migration in progress is {record.id}, not {request.id[:64]}", hint="tiercast rollout"
+            )
+        action = "abort" if request.act == "cancel" else request.act
+        if action in {"resume", "retry"}:  # this operation has always treated the two alike
+            action = "retry" if record.state is State.STOPPED else "resume"
+        await _act(ctx, caller, record, action)
+    return await views.migration_view(ctx)
 
 
-async def change(
-    ctx: context.RequestContext, held: records.Staged, caller: context.Caller | None, new: tuple[str, str]
+async def _act(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    record: Record,
+    action: str,
+    *,
+    ignore_window: bool = False,
 ) -> None:
-    """Set its state and the reason; `turn` must be held. With `aborted`, the prepared revision is withdrawn."""
-    status, reason = new
-    ctx.staged_waits = ""
-    after = msgspec.structs.replace(held, state=status, reason=reason)
-    past = msgspec.structs.replace(ctx.state, staged=after)
-    operations: tuple[commands.Operation, ...] = (commands.put(keys.STAGED, records.encode(after)),)
-    if status == "aborted":
-        signed = retargeted(ctx, prepared=None, early=None)
-        past = msgspec.structs.replace(past, content=ctx.state.content.take(signed), prepared=None)
-        operations = (*operations, commands.put(keys.TARGET, signed.raw))
-    step = context.Change(
-        operations,
-        past,
-        compare=(commands.compare_mod(keys.TARGET, ctx.state.target_mod),),
-        caller=caller,
-        detail=f"revision {held.version.revision} in stages, {status}: {reason}",
-        publish=True,
-    )
-    await announcement.commit(ctx, step, held.version, (status, reason))
-
-
-def retargeted(
-    ctx: context.RequestContext, *, prepared: objects.Pointer | None, early: objects.Early | None
-) -> mirror.SignedTarget:
-    """The next target, which differs in these two."""
-    target, held = ctx.state.content.target, ctx.may_change()
-    assert target is not None
-    moved = msgspec.structs.replace(
-        target.content, seq=target.content.seq + 1, prepared=prepared, early=early, term=held.term
-    )
-    return signed_revision.sign_target(ctx.signer, moved, ctx.state.content.record)
-
-
-# --- the answer -------------------------------------------------------------------------------------------------------
-
-
-def view(ctx: context.RequestContext, held: records.Staged) -> stages.StagesView:
-    """All stages with their present numbers."""
-    rollouts = [one.id for one in ctx.state.rollouts.values() if one.version == held.version]
-    running = frozenset(observation.early(ctx, held))
-    return stages.StagesView(
-        version=held.version,
-        digest=held.digest,
-        base=held.base,
-        state=held.state,
-        stage=held.stage + 1,
-        stages=tuple(_stage(ctx, held, number, running) for number in range(len(held.stages))),
-        reason=held.reason if held.state != "running" else ctx.staged_waits,
-        author=held.author,
-        message=held.message,
-        started=held.started,
-        stage_s=held.stage_s,
-        keep=held.keep,
-        index=long_poll.index(ctx),
-        rollout=next(iter(rollouts), ""),
-    )
-
-
-def _stage(
-    ctx: context.RequestContext, held: records.Staged, number: int, running: frozenset[names.ServerId]
-) -> stages.Stage:
-    one, look = held.stages[number], observation.servers(ctx, held.stages[number].servers)
-    if held.state == "done" or number < held.stage:
-        status = "done"
+    allowed, result = _TRANSITIONS[action]
+    if record.state is result and not ignore_window:
+        return  # a repeated request, or two operators at the same time
+    if record.state not in allowed and record.state is not result:
+        raise _nothing_to_do(ctx, record, action)
+    if result is None:
+        await _skip(ctx, caller, record)
+        return
+    txn, reason = transaction.Transaction(ctx, caller), f"{action} by {caller.name}"
+    txn.detail = f"{guards.describe(record)}: {action}"
+    if result is State.ABORTED:
+        record = await engine.revert(txn, record, reason, engine.ABORTED)
     else:
-        status = held.state if number == held.stage else "waiting"
-    started = [server for server in one.servers if server in running or held.state == "done"]
-    return stages.Stage(
-        one.text,
-        status,
-        len(one.servers),
-        len(started),
-        sum(server in look and look[server].sync == "converged" for server in started),
-        sum(server not in look or not look[server].linked for server in one.servers),
-        tuple(ctx.master.convergence.asked[server].name for server in one.servers[:NAMED] if server in look),
+        record = msgspec.structs.replace(record, state=result, reason=reason, retried=action == "retry")
+        if record.migration is not None and result is State.RUNNING:
+            record = rollout_record.with_migration(record, pause_after=0)
+        if ignore_window:
+            record = msgspec.structs.replace(record, policy=msgspec.structs.replace(record.policy, window=""))
+        txn.announce(record, result, reason)
+    txn.save(record)
+    await txn.commit()
+
+
+def _nothing_to_do(ctx: context.RequestContext, record: Record, action: str) -> errors.ConflictError:
+    if views.is_unfinished(ctx, record):
+        return errors.ConflictError(
+            f"revision {record.version.revision} is already active on all servers, so there is nothing to {action}",
+            hint="to restore the previous revision, run `tiercast rollout abort`",
+        )
+    possible = [
+        f"tiercast rollout {name}" for name, (states, _) in _TRANSITIONS.items() if record.state in states
+    ]
+    return errors.ConflictError(
+        f"the rollout of revision {record.version.revision} is {record.state}, so there is nothing to {action}",
+        hint="; ".join(possible) or "tiercast status; tiercast rollback",
     )
+
+
+async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Record) -> None:
+    observed = await ctx.component(observation.Observer).observe(ctx, record)
+    decision = decide.decide(record, observed, ctx.clock.monotonic())
+    if not isinstance(decision, decide.Wait):
+        raise errors.ConflictError("the rollout is not waiting for anything", hint="tiercast rollout")
+    if decision.override is None:
+        raise errors.ConflictError(f"this wait cannot be skipped: {decision.text}", hint=decision.hint)
+    await controller.carry_out(ctx, record, decision.override, observed, caller)
+
+
+async def confirm(
+    ctx: context.RequestContext, caller: context.Caller, request: stages.Confirm
+) -> stages.Trial:
+    """Keep a change that was applied with `--confirm`. Raises `NotFoundError`, or `ConflictError` if it is too late."""
+    async with ctx.write_lock:
+        ctx.may_change()
+        record = ctx.state.latest_rollout.record
+        if record is None or record.confirmation is None:
+            record = rollout_summaries.from_trial(ctx.state.latest_rollout.summaries, names.Digest(""))
+        if record is None or record.confirmation is None or not _names(record, request.revision):
+            raise errors.NotFoundError("no revision needs a confirmation", hint="tiercast history")
+        if record.confirmation.state != "confirmed":
+            _check_in_time(ctx, record)
+            confirmation = msgspec.structs.replace(record.confirmation, state="confirmed", by=caller.name)
+            record = msgspec.structs.replace(record, confirmation=confirmation)
+            txn = transaction.Transaction(ctx, caller)
+            txn.detail = f"revision {record.version.revision} confirmed"
+            txn.retarget(unconfirmed=None)
+            txn.announce(record, "confirmed", f"by {caller.name}")
+            txn.save(record)
+            await txn.commit()
+        return status.confirmation(ctx, record)
+
+
+def _names(record: Record, revision: int) -> bool:
+    return revision == 0 or record.base.revision < revision <= record.version.revision
+
+
+def _check_in_time(ctx: context.RequestContext, record: Record) -> None:
+    confirm_by, revision = ctx.rollout_progress.confirm_by, record.version.revision
+    if record.awaits_confirmation and (confirm_by is None or ctx.clock.monotonic() < confirm_by):
+        return
+    result = f"revision {ctx.state.version.revision} is active"
+    if record.awaits_confirmation:
+        result = f"the servers are returning to revision {record.base.revision}"
+    raise errors.ConflictError(
+        f"too late: revision {revision} was reverted without a confirmation, and {result}",
+        hint=f"to apply it again, run `tiercast apply {revision}`",
+    )
+
+
+async def withdraw(
+    ctx: context.RequestContext, caller: context.Caller, request: prepare.Withdraw
+) -> prepare.Withdrawn:
+    """Withdraw the prepared revision. Its number is never used again. Raises `NotFoundError` or `ConflictError`."""
+    digest = idempotency.digest(caller, request)
+    async with ctx.write_lock:
+        ctx.may_change()
+        idempotency.activation(ctx, caller, digest)  # raises if an apply has used the same key
+        if earlier := idempotency.preparation(ctx, caller, digest):
+            return prepare.Withdrawn(earlier.version.revision)
+        if ctx.state.prepared is None:
+            raise errors.NotFoundError("no revision is prepared")
+        prepared = ctx.state.prepared.record
+        if request.revision not in {0, prepared.revision}:
+            raise errors.ConflictError(
+                f"the prepared revision is {prepared.revision}, not {request.revision}",
+                hint="tiercast history",
+            )
+        if ctx.state.latest_rollout.in_progress is not None:
+            raise guards.conflict(ctx.state.latest_rollout.in_progress)
+        txn, version = (
+            transaction.Transaction(ctx, caller),
+            names.Version(prepared.generation, prepared.revision),
+        )
+        operations, txn.state = idempotency.remembered(txn.state, caller, digest, version, prepared.digest)
+        txn.operations += operations
+        txn.detail = f"revision {prepared.revision} withdrawn"
+        txn.withdraw()
+        await txn.commit()
+        return prepare.Withdrawn(prepared.revision)

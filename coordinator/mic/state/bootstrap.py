@@ -98,7 +98,7 @@ def content(seed: Seed, cluster: names.ClusterId) -> mirror.Content:
     taken = mirror.Content(mirror.SignedTrust(seed.trust, keyring.body))
     taken = taken.take_all(tuple(mirror.verify(raw, keyring) for raw in raws))
     if taken.digest != model.digest(seed.body):
-        raise errors.SignatureError("the seed's document is not the one its target names")
+        raise errors.SignatureError("the seed is damaged: its document does not match its target")
     return taken
 
 
@@ -115,5 +115,7 @@ def decode(data: bytes) -> Seed:
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
         raise errors.DamagedError(f"the seed cannot be read: {redaction.reason(wrong)}") from wrong
     if file.format != _FORMAT:
-        raise errors.DamagedError(f"the seed is of another kind (got {file.format}, have {_FORMAT})")
+        raise errors.DamagedError(
+            f"the seed has format {file.format}, but this version reads format {_FORMAT}"
+        )
     return file.seed

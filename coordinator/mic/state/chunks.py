@@ -30,11 +30,11 @@ def joined(items: Iterable[port.KeyValue]) -> bytes | None:
     try:
         data = zstd.ZstdDecompressor().decompress(packed, max_length=limits.HTTP_BODY_BYTES + 1)
     except zstd.ZstdError as wrong:
-        raise errors.DamagedError(f"a stored text does not decompress ({redaction.reason(wrong)})") from wrong
-    if len(data) > limits.HTTP_BODY_BYTES:
         raise errors.DamagedError(
-            f"a stored text is too large (have room for {limits.HTTP_BODY_BYTES} bytes)"
-        )
+            f"a stored text cannot be decompressed ({redaction.reason(wrong)})"
+        ) from wrong
+    if len(data) > limits.HTTP_BODY_BYTES:
+        raise errors.DamagedError(f"a stored text is too large (limit {limits.HTTP_BODY_BYTES} bytes)")
     return data
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from coordinator import errors, names
-from coordinator.mic.state import chunks, join_tokens
+from coordinator.mic.state import chunks, join_tokens, rollout_store
 from coordinator.mic.state import keys as state_keys
 from coordinator.mic.state import records as state_records
 from coordinator.propagation import mirror
@@ -25,6 +25,7 @@ _VALUES: tuple[tuple[bytes, Callable[[bytes], object]], ...] = (
     (state_keys.ROLLOUTS, state_records.ROLLOUT.decode),
     (state_keys.DRAFTS, state_records.DRAFT.decode),
     (state_keys.PREPARATIONS, state_records.PREPARATIONS.decode),
+    (state_keys.ROLLOUT, rollout_store.STORED.decode),
     (state_keys.TRIES, state_records.TRIED.decode),
     (state_keys.ACTIVE, state_records.HOLDER.decode),
     (state_keys.SEEN, state_records.SITE_SEEN.decode),

@@ -105,8 +105,8 @@ class HighWater:
                 self._disk.stage(NAME, msgspec.json.encode(mark))
             except OSError as problem:
                 raise errors.NoSpaceError(
-                    f"the disk of MIC takes nothing, so that nothing can be changed: {redaction.reason(problem)}",
-                    hint="make room on the server of the active MIC; everything runs on meanwhile",
+                    f"nothing can be changed, because the coordinator cannot write to its disk: {redaction.reason(problem)}",
+                    hint="free some space on the server of the active coordinator; programs keep running in the meantime",
                 ) from problem
             self._staged = mark
 
@@ -155,27 +155,30 @@ def judge(
     if mark.mark is not None and (mark.mark.target > have or mark.mark.version > stored.version):
         return Recover(
             mark.mark.reason
-            or f"the store is older than what was issued (got {stored.version}, have {mark.mark.version})"
+            or f"the store is outdated: it has {stored.version}, but {mark.mark.version} was already issued"
         )
     if known > have:
         assert ledger is not None
-        return Recover(f"this server has newer than the store (got {stored.version}, have {ledger.version})")
+        return Recover(
+            f"the store is outdated: it has {stored.version}, but this server already has {ledger.version}"
+        )
     return Sound()
 
 
 def _empty(mark: HighWater, known: names.Serial, seed: mirror.Content | None) -> TakeSeed | Recover:
     if mark.mark is not None or mark.damaged:
         issued = "something" if mark.mark is None else str(mark.mark.version)
-        return Recover(f"the store is empty, and {issued} was issued from it")
+        return Recover(f"the store is empty, although {issued} was issued from it")
     if seed is None:
-        return Recover("the store is empty, and there is no seed of `server init`")
+        return Recover("the store is empty, and the seed from `server init` is missing")
     if known > seed.numbers.target:
-        return Recover("the store is empty, and this server has newer than the seed")
+        return Recover("the store is empty, and this server has a newer revision than the seed")
     return TakeSeed()
 
 
 def refuse(reason: str) -> errors.NeedsRecoveryError:
     """The error for every change until recovery."""
     return errors.NeedsRecoveryError(
-        f"nothing can be changed: {reason}", hint="see `tiercast store recover`; everything runs on meanwhile"
+        f"nothing can be changed: {reason}",
+        hint="see `tiercast store recover`; programs keep running in the meantime",
     )

@@ -16,6 +16,7 @@ from coordinator import limits, names
 from coordinator.mic.state import event_log, keys, records
 from coordinator.propagation import convergence
 from coordinator.store import commands
+from coordinator.support import wording
 
 _WELL = str(convergence.Sync.CONVERGED)
 _SETTLED = frozenset(
@@ -110,8 +111,7 @@ class Log:
             )
         found += self._of_servers(now, reasons)
         if now.state and now.state != _RUNNING and not self._ended(now):
-            ready, reachable, asked = now.numbers
-            told = f"ready {ready} of reachable {reachable} of asked {asked}"
+            told = wording.servers_ready(*now.numbers)
             before = self._rollout[1] if self._rollout[0] == now.version else ""
             found.append(
                 records.Event(now.wall, "rollout", now.version, before=before, now=now.state, reason=told)

@@ -99,7 +99,7 @@ class Office:
         for _ in range(TRIES):
             other = await holder(store, means.server)
             if other is not None:
-                raise HeldError(f"another MIC is active (server {other})")
+                raise HeldError(f"another coordinator is the leader (server {other})")
             item, leased = await store.get(keys.TERM), await store.get(keys.LEASE)
             term = 1 if item is None else records.TERM.decode(item.value).term + 1
             entry = records.Term(term, means.server, means.random.token(NONCE_BYTES))
@@ -111,7 +111,7 @@ class Office:
                 made = cls(store, means.clock, entry, await store.open_session())
                 await made._hold(lease, begun)
                 return made
-        raise errors.ConflictError("the term of office is raised by others all the time")
+        raise errors.ConflictError("other coordinators keep competing for the leadership")
 
     async def _hold(self, lease: int, begun: float) -> None:
         self._lease, self._until = lease, begun + ACTS_S
@@ -147,7 +147,7 @@ class Office:
         """
         if not self._alone:
             self.over = True
-            raise DeposedError("the lease of this MIC has ended")
+            raise DeposedError("the leadership lease of this coordinator has expired")
         lease = await self._store.grant(limits.LEASE_TTL_S)
         await self.commit((commands.put(keys.LEASE, self._value, lease=lease),))
         self._lease = lease
@@ -178,8 +178,8 @@ class Office:
             if not self.left_s:
                 self.over = True
                 raise DeposedError(
-                    "this MIC is no longer the active one",
-                    hint="send the request again; the active MIC answers",
+                    "this coordinator is no longer the leader",
+                    hint="send the request again, and the new leader will respond",
                 )
             self._number += 1
             request = commands.RequestId(self._session, self._number, self._number)
@@ -211,8 +211,8 @@ class Office:
             )  # immediately the first time: usually only an answer was lost
         self.over = True
         raise errors.UnknownOutcomeError(
-            "the store did not say whether it was done",
-            hint="look with `tiercast history` before trying again",
+            "the store did not report whether the change was committed",
+            hint="check `tiercast history` before you try again",
         )
 
     async def _why(self) -> None:
@@ -221,10 +221,12 @@ class Office:
         if item is None or item.value != self._value:
             self.over = True
             raise DeposedError(
-                "another MIC has become active", hint="send the request again; the active MIC answers"
+                "another coordinator has become the leader",
+                hint="send the request again, and the new leader will respond",
             )
         raise errors.ConflictError(
-            "the base revision has changed meanwhile", hint="plan again and apply that"
+            "the active revision changed while this change was being planned",
+            hint="run `tiercast plan` again, and apply the new plan",
         )
 
 

@@ -1,148 +1,73 @@
-"""The migration in the store: its goal, the document to which it can go back, and how far it is.
+"""Stores the two documents between which a migration in progress moves.
 
-Only a change between two documents is kept, never its steps: `config.migration` derives each one from the active
-document. The last migration stays readable after its end.
+The documents in between are never stored, because `config.migration` derives each one from the active document.
 """
 
-import enum
 from collections.abc import Mapping
 
 import msgspec
 
 from coordinator import errors, names
 from coordinator.config import model
-from coordinator.config.migration import kinds
-from coordinator.mic.state import chunks, keys, records
+from coordinator.mic.state import chunks, keys, records, rollout_record
 from coordinator.store import commands, port
 
-
-class State(enum.StrEnum):
-    """Of a migration."""
-
-    RUNNING = "running"
-    PAUSED = "paused"
-    DONE = "done"
-    CANCELLED = "cancelled"
+_BODY, _TEXT = "body", "text"
 
 
-UNDER_WAY = frozenset({State.RUNNING, State.PAUSED})
+class Documents(msgspec.Struct, frozen=True):
+    """The goal of a migration, and the document that an abort returns to."""
 
-
-class Migration(msgspec.Struct, frozen=True, array_like=True):
-    """The head; its documents are stored in chunks under other keys."""
-
-    id: str
-    author: str
-    message: str
-    begun: float
-    """Wall-clock seconds."""
-    base: names.Version
-    """The active version before its first step, to which `cancel` goes back."""
-    goal: names.Digest
-    before: names.Digest
-    """Digest of the document of `base`, with ordinary changes that were made since."""
-    state: str = State.RUNNING
-    done: int = 0
-    """Steps that were issued."""
-    total: int = 0
-    """Steps altogether, as foreseen when the last one was issued."""
-    pause_after: int = 0
-    """It pauses after this step; 0: it does not."""
-    stranded: tuple[names.ServerName, ...] = ()
-    """Servers that may have to join again."""
-    back: bool = False
-    """It was cancelled, and goes back to the base."""
-    request: str = ""
-    """The request's id, by which a repetition is detected."""
-    request_digest: str = ""
-
-    @property
-    def is_under_way(self) -> bool:
-        return self.state in UNDER_WAY
-
-
-class Held(msgspec.Struct, frozen=True):
-    """A migration with its documents."""
-
-    head: Migration
     goal: model.Document
     base: model.Document
     texts: tuple[records.Text, ...] = ()
-    """The uploaded files of the goal, comments kept."""
-    gates: tuple[kinds.Gate, ...] = ()
-    """What it waits for, as of the last look; never stored."""
-    problem: str = ""
-    """Why it does not go on; never stored."""
-    acting: bool = False
-    """The present step is an action that has begun; never stored."""
+    """The uploaded files of the goal, with their comments."""
 
-    @property
-    def target(self) -> model.Document:
-        """The document to which it is on its way."""
-        return self.base if self.head.back else self.goal
+    def ends(self, migration: rollout_record.Migration) -> tuple[model.Document, model.Document]:
+        """Return the document that the migration is leaving and the one that it is heading for."""
+        return (self.goal, self.base) if migration.back else (self.base, self.goal)
+
+    def named_in(self, record: rollout_record.Record) -> rollout_record.Record:
+        """Return the record with the digests of these documents."""
+        goal, before = (model.digest(model.canonical(document)) for document in (self.goal, self.base))
+        return rollout_record.with_migration(record, goal=goal, before=before)
 
 
-NOTHING = model.Document(schema=model.SCHEMA, general=model.General(master_domain=""))
-_BODY, _TEXT = "body", "text"
-_HEAD = msgspec.msgpack.Decoder(Migration)
-
-
-async def load(store: port.Store) -> Held | None:
-    """The last migration. Raises `DamagedError`."""
-    item = await store.get(keys.MIGRATION)
-    if item is None:
-        return None
-    head = _HEAD.decode(item.value)
-    if not head.is_under_way:
-        return Held(head, NOTHING, NOTHING)
-    texts = await chunks.read(store, keys.migration_document(_TEXT, head.goal))
-    return Held(
-        head,
-        await _document(store, head.goal),
-        await _document(store, head.before),
+async def load(store: port.Store, migration: rollout_record.Migration) -> Documents:
+    """Read the documents of a migration in progress. Raises `DamagedError`."""
+    texts = await chunks.read(store, keys.migration_document(_TEXT, migration.goal))
+    return Documents(
+        await _document(store, migration.goal),
+        await _document(store, migration.before),
         () if texts is None else records.TEXTS.decode(texts),
     )
 
 
-async def _document(store: port.Store, digest: names.Digest) -> model.Document:
-    body = await chunks.read(store, keys.migration_document(_BODY, digest))
+async def _document(store: port.Store, wanted: names.Digest) -> model.Document:
+    body = await chunks.read(store, keys.migration_document(_BODY, wanted))
     if body is None:
-        raise errors.DamagedError(f"the store has no document {digest[:12]} of the migration")
+        raise errors.DamagedError(f"document {wanted[:12]} of the migration is missing from the store")
     return model.decode(body)
 
 
-def changed(held: Held, goal: model.Document, base: model.Document, texts: tuple[records.Text, ...]) -> Held:
-    """With other documents."""
-    head = msgspec.structs.replace(held.head, goal=_digest(goal), before=_digest(base))
-    return msgspec.structs.replace(held, head=head, goal=goal, base=base, texts=texts)
-
-
-def _digest(document: model.Document) -> names.Digest:
-    return model.digest(model.canonical(document))
-
-
-def puts(before: Held | None, after: Held) -> tuple[commands.Operation, ...]:
-    """Writes from one state to the next; the documents go with the end of the migration."""
-    head = commands.put(keys.MIGRATION, records.encode(after.head))
-    old, new = _documents(before), _documents(after)
-    operations: list[commands.Operation] = [head]
-    operations += [commands.delete_prefix(prefix) for prefix in sorted(old.keys() - new.keys())]
+def writes(before: Documents | None, after: Documents | None) -> tuple[commands.Operation, ...]:
+    """Return the operations that replace one set of stored documents with another."""
+    if before is after:
+        return ()
+    old, new = _by_prefix(before), _by_prefix(after)
+    operations: list[commands.Operation] = [
+        commands.delete_prefix(prefix) for prefix in sorted(old.keys() - new.keys())
+    ]
     for prefix in sorted(new.keys() - old.keys()):
-        value = new[prefix]
-        body = model.canonical(value) if isinstance(value, model.Document) else msgspec.msgpack.encode(value)
-        operations += chunks.split(prefix, body)
+        operations += chunks.split(prefix, new[prefix])
     return tuple(operations)
 
 
-def _documents(held: Held | None) -> Mapping[bytes, model.Document | tuple[records.Text, ...]]:
-    """By prefix, what the store has beside the head."""
-    if held is None or not held.head.is_under_way:
+def _by_prefix(documents: Documents | None) -> Mapping[bytes, bytes]:
+    if documents is None:
         return {}
-    goal, before = held.head.goal, held.head.before
-    result: dict[bytes, model.Document | tuple[records.Text, ...]] = {
-        keys.migration_document(_BODY, goal): held.goal,
-        keys.migration_document(_BODY, before): held.base,
-    }
-    if held.texts:
-        result[keys.migration_document(_TEXT, goal)] = held.texts
-    return result
+    goal, base = model.canonical(documents.goal), model.canonical(documents.base)
+    values = {keys.migration_document(_BODY, model.digest(body)): body for body in (goal, base)}
+    if documents.texts:
+        values[keys.migration_document(_TEXT, model.digest(goal))] = msgspec.msgpack.encode(documents.texts)
+    return values

@@ -115,7 +115,7 @@ class Cohort(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Staged(msgspec.Struct, frozen=True, array_like=True):
-    """A rollout in stages; the last one is kept after its end."""
+    """The most recent staged rollout, as release 0.2.0 stores it."""
 
     version: names.Version
     """The prepared revision."""
@@ -142,13 +142,9 @@ class Staged(msgspec.Struct, frozen=True, array_like=True):
     rollout: names.RolloutId = names.RolloutId("")
     """The id that its rollout gets once it is active everywhere: the caller knows its place in the trace before."""
 
-    @property
-    def under_way(self) -> bool:
-        return self.state in {"running", "paused", "stopped"}
-
 
 class Trial(msgspec.Struct, frozen=True, array_like=True):
-    """A revision that needs a confirmation; the last one is kept after its end."""
+    """The most recent revision that needed a confirmation, as release 0.2.0 stores it."""
 
     version: names.Version
     previous: names.Version
@@ -162,9 +158,26 @@ class Trial(msgspec.Struct, frozen=True, array_like=True):
     by: str = ""
     """Who confirmed it."""
 
-    @property
-    def under_way(self) -> bool:
-        return self.state == "waiting"
+
+class Migration(msgspec.Struct, frozen=True, array_like=True):
+    """The most recent migration, as release 0.2.0 stores it. `rollout_record` describes the fields."""
+
+    id: str
+    author: str
+    message: str
+    begun: float
+    base: names.Version
+    goal: names.Digest
+    before: names.Digest
+    state: str = "running"
+    """`running`, `paused`, `done` or `cancelled`."""
+    done: int = 0
+    total: int = 0
+    pause_after: int = 0
+    stranded: tuple[names.ServerName, ...] = ()
+    back: bool = False
+    request: str = ""
+    request_digest: str = ""
 
 
 class Tried(msgspec.Struct, frozen=True, array_like=True):
@@ -270,6 +283,7 @@ PREPARATIONS = msgspec.msgpack.Decoder(tuple[Preparation, ...])
 HOLDS = msgspec.msgpack.Decoder(tuple[Hold, ...])
 STAGED = msgspec.msgpack.Decoder(Staged)
 TRIAL = msgspec.msgpack.Decoder(Trial)
+MIGRATION = msgspec.msgpack.Decoder(Migration)
 TRIED = msgspec.msgpack.Decoder(Tried)
 HOLDER = msgspec.msgpack.Decoder(Holder)
 SITE_SEEN = msgspec.msgpack.Decoder(SiteSeen)

@@ -9,7 +9,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.config import expansion, model
-from coordinator.mic.state import chunks, keys, older_office
+from coordinator.mic.state import chunks, keys, rollout_store
 from coordinator.mic.state import records as state_records
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
@@ -43,10 +43,7 @@ class State(msgspec.Struct, frozen=True):
     prepared: Prepared | None = None
     preparations: tuple[state_records.Preparation, ...] = ()
     """The last preparations and withdrawals with a request id, newest last."""
-    staged: state_records.Staged | None = None
-    """The last rollout in stages, under way or not."""
-    trial: state_records.Trial | None = None
-    """The last revision that needed a confirmation."""
+    latest_rollout: rollout_store.Latest = rollout_store.Latest()
     holds: tuple[state_records.Hold, ...] = ()
     """Maintenance and freezes, also those that have just ended."""
 
@@ -80,7 +77,7 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
     if target is None:
         return None
     if trust is None:
-        raise errors.DamagedError("the store has a target and no trust")
+        raise errors.DamagedError("the store has a target, but no trust record to verify it")
     keyring = signing.Keyring.trusting(trust.value, cluster)
     raws = [item.value for item in (await store.scan(keys.ADMISSIONS)).items]
     signed = [mirror.verify(raw, keyring) for raw in (target.value, *raws)]
@@ -93,6 +90,7 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
     data = await body(store, content.digest)
     if data is None:
         raise errors.DamagedError(f"the store has no document of {content.version}")
+    assert content.target is not None
     numbered = await store.get(keys.AUDIT_NEXT)
     return State(
         content=content,
@@ -106,8 +104,7 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
         audit_next=0 if numbered is None else int(numbered.value),
         prepared=await _prepared(store, content, keyring),
         preparations=await _preparations(store),
-        staged=older_office.staged(await _staged(store), content),
-        trial=older_office.trial(await _trial(store), content),
+        latest_rollout=await rollout_store.load(store, content.target.content),
         holds=await _holds(store),
     )
 
@@ -121,7 +118,7 @@ async def _prepared(store: port.Store, content: mirror.Content, keyring: signing
         raise errors.DamagedError(f"the store has no document of the prepared revision {pointer.revision}")
     signed = mirror.verify(raw.value, keyring)
     if not isinstance(signed, mirror.SignedRecord):
-        raise errors.DamagedError(f"the record of revision {pointer.revision} is none")
+        raise errors.DamagedError(f"the record of revision {pointer.revision} is damaged")
     return Prepared(signed.content, data)
 
 
@@ -139,7 +136,7 @@ async def body(store: port.Store, digest: names.Digest) -> bytes | None:
     """A document's bytes. Raises `DamagedError` where they do not match the digest."""
     data = await chunks.read(store, keys.body(digest))
     if data is not None and model.digest(data) != digest:
-        raise errors.DamagedError(f"a stored document has another digest than its name (got {digest})")
+        raise errors.DamagedError(f"the stored document {digest} does not match its digest")
     return data
 
 
@@ -168,16 +165,6 @@ async def _preparations(store: port.Store) -> tuple[state_records.Preparation, .
     return () if item is None else state_records.PREPARATIONS.decode(item.value)
 
 
-async def _staged(store: port.Store) -> state_records.Staged | None:
-    item = await store.get(keys.STAGED)
-    return None if item is None else state_records.STAGED.decode(item.value)
-
-
-async def _trial(store: port.Store) -> state_records.Trial | None:
-    item = await store.get(keys.TRIAL)
-    return None if item is None else state_records.TRIAL.decode(item.value)
-
-
 async def _holds(store: port.Store) -> tuple[state_records.Hold, ...]:
     item = await store.get(keys.HOLDS)
     return () if item is None else state_records.HOLDS.decode(item.value)
@@ -199,12 +186,14 @@ def prune(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, 
 
 
 def forget_unused(after: State, active: int, new: int) -> tuple[tuple[commands.Operation, ...], State]:
-    """Remove a revision that was prepared upon `active` and never became active, once `new`, a greater number, is
-    issued.
+    """Remove revisions that were prepared after `active` and withdrawn, now that the greater number `new` is issued.
 
-    No server can have accepted it, and its number is not reused, because it was the greatest until then.
+    An aborted revision stays, because servers may have run it.
     """
-    return _without(after, [revision for revision in after.records if revision > active and revision != new])
+    kept = {new, *(rollout.version.revision for rollout in after.rollouts.values())}
+    return _without(
+        after, [revision for revision in after.records if revision > active and revision not in kept]
+    )
 
 
 def _without(past: State, gone: Sequence[int]) -> tuple[tuple[commands.Operation, ...], State]:

@@ -11,16 +11,15 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from coordinator import errors, names
-from coordinator.apitypes import base
+from coordinator.apitypes import base, stages
 from coordinator.config import expansion, findings, topology
 from coordinator.host import compatibility
 from coordinator.mic.config import revision_traces
 from coordinator.mic.holds import verbs
 from coordinator.mic.request import context, long_poll, other_names
 from coordinator.mic.request import rollout as request_rollout
-from coordinator.mic.rollout import trials
 from coordinator.mic.servers import unplaced
-from coordinator.mic.state import holds, membership, records
+from coordinator.mic.state import holds, membership, records, rollout_record
 from coordinator.mic.views import histories
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages, objects
@@ -160,21 +159,36 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
     return picture.reason(server)
 
 
+def rollout_reason(ctx: context.RequestContext, record: rollout_record.Record) -> str:
+    """Return what a rollout is waiting for, or else why it has halted or ended."""
+    waiting = ctx.rollout_progress.waiting.text if record is ctx.state.latest_rollout.in_progress else ""
+    return waiting or ("" if record.state is rollout_record.State.RUNNING else record.reason)
+
+
+def confirmation(ctx: context.RequestContext, record: rollout_record.Record) -> stages.Trial:
+    """Describe the confirmation that a rollout needs. Its time starts when the first server gets the change."""
+    assert record.confirmation is not None
+    until = record.confirmation.until or ctx.clock.wall() + record.policy.confirm_s
+    return stages.Trial(
+        record.version, record.base, until, record.author, record.confirmation.state, record.confirmation.by
+    )
+
+
 def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
     """Of the rollout in stages that is under way."""
-    held = ctx.state.staged
-    if held is None or not held.under_way:
+    record = ctx.state.latest_rollout.in_progress
+    if record is None or record.activated or not record.steps:
         return None
     counts, (blocking, absent) = ctx.master.convergence.expected.ahead, _missing(ctx, ahead=True)
     worst = min((one.sync for one in (*blocking[:1], *absent[:1])), key=_WORDS.__getitem__, default=_WELL)
     return base.NextRevision(
-        version=held.version,
-        state=held.state,
+        version=record.version,
+        state=record.state,
         sync=worst,
         ready=counts.ready,
         reachable=counts.reachable,
         asked=counts.asked,
-        reason=held.reason if held.state != "running" else ctx.staged_waits,
+        reason=rollout_reason(ctx, record),
         blocking=blocking,
         absent=absent,
     )
@@ -208,6 +222,7 @@ async def status(
     parked = () if request.site or only is not None else unplaced.views(ctx)
     expelled = () if request.site or only is not None else _expelled(ctx)
     remarked, following = _remarked(ctx, frozenset(wanted)), _next_revision(ctx)
+    record = ctx.state.latest_rollout.in_progress
     return base.StatusView(
         version=past.version,
         digest=past.content.digest,
@@ -222,14 +237,12 @@ async def status(
         remarked=tuple(server_view(ctx, server) for server in remarked[:NAMED]),
         remarked_count=len(remarked),
         programs=_programs(ctx, wanted, sites),
-        trial=trials.waiting(ctx),
+        trial=confirmation(ctx, record) if record is not None and record.awaits_confirmation else None,
         holds=verbs.views(ctx)[:NAMED],
         compatibility=compatibility.MODE if ctx.compatible else "",
         staged=0 if following is None else following.version.revision,
         next_revision=following,
-        migration=ctx.migration.head.id
-        if ctx.migration is not None and ctx.migration.head.is_under_way
-        else "",
+        migration=record.id if record is not None and record.migration is not None else "",
     )
 
 

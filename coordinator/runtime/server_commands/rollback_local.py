@@ -218,7 +218,7 @@ def _message(line: str) -> None:
 
 def _line(view: apitypes_base.RolloutView) -> str:
     """Return the status line: the rollout's state, its server counts, and the servers that are not ready."""
-    line = f"{view.state}: revision {view.version.revision} (ready {view.ready} of reachable {view.reachable} of asked {view.asked})"
+    line = f"{view.state}: revision {view.version.revision} ({wording.servers_ready(view.ready, view.reachable, view.asked)})"
     for word, some in (("waiting for", view.blocking), ("absent", view.absent)):
         if some and view.state != "converged":
             lines = [

@@ -1,4 +1,4 @@
-"""`tiercast confirm`: keep a revision that was applied with `--confirm`."""
+"""`tiercast rollout confirm`, and its alias `tiercast confirm`."""
 
 import click
 import msgspec
@@ -10,24 +10,29 @@ from coordinator.cli.output import printing
 from coordinator.host import revision_number
 
 
-@click.command(epilog=options.examples("tiercast confirm", "tiercast confirm --revision 43"))
+@click.command(epilog=options.examples("tiercast rollout confirm", "tiercast confirm --revision 43"))
 @click.option(
     "--revision",
     type=revision_number.Revision(),
     default=None,
     metavar="N",
-    help="Only if N is the one that waits.",
+    help="Confirm only if revision N is the one that is waiting.",
 )
 @options.system
 @printing.output("table", "json", "yaml")
 def confirm(revision: int | None, form: str) -> int:
-    """Keep a revision that was applied with `apply --confirm`. Too late, it changes nothing and exits with 4."""
-    shown = session.current()
+    """Keep a change that was applied with `apply --confirm`.
+
+    After the deadline, the command changes nothing and exits with code 4.
+    """
+    console = session.current()
     body = msgspec.json.encode({"revision": revision or 0})
-    answer = shown.client().call(api_client.post(f"{api_client.CFG}/confirm", body, shown.random.token(16)))
+    answer = console.client().call(
+        api_client.post(f"{api_client.CFG}/confirm", body, console.random.token(16))
+    )
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     trial = answer.as_(stages.Trial)
-    shown.message(f"revision {trial.version.revision} is confirmed by {trial.by}")
+    console.message(f"revision {trial.version.revision} was confirmed by {trial.by}")
     return exits.Exit.OK

@@ -28,7 +28,7 @@ ACTIVE = "active"
 )
 @click.argument("words", nargs=-1, metavar="[A] [B or FILES]", shell_complete=completion.revisions)
 @click.option("--full", is_flag=True, help="List everything, not only the first items.")
-@click.option("--detailed-exitcode", is_flag=True, help="Exit 2 where there are differences.")
+@click.option("--detailed-exitcode", is_flag=True, help="Exit with code 2 if there are differences.")
 @options.system
 @printing.output("table", "json", "yaml")
 def diff(words: tuple[str, ...], form: str, *, full: bool, detailed_exitcode: bool) -> int:
@@ -38,8 +38,8 @@ def diff(words: tuple[str, ...], form: str, *, full: bool, detailed_exitcode: bo
     without arguments, the active revision is compared with the one before it. Several files are one document, unless
     they are two and each of them is a whole one.
     """
-    shown = session.current()
-    client = shown.client()
+    console = session.current()
+    client = console.client()
     old, new = _sides(client, words)
     body = msgspec.json.encode({"old": old, "new": new, "full": full})
     ask = api_client.Ask(
@@ -49,13 +49,13 @@ def diff(words: tuple[str, ...], form: str, *, full: bool, detailed_exitcode: bo
     view = answer.as_(views.Differs)
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif view.same:
-        shown.say(f"no difference: {view.old} and {view.new} are the same document")
+        console.say(f"no difference: {view.old} and {view.new} are the same document")
     else:
-        shown.message(f"from {view.old} to {view.new}:")
+        console.message(f"from {view.old} to {view.new}:")
         words = ("tiercast", "diff", *words, "--full")
-        plan_text.say(shown, view.text, view.left_out, "" if full else shlex.join(words))
+        plan_text.say(console, view.text, view.left_out, "" if full else shlex.join(words))
     return exits.Exit.CHANGES if detailed_exitcode and not view.same else exits.Exit.OK
 
 
@@ -101,6 +101,7 @@ def _before(client: api_client.Client) -> int:
     older = [item.version.revision for item in view.revisions if active and item.version < active.version]
     if not older:
         raise errors.NotFoundError(
-            "there is no revision before the active one", hint="name one: tiercast history"
+            "there is no revision before the active one",
+            hint="name a revision; `tiercast history` lists them",
         )
     return older[0]

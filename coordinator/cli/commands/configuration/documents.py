@@ -8,7 +8,7 @@ from coordinator.apitypes import base
 from coordinator.cli import exits, options, session, sources
 from coordinator.cli.http import api_client
 from coordinator.cli.output import document_text, findings, printing
-from coordinator.config import equivalence, model, reading
+from coordinator.config import equivalence, model, reading, rollout_settings
 from coordinator.config import findings as faults
 from coordinator.config import schema as schemas
 from coordinator.config.compiler import upgrade
@@ -79,7 +79,7 @@ def _upgraded(document: model.Document) -> model.Document:
     """Convert a `tiercast/1` document, and check that the result means the same. Raises `RefusedError`."""
     result = upgrade.upgraded(document)
     compiled = reading.read([reading.Source("upgraded", msgspec.json.encode(result))]).document
-    if compiled is None or not equivalence.same_system(document, compiled):
+    if compiled is None or not equivalence.same_system(rollout_settings.portable(document), compiled):
         raise errors.RefusedError(
             "the document cannot be converted automatically without changing its meaning",
             hint="set `schema: tiercast/2` yourself, then check the result with `tiercast plan NEW --offline OLD`",

@@ -10,21 +10,21 @@ from coordinator.cli.http import api_client
 from coordinator.cli.output import plan_text, printing
 
 
-def say(shown: session.Session, client: api_client.Client, answer: api_client.Answer, form: str) -> int:
+def say(console: session.Session, client: api_client.Client, answer: api_client.Answer, form: str) -> int:
     """`answer` is the page of the history."""
     view = answer.as_(base.HistoryView)
     if form in {"json", "yaml"}:
         result = [_difference(client, entry) for entry in _with_parents(view.revisions) if entry.parent]
         whole = msgspec.json.decode(answer.body, type=dict[str, msgspec.Raw])
         whole["differences"] = msgspec.Raw(msgspec.json.encode([msgspec.Raw(entry.body) for entry in result]))
-        shown.say(printing.structured(form, msgspec.json.encode(whole)) or "")
+        console.say(printing.structured(form, msgspec.json.encode(whole)) or "")
         return exits.Exit.OK
     for number, item in enumerate(_with_parents(view.revisions)):
         if number:
-            shown.say("")
-        _say(shown, client, item)
+            console.say("")
+        _say(console, client, item)
     if view.next:
-        shown.message(f"more: tiercast history --diff --before {view.next}")
+        console.message(f"more: tiercast history --diff --before {view.next}")
     return exits.Exit.OK
 
 
@@ -39,19 +39,19 @@ def _with_parents(revisions: Sequence[base.RevisionView]) -> Sequence[base.Revis
     return result[::-1]
 
 
-def _say(shown: session.Session, client: api_client.Client, view: base.RevisionView) -> None:
-    revision, state = view.version.revision, shown.coloured(view.state)
+def _say(console: session.Session, client: api_client.Client, view: base.RevisionView) -> None:
+    revision, state = view.version.revision, console.coloured(view.state)
     report = ", ".join(
         part for part in (view.outcome, printing.moment(view.issued), f"by {view.author}") if part
     )
     message = f": {view.message}" if view.message else ""
-    shown.say_coloured([f"revision {revision}  {state}, {session.clean(report + message)}"])
+    console.say_coloured([f"revision {revision}  {state}, {session.clean(report + message)}"])
     if not view.parent:
-        shown.say("the revision before it is not kept" if revision > 1 else "the first revision")
+        console.say("the previous revision is no longer kept" if revision > 1 else "the first revision")
         return
     result = _difference(client, view).as_(views.Differs)
     whole = f"tiercast diff {view.parent} {revision} --full"
-    plan_text.say(shown, result.text, result.left_out, whole)
+    plan_text.say(console, result.text, result.left_out, whole)
 
 
 def _difference(client: api_client.Client, revision: base.RevisionView) -> api_client.Answer:

@@ -1,6 +1,6 @@
-"""Changes that need several steps: the options of `apply` and `rollback`, and when steps are taken without a question.
+"""The options of `apply` and `rollback` for migrations.
 
-Law: with `--yes` alone, no change starts that would wait for a server that is away, or that has no way back.
+With `--yes` alone, no migration starts that would wait for an offline server or that cannot be undone.
 """
 
 from collections.abc import Mapping
@@ -12,9 +12,9 @@ from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import completion
 from coordinator.cli.http import api_client
+from coordinator.support import wording
 
 ALL = -1
-NAMED = 5
 
 
 def options(command: click.decorators.FC) -> click.decorators.FC:
@@ -24,7 +24,7 @@ def options(command: click.decorators.FC) -> click.decorators.FC:
             "--strand",
             multiple=True,
             metavar="SERVER",
-            help="Do not wait for this server: it may not find back by itself (repeatable).",
+            help="Do not wait for this offline server. It may need a new address to reconnect (repeatable).",
             shell_complete=completion.servers,
         ),
         click.option(
@@ -32,7 +32,7 @@ def options(command: click.decorators.FC) -> click.decorators.FC:
             type=click.IntRange(min=1),
             default=None,
             metavar="N",
-            help="Of a change that needs several steps, only the first N.",
+            help="Take only the first N steps of a migration, and then pause.",
         ),
     ):
         command = option(command)
@@ -40,14 +40,14 @@ def options(command: click.decorators.FC) -> click.decorators.FC:
 
 
 def fields(planned: base.Planned | None, step: int | None, strand: tuple[str, ...]) -> Mapping[str, Any]:
-    """Fields of the request; none where one step will do, because an older server does not know them."""
+    """Return the fields of the request. They are omitted for a single step, because an older coordinator rejects them."""
     if step is None and not strand and (planned is None or not planned.steps):
         return {}
     return {"steps": step or ALL, "strand": strand}
 
 
 def question(planned: base.Planned, step: int | None) -> str:
-    """What a person is asked to agree to."""
+    """Return the action that the user is asked to confirm."""
     many = len(planned.steps)
     if step is not None and step < many:
         return (
@@ -59,27 +59,23 @@ def question(planned: base.Planned, step: int | None) -> str:
 
 
 def check(planned: base.Planned) -> None:
-    """Raises `RefusedError` where steps should not be taken without a question."""
-    away = dict.fromkeys(server for step in planned.steps for server in step.waits_for)
+    """Raise `RefusedError` if the migration should not start without an explicit `--step`."""
+    offline = dict.fromkeys(server for step in planned.steps for server in step.waits_for)
     final = next((step.final for step in planned.steps if step.final), "")
-    many = len(planned.steps)
-    if away:
-        more = f" and {len(away) - NAMED} more" if len(away) > NAMED else ""
-        lost = next((server for step in planned.steps if not step.action for server in step.waits_for), "")
-        without = (
-            f"; or do not wait: --strand {lost}" if lost else ""
-        )  # the store is copied to linked servers alone
+    count = len(planned.steps)
+    hint = f"to start it anyway, add --step {count}"
+    if offline:  # an action, such as copying the store, cannot do without its servers
+        skippable = next(
+            (server for step in planned.steps if not step.action for server in step.waits_for), ""
+        )
         raise errors.RefusedError(
-            f"the change needs {many} steps, and would wait for {', '.join(list(away)[:NAMED])}{more}",
-            hint=f"if that is meant, say so: --step {many}{without}",
+            f"the change needs {count} steps, and would wait for {wording.listing(offline)}",
+            hint=hint + (f"; to start it without waiting, add --strand {skippable}" if skippable else ""),
         )
     if final:
-        raise errors.RefusedError(
-            f"the change needs {many} steps, and there is no way back: {final}",
-            hint=f"if that is meant, say so: --step {many}",
-        )
+        raise errors.RefusedError(f"the change needs {count} steps and cannot be undone: {final}", hint=hint)
 
 
 def is_refusal(error: errors.TiercastError) -> bool:
-    """Whether a rule of change may have refused it."""
+    """Return whether a rule of change may have caused the error."""
     return api_client.code_of(error) == "refused"

@@ -1,4 +1,4 @@
-"""`tiercast migration`: the change in several steps that is under way."""
+"""`tiercast migration`: shows and controls a migration. `tiercast rollout` does the same for rollouts of every kind."""
 
 import urllib.parse
 
@@ -21,39 +21,39 @@ from coordinator.host import command_group
 )
 @click.pass_context
 def migration(context: click.Context) -> int | None:
-    """A change that needs several steps, started by `tiercast apply`: how far it is, and what it waits for."""
+    """Show and control a migration, which is a change that needs several steps."""
     return None if context.invoked_subcommand else context.invoke(show)
 
 
 @migration.command(epilog=options.examples("tiercast migration show --watch"))
-@click.option("-w", "--watch", is_flag=True, help="Wait for its end.")
+@click.option("-w", "--watch", is_flag=True, help="Wait until the migration ends.")
 @options.timeout
 @options.system
 @printing.output("table", "json", "yaml")
 def show(form: str, timeout: float, *, watch: bool) -> int:
-    """The one that is under way, or the last one."""
-    shown = session.current()
-    client = shown.client()
+    """Show the migration in progress, or the most recent one."""
+    console = session.current()
+    client = console.client()
     if watch:
-        waited = migration_wait.Waiter(shown, client).wait(rollout_wait.Level.REACHABLE, timeout)
+        waited = migration_wait.Waiter(console, client).wait(rollout_wait.Level.REACHABLE, timeout)
         if waited.view is not None:
-            _say(shown, form, waited.body, waited.view)
+            _say(console, form, waited.body, waited.view)
         return waited.exit
     answer = client.call(api_client.Ask(path=migration_wait.PATH))
-    _say(shown, form, answer.body, answer.as_(apitypes_migration.MigrationView))
+    _say(console, form, answer.body, answer.as_(apitypes_migration.MigrationView))
     return exits.Exit.OK
 
 
-def _say(shown: session.Session, form: str, body: bytes, view: apitypes_migration.MigrationView) -> None:
+def _say(console: session.Session, form: str, body: bytes, view: apitypes_migration.MigrationView) -> None:
     structured = printing.structured(form, body)
-    shown.say(structured or "\n".join(migrations.page(view, shown.clock.wall())))
+    console.say(structured or "\n".join(migrations.page(view, console.clock.wall())))
 
 
 @migration.command(epilog=options.examples("tiercast migration pause"))
 @options.system
 @printing.output("table", "json", "yaml")
 def pause(form: str) -> int:
-    """Take no further step; what runs goes on."""
+    """Pause the migration before its next step."""
     return _sent("pause", form)
 
 
@@ -61,7 +61,7 @@ def pause(form: str) -> int:
 @options.system
 @printing.output("table", "json", "yaml")
 def resume(form: str) -> int:
-    """Go on after a pause."""
+    """Continue a paused migration."""
     return _sent("resume", form)
 
 
@@ -69,7 +69,7 @@ def resume(form: str) -> int:
 @options.system
 @printing.output("table", "json", "yaml")
 def retry(form: str) -> int:
-    """Look again at once, after what kept it from going on has been mended."""
+    """Continue a migration after you have fixed what blocked it."""
     return _sent("retry", form)
 
 
@@ -78,20 +78,20 @@ def retry(form: str) -> int:
 @options.system
 @printing.output("table", "json", "yaml")
 def cancel(form: str, *, yes: bool) -> int:
-    """Go back, in steps too, to the document that was active before it."""
-    shown = session.current()
-    if not yes and shown.terminal:
-        answer = shown.client().call(api_client.Ask(path=migration_wait.PATH))
+    """Undo the migration step by step, and restore the document that it started from."""
+    console = session.current()
+    if not yes and console.terminal:
+        answer = console.client().call(api_client.Ask(path=migration_wait.PATH))
         view = answer.as_(apitypes_migration.MigrationView)
-        if not shown.confirmed(f"go back to revision {view.base.revision}?"):
-            shown.message("nothing was changed")
+        if not console.confirmed(f"return to revision {view.base.revision}?"):
+            console.message("nothing was changed")
             return exits.Exit.OK
     return _sent("cancel", form)
 
 
 def _sent(act: str, form: str) -> int:
-    shown = session.current()
+    console = session.current()
     path = f"{migration_wait.PATH}/{urllib.parse.quote(act)}"
-    answer = shown.client().call(api_client.post(path, b"{}", shown.random.token(16)))
-    _say(shown, form, answer.body, answer.as_(apitypes_migration.MigrationView))
+    answer = console.client().call(api_client.post(path, b"{}", console.random.token(16)))
+    _say(console, form, answer.body, answer.as_(apitypes_migration.MigrationView))
     return exits.Exit.OK

@@ -1,6 +1,4 @@
-"""`tiercast plan`: the changes that a document would make, computed by the system or offline; and answers that
-contain findings.
-"""
+"""`tiercast plan`: shows the changes that a document would make, as computed by the coordinator or offline."""
 
 import shlex
 from typing import Any
@@ -11,7 +9,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import exits, options, plan_file, session, sources
-from coordinator.cli.commands.configuration import plan_offline
+from coordinator.cli.commands.configuration import plan_offline, rollout_options
 from coordinator.cli.http import api_client
 from coordinator.cli.output import findings, plan_text, printing
 
@@ -20,11 +18,12 @@ from coordinator.cli.output import findings, plan_text, printing
     epilog=options.examples(
         "tiercast plan system.yaml --out change.plan",
         "tiercast plan d-7f3a --full",
+        "tiercast plan system.yaml --by site --stages label:ring=pilot,rest",
         "tiercast plan new.yaml --offline old.yaml",
     )
 )
 @click.argument("source", nargs=-1, metavar="FILES... or ID")
-@click.option("--detailed-exitcode", is_flag=True, help="Exit 2 where there are changes.")
+@click.option("--detailed-exitcode", is_flag=True, help="Exit with code 2 if there are changes.")
 @click.option(
     "--out",
     default="",
@@ -38,45 +37,61 @@ from coordinator.cli.output import findings, plan_text, printing
     metavar="FILE",
     help="Compare with this document without contacting a server (repeatable).",
 )
+@rollout_options.given
 @options.system
 @printing.output("table", "json", "yaml")
 def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Show what applying a document would change, and whether the rules allow it.
 
-    FILES are one file, several, a folder, or - for stdin; ID is a draft (d-7f3a) or a revision (42).
+    FILES are one or more files, a directory, or - for standard input. ID is a draft (d-7f3a) or a revision (42).
     """
-    shown = session.current()
+    console = session.current()
+    rollout = rollout_options.fields(given)
     wanted = msgspec.convert(given, _Shape)
     if offline:
+        if rollout and not rollout.get("stages_default"):
+            raise errors.UsageError("an offline plan cannot use rollout options", hint="omit --offline")
         if out:
             raise errors.UsageError(
-                "a plan made offline cannot be applied", hint="leave out --offline, or --out"
+                "an offline plan cannot be saved for `tiercast apply`", hint="omit --offline or --out"
             )
-        return _offline(shown, source, offline, wanted)
+        return _offline(console, source, offline, wanted)
     named = sources.named(source)
-    body = msgspec.json.encode({"source": named, "full": wanted.full})
-    ask = api_client.Ask(
-        method="POST", path=f"{api_client.CFG}/plan", body=body, headers={"Content-Type": api_client.JSON}
-    )
-    answer = judged(shown.client(), ask, named)
+    answer = requested(console.client(), named, {"full": wanted.full, **rollout})
     planned = answer.as_(base.Planned)
     structured = printing.structured(wanted.form, answer.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     else:
-        plan_text.say(shown, planned.text, planned.left_out, "" if wanted.full else whole(source))
+        plan_text.say(console, planned.text, planned.left_out, "" if wanted.full else whole(source))
     if planned.findings:
-        shown.message(findings.lines(planned.findings, named.texts))
+        console.message(findings.lines(planned.findings, named.texts))
     if out:
         plan_file.write(out, plan_file.saved(planned, named))
     if planned.steps or planned.verdict not in {"unchanged", "refused"}:
         line = shlex.quote(out) if out else f"{shlex.join(source)} --if-revision {planned.base.revision}"
-        shown.message(f"apply: tiercast apply {line}")
+        console.message(f"apply: tiercast apply {line}{rollout_options.as_typed(rollout)}")
     return _exit_of(plan_file.verdict(planned), wanted.detailed_exitcode)
 
 
+def requested(client: api_client.Client, named: sources.Named, fields: dict[str, Any]) -> api_client.Answer:
+    """Request a plan from the coordinator. An older one does not accept default stages, so they are then omitted."""
+    body = msgspec.json.encode({"source": named, **fields})
+    ask = api_client.Ask(
+        method="POST", path=f"{api_client.CFG}/plan", body=body, headers={"Content-Type": api_client.JSON}
+    )
+    try:
+        return judged(client, ask, named)
+    except errors.TiercastError as error:
+        if not fields.get("stages_default") or api_client.code_of(error) != errors.UsageError.code:
+            raise
+    return requested(
+        client, named, {key: fields[key] for key in fields.keys() - {"stages", "stages_default"}}
+    )
+
+
 def whole(source: tuple[str, ...]) -> str:
-    """The command that shows everything of a plan."""
+    """Return the command that prints the complete plan."""
     return f"tiercast plan {shlex.join(source)} --full"
 
 
@@ -94,14 +109,14 @@ def _exit_of(verdict: str, detailed: bool) -> int:
     return exits.Exit.CHANGES if detailed and verdict != "unchanged" else exits.Exit.OK
 
 
-def _offline(shown: session.Session, source: tuple[str, ...], base: tuple[str, ...], wanted: _Shape) -> int:
+def _offline(console: session.Session, source: tuple[str, ...], base: tuple[str, ...], wanted: _Shape) -> int:
     again = " ".join((whole(source), *(f"--offline {shlex.quote(word)}" for word in base)))
-    verdict = plan_offline.show(shown, (base, source), wanted.form, "" if wanted.full else again)
+    verdict = plan_offline.show(console, (base, source), wanted.form, "" if wanted.full else again)
     return _exit_of(verdict, wanted.detailed_exitcode)
 
 
 def judged(client: api_client.Client, ask: api_client.Ask, named: sources.Named) -> api_client.Answer:
-    """The answer; findings become an error that shows their lines."""
+    """Send a request with a document. Validation errors are raised together with the lines that they refer to."""
     try:
         return client.call(ask)
     except api_client.ProblemError as error:

@@ -17,54 +17,61 @@ from coordinator.host import revision_number
 @click.command()
 @click.option("--limit", type=click.IntRange(1, 500), default=20, show_default=True, help="Maximum number.")
 @click.option(
-    "--before", type=revision_number.Revision(), default=None, metavar="N", help="Revisions below N."
+    "--before",
+    type=revision_number.Revision(),
+    default=None,
+    metavar="N",
+    help="List only revisions older than N.",
 )
 @click.option("--drafts", is_flag=True, help="List drafts instead of revisions.")
-@click.option("--diff", "differences", is_flag=True, help="With what each revision changed.")
+@click.option("--diff", "differences", is_flag=True, help="Show what each revision changed.")
 @options.system_or_server
 @printing.output("table", "wide", "json", "yaml", "name")
 def history(limit: int, before: int | None, on: str, form: str, *, drafts: bool, differences: bool) -> int:
     """List revisions, newest first."""
-    shown = session.current()
+    console = session.current()
     if drafts and differences:
-        raise errors.UsageError("a draft has no revision before it", hint="tiercast diff DRAFT")
+        raise errors.UsageError(
+            "--diff cannot be used with drafts, because a draft has no previous revision",
+            hint="tiercast diff DRAFT",
+        )
     if drafts:
-        return _drafts(shown, form)
+        return _drafts(console, form)
 
     def ask(server: str) -> tuple[api_client.Client, api_client.Answer]:
         query = {"limit": limit, "before": before or 0} | ({"server": server} if server else {})
-        client = shown.client()
+        client = console.client()
         path = f"{api_client.CFG}/revisions?{urllib.parse.urlencode(query)}"
         return client, client.call(api_client.Ask(path=path))
 
-    client, answer = options.about_server(shown, on, ask)
+    client, answer = options.about_server(console, on, ask)
     view = answer.as_(base.HistoryView)
     if differences and form != "name":
-        return history_diff.say(shown, client, answer, form)
+        return history_diff.say(console, client, answer, form)
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif form == "name":
-        shown.say("\n".join(str(item.version.revision) for item in view.revisions))
+        console.say("\n".join(str(item.version.revision) for item in view.revisions))
     else:
         rows = [_revision_row(item, wide=form == "wide") for item in view.revisions]
         more = ("DIGEST", "SIZE") if form == "wide" else ()
         changed = ("CHANGED",) if any(one.changed for one in view.revisions) else ()
         head = ("REVISION", "STATE", "OUTCOME", "ISSUED", "AUTHOR", *more, "MESSAGE", *changed)
-        shown.say_coloured(printing.painted(shown, printing.table(head, rows), 1))
+        console.say_coloured(printing.painted(console, printing.table(head, rows), 1))
         if view.next:
-            shown.message(f"more: tiercast history --before {view.next}")
+            console.message(f"more: tiercast history --before {view.next}")
     return exits.Exit.OK
 
 
-def _drafts(shown: session.Session, form: str) -> int:
-    answer = shown.client().call(api_client.Ask(path=f"{api_client.CFG}/drafts"))
+def _drafts(console: session.Session, form: str) -> int:
+    answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/drafts"))
     view = answer.as_(views.DraftsView)
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif form == "name":
-        shown.say("\n".join(draft.draft for draft in view.drafts))
+        console.say("\n".join(draft.draft for draft in view.drafts))
     else:
         rows = [
             (
@@ -78,7 +85,7 @@ def _drafts(shown: session.Session, form: str) -> int:
             )
             for draft in view.drafts
         ]
-        shown.say_coloured(
+        console.say_coloured(
             printing.table(("DRAFT", "STATE", "SAVED", "AUTHOR", "DIGEST", "SIZE", "MESSAGE"), rows)
         )
     return exits.Exit.OK
@@ -102,26 +109,26 @@ def _revision_row(one: base.RevisionView, *, wide: bool) -> tuple[str, ...]:
 @printing.output("table", "json", "yaml", "name")
 def show(revision: str, form: str, *, document: bool) -> int:
     """Show one revision; with --document its text."""
-    shown = session.current()
+    console = session.current()
     word = urllib.parse.quote(revision.removeprefix("r") if revision[1:].isdigit() else revision, safe="")
     path = f"{api_client.CFG}/revisions/{word}{'/document' if document else ''}"
-    answer = shown.client().call(api_client.Ask(path=path))
+    answer = console.client().call(api_client.Ask(path=path))
     view = answer.as_(base.Shown)
     structured = printing.structured(form, answer.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
     elif form == "name":
-        shown.say(
+        console.say(
             view.draft.draft if view.draft else str(view.revision.version.revision) if view.revision else ""
         )
     elif document:
-        shown.raw(notation.stream([(file.name, file.text) for file in view.files]))
+        console.raw(notation.stream([(file.name, file.text) for file in view.files]))
     elif view.draft is not None:
-        shown.say_coloured(_draft(view.draft))
+        console.say_coloured(_draft(view.draft))
     elif view.revision is None:
-        shown.say(f"{revision}: a draft, without a number yet")
+        console.say(f"{revision} is a draft and has no revision number yet")
     else:
-        shown.say_coloured(_revision(shown, view.revision))
+        console.say_coloured(_revision(console, view.revision))
     return exits.Exit.OK
 
 
@@ -138,7 +145,7 @@ def _draft(draft: base.DraftView) -> list[str]:
     return lines + [f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items()]
 
 
-def _revision(shown: session.Session, revision: base.RevisionView) -> list[str]:
+def _revision(console: session.Session, revision: base.RevisionView) -> list[str]:
     facts = {
         "digest": revision.digest,
         "size": printing.size(revision.size_bytes),
@@ -147,5 +154,5 @@ def _revision(shown: session.Session, revision: base.RevisionView) -> list[str]:
         "author": revision.author,
         "message": revision.message or "-",
     }
-    lines = [f"revision {revision.version.revision}  {shown.coloured(revision.state)}"]
+    lines = [f"revision {revision.version.revision}  {console.coloured(revision.state)}"]
     return lines + [f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items()]

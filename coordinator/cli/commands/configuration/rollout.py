@@ -1,15 +1,17 @@
-"""`tiercast rollout`: how a revision reaches the servers."""
+"""`tiercast rollout`: shows and controls the current rollout, whatever its kind."""
 
+import contextlib
 import urllib.parse
 
 import click
 import msgspec
 
+from coordinator import errors
 from coordinator.apitypes import stages as apitypes_stages
 from coordinator.apitypes import traces
-from coordinator.cli import completion, exits, options, session
+from coordinator.cli import completion, exits, options, session, stages_wait
 from coordinator.cli.commands import status
-from coordinator.cli.commands.configuration import staged
+from coordinator.cli.commands.configuration import confirm
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing, trace_text
 from coordinator.cli.output import stages as stages_text
@@ -24,7 +26,7 @@ WHICH = click.argument(
 @click.group(cls=command_group.Group, alone="show", invoke_without_command=True)
 @click.pass_context
 def rollout(context: click.Context) -> None:
-    """Rollouts: how a revision reaches the servers. Alone, it does what `rollout show` does."""
+    """Show and control the current rollout. Without a subcommand, this runs `rollout show`."""
     if context.invoked_subcommand is None:
         context.invoke(show, form="table")
 
@@ -33,53 +35,67 @@ def rollout(context: click.Context) -> None:
 @options.system
 @printing.output("table", "json", "yaml")
 def show(form: str) -> int:
-    """Show the rollout in stages that is under way, or the last one."""
-    shown = session.current()
-    return _told(shown, shown.client().call(api_client.Ask(path=staged.STAGES)), form)
+    """Show the current rollout: its stages, and what it is waiting for."""
+    console = session.current()
+    return _print(console, stages_wait.current(console.client()), form)
 
 
-def _told(shown: session.Session, answer: api_client.Answer, form: str) -> int:
-    view = answer.as_(apitypes_stages.StagesView)
-    structured = printing.structured(form, answer.body)
+def _print(console: session.Session, response: api_client.Answer, form: str) -> int:
+    view = response.as_(apitypes_stages.StagesView)
+    structured = printing.structured(form, response.body)
     if structured is not None:
-        shown.say(structured)
+        console.say(structured)
         return exits.Exit.OK
-    shown.say_coloured(stages_text.lines(shown, view))
-    if after := stages_text.following(view):
-        shown.message(f"  hint: {after}")
+    console.say_coloured(stages_text.lines(console, view))
+    if hint := stages_text.following(view):
+        console.message(f"  hint: {hint}")
     return exits.Exit.OK
 
 
 def _steering(action: apitypes_stages.Action, text: str) -> click.Command:
-    """A command that steers the rollout in stages that is under way."""
+    """Return the command that applies one action to the current rollout."""
 
     @click.option(
         "--revision",
         type=revision_number.Revision(),
         default=None,
         metavar="N",
-        help="Only if N is being let out.",
+        help="Act only if the current rollout is that of revision N.",
     )
     @options.system
     @printing.output("table", "json", "yaml")
-    def steer(revision: int | None, form: str) -> int:
-        shown = session.current()
-        body = msgspec.json.encode({"revision": revision or 0})
-        asked = api_client.post(f"{staged.STAGES}/{action}", body, shown.random.token(16))
-        return _told(shown, shown.client().call(asked), form)
+    def steer(revision: int | None, form: str, *, now: bool = False) -> int:
+        console = session.current()
+        request = {"revision": revision or 0} | ({"now": True} if now else {})
 
+        def send(fields: dict[str, int]) -> api_client.Answer:
+            body, key = msgspec.json.encode(fields), console.random.token(16)
+            return console.client().call(api_client.post(f"{stages_wait.PATH}/{action}", body, key))
+
+        try:
+            response = send({**request, "any_kind": True})
+        except errors.TiercastError as error:
+            if api_client.code_of(error) != errors.UsageError.code:
+                raise
+            response = send(request)  # an older coordinator only controls staged rollouts here
+        return _print(console, response, form)
+
+    if action == "resume":
+        steer = click.option("--now", is_flag=True, help="Ignore the maintenance window from now on.")(steer)
     examples = options.examples(f"tiercast rollout {action}", f"tiercast rollout {action} --revision 43")
     return click.command(action, help=text, epilog=examples)(steer)
 
 
 _ACTIONS: tuple[tuple[apitypes_stages.Action, str], ...] = (
-    ("pause", "Begin no further stage. Servers that run the new revision keep it."),
-    ("resume", "Go on after a pause."),
-    ("retry", "Go on where it stopped; what has failed gets a minute to mend."),
-    ("abort", "Give up: the servers that run the new revision go back to the active one."),
+    ("pause", "Pause the rollout. Servers that already run the new revision keep it."),
+    ("resume", "Continue a paused rollout."),
+    ("retry", "Continue a rollout that stopped. Failed servers get one minute to recover."),
+    ("skip", "Stop waiting for whatever currently delays the rollout."),
+    ("abort", "Undo the rollout, and restore the document that it started from."),
 )
 for _action, _text in _ACTIONS:
     rollout.add_command(_steering(_action, _text))
+rollout.add_command(confirm.confirm)
 
 
 @rollout.command(
@@ -87,17 +103,30 @@ for _action, _text in _ACTIONS:
     epilog=options.examples("tiercast rollout status -w --exit-code", "tiercast rollout status 42"),
 )
 @WHICH
-@click.option("--exit-code", is_flag=True, help="Exit 0 converged, 5 failed, 6 running, 7 some absent.")
-@click.option("-w", "--watch", is_flag=True, help="Print its progress until it has ended.")
+@click.option(
+    "--exit-code",
+    is_flag=True,
+    help="Exit with 0 if converged, 5 if failed, 6 if running, or 7 if servers are offline.",
+)
+@click.option(
+    "-w", "--watch", is_flag=True, help="Print the progress until the servers have converged or failed."
+)
 @options.system
 @printing.output("table", "json", "yaml", "name")
 def show_status(which: str, form: str, *, exit_code: bool, watch: bool) -> int:
-    """Show how many servers run a revision, and the sites where some do not.
+    """Show the rollout in progress, how many servers run a revision, and the sites that lag behind.
 
-    REVISION is a number or the id of a rollout; by default the active one.
+    REVISION is a number or the id of a rollout. The default is the active revision.
     """
-    shown = session.current()
-    return status.of_rollout(shown, shown.client(), which, (form, watch, exit_code))
+    console = session.current()
+    client = console.client()
+    if which == "active" and form == "table":
+        with contextlib.suppress(errors.TiercastError):  # the request below reports any real problem
+            response = stages_wait.current(client)
+            view = response.as_(apitypes_stages.StagesView)
+            if view.state in stages_text.IN_PROGRESS and not view.outcome:
+                _print(console, response, form)
+    return status.of_rollout(console, client, which, (form, watch, exit_code))
 
 
 @rollout.command(
@@ -107,20 +136,20 @@ def show_status(which: str, form: str, *, exit_code: bool, watch: bool) -> int:
 @options.system
 @printing.output("table", "json", "yaml", "otlp")
 def trace(which: str, form: str) -> int:
-    """Show where the time of a rollout went, and the server that everything waited for.
+    """Show where the time of a rollout went, and which server was the slowest.
 
-    REVISION is a number or the id of a rollout; by default the active one. `-o otlp` prints spans for a collector of
-    OpenTelemetry.
+    REVISION is a number or the id of a rollout. The default is the active revision. `-o otlp` prints the spans for an
+    OpenTelemetry collector.
     """
-    shown = session.current()
+    console = session.current()
     path = f"{api_client.CFG}/rollouts/{urllib.parse.quote(which, safe='')}/trace"
-    answer = shown.client().call(api_client.Ask(path=path))
+    answer = console.client().call(api_client.Ask(path=path))
     view = answer.as_(traces.TraceView)
     structured = printing.structured(form, answer.body)
     if form == "otlp":
-        shown.say(trace_text.otlp(view))
+        console.say(trace_text.otlp(view))
     elif structured is not None:
-        shown.say(structured)
+        console.say(structured)
     else:
-        shown.say_coloured(trace_text.lines(shown, view))
+        console.say_coloured(trace_text.lines(console, view))
     return exits.Exit.OK

@@ -166,7 +166,7 @@ def test_no_golden_file_is_left_over() -> None:
         ([], (("1", "rest"), True)),
         (["--now"], ((), False)),
         (["--stages", "2,rest"], (("2", "rest"), False)),
-        (["--confirm", "5m"], ((), False)),
+        (["--confirm", "5m"], (("1", "rest"), True)),
     ],
 )
 def test_stages_can_be_a_habit(
@@ -247,6 +247,6 @@ def test_the_history_of_a_system_that_names_no_parents_is_compared_in_its_order(
     waiting = msgspec.structs.replace(newest, version=names.Version(1, 43), state="prepared")
     driven.system.answers[Verb.HISTORY] = base.HistoryView((waiting, newest, first), 0)
     done = driven.run("history", "--diff")
-    assert done.out.count("not kept") == 1
+    assert done.out.count("no longer kept") == 1
     asked = driven.system.request(Verb.DIFF)
     assert (asked.old.revision, asked.new.revision) == (41, 42)

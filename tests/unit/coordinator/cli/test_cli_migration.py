@@ -34,9 +34,9 @@ def driven(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> terminal.
 def test_a_script_gets_the_change_in_steps_and_waits_for_the_last(driven: terminal.Terminal) -> None:
     done = driven.run("apply", "system.yaml", "--yes")
     assert done.exit == 0
-    told = "step 3 of 5: waits for w1, w2 (away since "
+    told = "step 3 of 5: waiting for w1, w2 (offline since "
     assert told in done.talk
-    assert "; tiercast migration cancel goes back to revision 59" in done.talk
+    assert "; `tiercast rollout abort` restores revision 59" in done.talk
     assert "done: 5 steps; revision 61 is active" in done.talk
     assert driven.system.request(Verb.APPLY).steps == -1
 
@@ -99,7 +99,7 @@ def test_who_is_away_is_told_apart_from_what_takes_long(driven: terminal.Termina
     driven.system.answers[Verb.MIGRATION] = fake_mic_migration.WAITING
     done = driven.run("migration", "show", "--watch", "--timeout", "3s")
     assert done.exit == 7
-    assert "the migration goes on: tiercast migration show --watch" in done.talk
+    assert "the migration continues: tiercast migration show --watch" in done.talk
 
 
 def test_a_log_has_one_line_for_each_state_however_long_it_lasts(driven: terminal.Terminal) -> None:
@@ -107,7 +107,7 @@ def test_a_log_has_one_line_for_each_state_however_long_it_lasts(driven: termina
     older = tuple(msgspec.structs.replace(row, since_s=row.since_s + 900_000.0) for row in view.waits_for)
     later = msgspec.structs.replace(view, waits_for=older, index=10)
     driven.system.answers[Verb.MIGRATION] = [view, later, fake_mic_migration.DONE]
-    assert driven.run("apply", "system.yaml", "--yes").talk.count("step 3 of 5: waits for w1, w2") == 1
+    assert driven.run("apply", "system.yaml", "--yes").talk.count("step 3 of 5: waiting for w1, w2") == 1
 
 
 def test_one_that_was_cancelled_meanwhile_is_no_success(driven: terminal.Terminal) -> None:
@@ -125,7 +125,7 @@ def test_the_waiting_command_asks_at_the_new_way_in_and_keeps_its_address(driven
     driven.system.answers[Verb.MIGRATION] = [waiting, waiting, fake_mic_migration.DONE]
     done = driven.run("apply", "system.yaml", "--yes")
     assert done.exit == 0
-    assert f"waits until an administrator has been answered at {url}" in done.talk
+    assert f"waiting until an administrator has been answered at {url}" in done.talk
     assert f"the system is moving to {url}; that address has been added to the context" in done.talk
     assert [verb for verb, _ in driven.system.asked].count(Verb.MIGRATION) == 3
 
@@ -143,7 +143,7 @@ def test_steps_are_planned_without_a_system(driven: terminal.Terminal) -> None:
     done = driven.run("plan", "new.json", "--offline", "old.json")
     assert done.exit == 0
     assert "step 3: the store is copied to c2" in done.out
-    assert "supposed: every server is linked" in done.talk
+    assert "assumes that every server is connected" in done.talk
     answer = json.loads(driven.run("plan", "new.json", "--offline", "old.json", "-o", "json").out)
     assert [step["action"] for step in answer["steps"]] == ["", "", "store.members", ""]
     assert driven.run("plan", "new.json", "--offline", "old.json", "--detailed-exitcode").exit == 2

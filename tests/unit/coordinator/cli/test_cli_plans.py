@@ -53,8 +53,8 @@ def test_a_plan_is_not_applied_without_a_word(driven: terminal.Terminal) -> None
     ("text", "exit_code", "told"),
     [
         ('{"tiercast_plan":2}', 64, "written by a newer version"),
-        ('{"tiercast_plan":', 64, "cannot be used"),
-        ('{"tiercast_plan":"x"}', 64, "cannot be used"),
+        ('{"tiercast_plan":', 64, "is damaged"),
+        ('{"tiercast_plan":"x"}', 64, "is damaged"),
     ],
 )
 def test_a_plan_that_is_none_is_told_so(
@@ -81,4 +81,4 @@ def test_a_refused_plan_is_never_sent(driven: terminal.Terminal) -> None:
 
 def test_a_plan_that_cannot_be_written_says_so(driven: terminal.Terminal) -> None:
     done = driven.run("plan", "system.yaml", "--out", "nowhere/change.plan")
-    assert (done.exit, "there is no folder" in done.talk) == (64, True)
+    assert (done.exit, "there is no directory" in done.talk) == (64, True)

@@ -36,10 +36,10 @@ def test_it_waits_until_all_who_can_be_reached_hold_it_and_names_the_absent(
     done = driven.run("apply", "--prepare", "system.yaml", "--yes")
     assert done.exit == 0
     assert done.out == (
-        "revision 43 held by 1 of 2; 1 absent\n  absent, and will check when they return: n3\n"
+        "revision 43 is prepared on 1/2 servers; 1 offline\n  offline, and will check it when they reconnect: n3\n"
     )
-    assert "revision 43 is prepared; nothing of it runs" in done.talk
-    assert done.talk.endswith("activate it: tiercast apply --prepared\n")
+    assert "revision 43 is prepared; no server runs it yet" in done.talk
+    assert done.talk.endswith("activate it with `tiercast apply --prepared`\n")
 
 
 def test_what_cannot_work_is_named_by_server_and_role(driven: terminal.Terminal) -> None:
@@ -49,7 +49,7 @@ def test_what_cannot_work_is_named_by_server_and_role(driven: terminal.Terminal)
     done = driven.run("apply", "--prepare", "system.yaml", "--yes")
     assert done.exit == 5
     assert done.out == (
-        "revision 43 held by 1 of 2; 1 refused\n"
+        "revision 43 is prepared on 1/2 servers; 1 cannot run it\n"
         "  n2 (north): web2: 10.2.0.12:8080 cannot be listened at (in use)\n"
     )
 
@@ -60,10 +60,10 @@ def test_what_is_prepared_already_is_looked_at_as_if_it_were_new(driven: termina
     driven.system.answers[Verb.PREPARED] = fake_mic_prepare.view(fake_mic_prepare.REFUSED)
     done = driven.run("apply", "--prepare", "system.yaml", "--yes")
     assert done.exit == 5
-    assert "revision 43 is prepared already; nothing of it runs" in done.talk
+    assert "revision 43 is already prepared; no server runs it yet" in done.talk
     driven.system.answers[Verb.PREPARE] = msgspec.structs.replace(made, unchanged=True, version=made.base)
     done = driven.run("apply", "--prepare", "system.yaml", "--yes")
-    assert (done.exit, "unchanged: revision 42 is this document already" in done.talk) == (0, True)
+    assert (done.exit, "unchanged: revision 42 already has this document" in done.talk) == (0, True)
 
 
 def test_it_does_not_wait_for_ever_and_all_means_all(driven: terminal.Terminal) -> None:
@@ -88,7 +88,7 @@ def test_what_is_prepared_is_activated_by_its_number(driven: terminal.Terminal) 
 
 def test_it_is_taken_back(driven: terminal.Terminal) -> None:
     done = driven.run("apply", "--withdraw", "--yes", "-o", "json")
-    assert (done.exit, done.talk) == (0, "revision 43 is withdrawn; its number is not used again\n")
+    assert (done.exit, done.talk) == (0, "revision 43 was withdrawn; its number will not be used again\n")
     assert msgspec.json.decode(done.out) == {"revision": 43}
     assert driven.system.request(Verb.WITHDRAW) == prepare.Withdraw(43), "no other one"
 
@@ -101,7 +101,7 @@ def test_nothing_is_taken_back_in_a_rehearsal_nor_before_somebody_has_said_so(
     done = driven.run("apply", "--withdraw", "--dry-run", "-o", "json")
     assert msgspec.json.decode(done.out) == {"revision": 43}
     done = driven.run("apply", "--withdraw", typed="n\n")
-    assert (done.exit, "withdraw revision 43, which is prepared?" in done.talk) == (0, True)
+    assert (done.exit, "withdraw the prepared revision 43?" in done.talk) == (0, True)
     assert "nothing was changed" in done.talk
     assert Verb.WITHDRAW not in [verb for verb, _request in driven.system.asked]
 
@@ -120,9 +120,9 @@ def test_an_ic_that_cannot_hold_it_is_named_with_those_behind_it(driven: termina
     done = driven.run("apply", "--prepare", "system.yaml", "--yes")
     assert done.exit == 5
     assert done.out == (
-        "revision 43 held by 1 of 2; 1 blocked\n"
-        "  ic1 on n2 (north): cannot hold it (No space left on device)\n"
-        "  wait for their IC: n1\n"
+        "revision 43 is prepared on 1/2 servers; 1 blocked\n"
+        "  ic1 on n2 (north): cannot store it (No space left on device)\n"
+        "  waiting for their site relay: n1\n"
     )
 
 
@@ -145,10 +145,10 @@ def test_waiting_goes_on_over_another_mic_and_ends_where_another_is_prepared(
     assert driven.run("apply", "--prepare", "system.yaml", "--yes", "--timeout", "5s").exit == 6
     driven.system.answers[Verb.PREPARED] = msgspec.structs.replace(good, version=names.Version(1, 44))
     done = driven.run("apply", "--prepare", "system.yaml", "--yes")
-    assert (done.exit, "revision 43 is not prepared any more: revision 44 is" in done.talk) == (4, True)
+    assert (done.exit, "revision 43 is no longer prepared: revision 44" in done.talk) == (4, True)
     driven.system.answers[Verb.PREPARED] = base.Problem("not_found", "no revision is prepared")
     done = driven.run("apply", "--prepare", "system.yaml", "--yes")
-    assert (done.exit, "revision 43 is not prepared any more" in done.talk) == (4, True)
+    assert (done.exit, "revision 43 is no longer prepared" in done.talk) == (4, True)
 
 
 @pytest.mark.parametrize(

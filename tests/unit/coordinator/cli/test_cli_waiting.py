@@ -84,7 +84,7 @@ def test_ctrl_c_detaches_and_says_how_to_come_back(driven: terminal.Terminal) ->
     driven.system.answers[ROLLOUT] = [RUNNING, KeyboardInterrupt()]
     done = applied(driven)
     assert done.exit == 130
-    assert "detached; the rollout goes on: tiercast status ro-7 -w" in done.talk
+    assert "detached; the rollout continues: tiercast status ro-7 -w" in done.talk
     assert [verb for verb, _ in driven.system.asked if verb not in {ROLLOUT, base.Verb.APPLY}] == []
 
 
@@ -184,8 +184,8 @@ def test_a_rollback_passes_over_what_failed_and_says_so(driven: terminal.Termina
         known, revisions=(failed, middle, older)
     )
     done = driven.run("rollback", "--yes")
-    assert "back to revision 41 (converged); passed over: 42 (failed)" in done.talk
+    assert "back to revision 41 (converged); skipped: 42 (failed)" in done.talk
     assert driven.system.request(base.Verb.ROLLBACK).to == 41
     done = driven.run("rollback", "--to", "42", "--yes")
     assert "back to revision 42 (failed)" in done.talk
-    assert "passed over" not in done.talk
+    assert "skipped" not in done.talk

@@ -30,7 +30,7 @@ async def test_the_same_document_again_says_that_it_needs_a_confirmation() -> No
         await shop.apply(81, confirm_s=300.0, stage_s=30.0)
         code, answer = await shop.apply(81)
         assert (code, answer["unchanged"]) == ("", True)
-        assert "without a confirmation: tiercast confirm" in answer["warnings"][-1]
+        assert "unless you run `tiercast confirm`" in answer["warnings"][-1]
 
 
 async def test_a_confirmed_revision_stays() -> None:
@@ -47,7 +47,7 @@ async def test_a_confirmed_revision_stays() -> None:
         status = (await world.ask(at, Verb.STATUS, base.Status()))[1]
         assert status["trial"]["until"] == world.clock.wall() + 300.0
         code, answer = await world.apply(at, shops.document(82))
-        assert (code, answer["hint"]) == ("conflict", "tiercast confirm, or tiercast rollback")
+        assert (code, "tiercast rollout confirm" in answer["hint"]) == ("conflict", True)
         code, _answer = await confirm(world, at, 2)
         assert code == "not_found"
         for _ in range(2):
@@ -82,7 +82,7 @@ async def test_without_a_confirmation_the_one_before_comes_back_also_with_anothe
         assert "too late" in answer["detail"]
         again = await mic_state.load(world.store, mic_world.CLUSTER)
         assert again is not None
-        assert (again.trial, again.staged) == (at.ctx.state.trial, None)
+        assert again.latest_rollout == at.ctx.state.latest_rollout
 
 
 @pytest.mark.parametrize("other", [False, True])
@@ -136,5 +136,5 @@ async def test_a_preparation_with_stages_or_a_confirmation_is_refused(asked: dic
     world = mic_world.World()
     async with world.running() as (at, _tree):
         wanted = base.Apply(source=base.Source(files=(mic_world.file(shops.document(81)),)), **asked)
-        code, answer = await world.ask(at, Verb.PREPARE, wanted)
-        assert (code, answer["detail"].partition(":")[0]) == ("usage", "a preparation runs nowhere")
+        code, _answer = await world.ask(at, Verb.PREPARE, wanted)
+        assert (code, at.ctx.state.prepared) == ("usage", None)

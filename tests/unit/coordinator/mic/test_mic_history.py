@@ -420,7 +420,7 @@ async def test_a_store_older_than_what_was_issued_is_served_and_never_written(wo
     world.disk = newer
     before = len(world.store.commits)
     old, _ = await world.open()
-    assert "older" in old.recovery
+    assert "outdated" in old.recovery
     assert old.ctx.state.version == names.Version(1, 1)
     await assert_read_only(world, old)
     assert len(world.store.commits) == before

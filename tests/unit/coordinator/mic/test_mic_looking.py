@@ -386,7 +386,7 @@ async def test_a_draft_is_uploaded_once_however_often_it_is_sent() -> None:
     code, problem = await world.ask(
         served, Verb.UPLOAD, msgspec.structs.replace(what, message="other"), request="key"
     )
-    assert (code, "was used before, for something else" in problem["detail"]) == ("reused_key", True)
+    assert (code, "already used for a different request" in problem["detail"]) == ("reused_key", True)
     again, _ = await world.open()
     assert await world.ask(again, Verb.UPLOAD, what, request="key") == first
 

@@ -13,8 +13,9 @@ from coordinator.apitypes import base, migration, servers
 from coordinator.config import model
 from coordinator.config.migration import kinds, steps
 from coordinator.mic import service
-from coordinator.mic.migration import actions, controller, ways_in
-from coordinator.mic.state import migrations
+from coordinator.mic.migration import actions, ways_in
+from coordinator.mic.rollout import controller, observation
+from coordinator.mic.state import rollout_record
 from coordinator.store import commands
 from tests.support import builders, mic_world, released_office
 
@@ -55,7 +56,7 @@ class Town:
 
     async def look(self) -> migration.MigrationView:
         """One look of the controller, and the state after it."""
-        await controller.look(self.served.ctx)
+        await mic_world.reconcile(self.served)
         return await self.view()
 
     async def view(self) -> migration.MigrationView:
@@ -193,7 +194,7 @@ async def test_no_step_waits_for_a_server_that_may_have_to_join_again(town: Town
     town.away.add("n1")
     town.tree.leave(town.servers["n1"])
     code, answer = await town.world.apply(town.served, GOAL, steps=-1, strand=("n7",))
-    assert (code, answer["detail"]) == ("usage", "no server is called 'n7'")
+    assert (code, answer["detail"]) == ("usage", "there is no server 'n7'")
     _, answer = await town.world.apply(town.served, GOAL, steps=-1, strand=("n1",))
     assert answer["plan_text"].count("absent n1: will catch up") == 2, "c1 answers where it did"
     town.ack()
@@ -232,9 +233,9 @@ async def test_a_migration_names_join_lines_and_contexts_that_hold_an_old_addres
     town.world.clock.now += 1
     _, answer = await town.world.apply(town.served, other_ways_in(), steps=-1)
     told = (
-        f"join line {made['id']} for n5 (good for 59 m 59 s): on that machine, say --at 10.1.0.99:7401 instead",
+        f"join token {made['id']} for n5 (valid for 59 m 59 s): use --at 10.1.0.99:7401 on that machine",
         (
-            "contexts with https://10.1.0.11:8443 (those used before the last step learn it by themselves): "
+            "contexts with https://10.1.0.11:8443 (contexts that are used before the last step are updated automatically): "
             "tiercast context servers https://10.1.0.99:8443"
         ),
     )
@@ -311,7 +312,7 @@ async def test_mic_waits_for_a_server_that_is_not_enrolled_and_a_rollback_ends_t
     assert (await town.world.apply(town.served, with_c2("c1")))[0] == ""
     town.ack()
     _, answer = await town.world.apply(town.served, with_c2("c2"), steps=-1)
-    assert "waits until each new member of the store is linked (waits for c2)" in answer["plan_text"]
+    assert "waits until each new member of the store is connected (waits for c2)" in answer["plan_text"]
     seen = await town.look()
     assert [(one.server, one.reason) for one in seen.waits_for] == [("c2", "not enrolled")]
     assert (await town.world.ask(town.served, base.Verb.ROLLBACK, base.Rollback()))[0] == ""
@@ -362,14 +363,13 @@ async def test_an_action_counts_as_a_step_and_says_what_it_waits_for(town: Town)
 
     with pytest.MonkeyPatch.context() as patched:
         patched.setitem(actions.ACTIONS, "copy", act)
-        patched.setattr(
-            controller.steps, "next_step", functools.partial(steps.next_step, table={"copy": propose})
-        )
+        patched.setattr(steps, "next_step", functools.partial(steps.next_step, table={"copy": propose}))
         await town.world.apply(town.served, GOAL, steps=-1)
         town.ack()
         while waits[0]:
             seen = await town.look()
         assert (seen.done, seen.waits) == (1, ("the store is copied: n1 copies the store",))
+        await town.look()
         seen = await town.look()
     assert (seen.done, town.active) == (3, GOAL)
 
@@ -390,9 +390,10 @@ async def test_one_whose_goal_is_active_is_in_the_way_of_no_other_change(town: T
     await town.world.apply(town.served, GOAL, steps=-1)
     town.ack()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(controller, "ended", lambda head: head)
+        patch.setattr(rollout_record, "finished_if_complete", lambda record, _active: record)
         assert (await town.look()).state == "running"
     assert town.active == GOAL
+    await town.open()
     code, answer = await town.world.apply(town.served, system("10.2.0.77"), steps=-1)
     assert code == "", answer
     assert town.active.servers[N1].former == {"lan": ("10.2.0.99",)}
@@ -402,11 +403,11 @@ async def test_one_whose_goal_is_active_is_in_the_way_of_no_other_change(town: T
 async def test_nor_of_a_change_that_needs_a_confirmation(town: Town) -> None:
     await town.world.apply(town.served, GOAL, steps=-1)
     code, answer = await town.world.apply(town.served, system("10.2.0.99", "hello"), confirm_s=60.0)
-    assert (code, "several steps" in answer["detail"]) == ("conflict", True)
+    assert (code, "migration m" in answer["detail"]) == ("conflict", True)
     town.ack()
     await town.look()
     code, answer = await town.world.apply(town.served, system("10.2.0.99", "hello"), confirm_s=60.0)
-    assert "several steps" not in answer.get("detail", ""), answer
+    assert code != "conflict", answer
 
 
 @town_of
@@ -414,7 +415,7 @@ async def test_nothing_can_be_prepared_beside_it(town: Town) -> None:
     await town.world.apply(town.served, GOAL, steps=-1)
     asked = base.Apply(source=base.Source(files=(mic_world.file(GOAL),)))
     code, answer = await town.world.ask(town.served, base.Verb.PREPARE, asked)
-    assert (code, answer["detail"]) == ("conflict", "a change in several steps by admin is under way")
+    assert (code, "migration m" in answer["detail"]) == ("conflict", True)
 
 
 @town_of
@@ -425,8 +426,8 @@ async def test_a_fault_in_a_plan_leaves_mic_in_office_to_cancel_it(
     town.ack()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(steps, "next_step", lambda *_: 1 // 0)
-        await controller.judge(town.served.ctx)
-    assert (await town.view()).problem == "an internal error; the log of MIC has more"
+        await mic_world.reconcile(town.served)
+    assert (await town.view()).problem == "an internal error occurred; see the coordinator's log"
     assert (await town.act("cancel"))[0] == ""
 
 
@@ -451,11 +452,9 @@ def test_a_step_follows_as_soon_as_the_servers_are_ready_also_on_a_slow_disk() -
                 await anyio.wait_all_tasks_blocked()
                 tree.ack(server)
             await mic_world.until(lambda: served.ctx.state.document == GOAL)
-            assert served.ctx.migration is not None
-            await mic_world.until(lambda: served.ctx.migration.head.state == migrations.State.DONE)
+            await mic_world.until(lambda: served.ctx.state.latest_rollout.record.state == "done")
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(controller, "FIRST_S", 3600.0)
-        patch.setattr(controller, "LOOK_S", 3600.0)
-        patch.setattr(controller, "COST", 36000)
+        patch.setattr(controller, "POLL_S", 3600.0)
+        patch.setattr(observation, "PLANNING_SHARE", 36000)
         anyio.run(change)

@@ -9,8 +9,9 @@ import pytest
 
 from coordinator import errors, limits, names
 from coordinator.mic import standby
+from coordinator.mic.people import login_attempts
 from coordinator.mic.request import context
-from coordinator.mic.state import keys, leadership, migrations
+from coordinator.mic.state import keys, leadership
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.store import commands, port
 from tests.support import builders, mic_world
@@ -188,16 +189,16 @@ def test_a_mic_that_was_slow_to_read_its_store_begins_with_a_whole_lease(
         world = mic_world.World()
         world.store = Three(world.clock)
 
-        async def slow(store: port.Store) -> migrations.Held | None:
+        async def slow(ctx) -> None:
             world.clock.now += limits.LEASE_TTL_S - 0.1
-            return await load(store)
+            await load(ctx)
 
-        monkeypatch.setattr(migrations, "load", slow)
+        monkeypatch.setattr(login_attempts, "recall", slow)
         served, _tree = await world.open()
         assert served.ctx.office is not None
         assert served.ctx.office.left_s == pytest.approx(leadership.ACTS_S)
 
-    load = migrations.load
+    load = login_attempts.recall
     anyio.run(main)
 
 

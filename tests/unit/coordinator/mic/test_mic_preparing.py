@@ -154,7 +154,7 @@ async def test_a_request_id_of_something_else_is_refused() -> None:
             (V.WITHDRAW, prepare.Withdraw(), "k1"),
         ):
             code, problem = await world.ask(at, verb, asked, request=key)
-            assert (code, "was used before" in problem["detail"]) == ("reused_key", True), verb
+            assert (code, "was already used" in problem["detail"]) == ("reused_key", True), verb
         assert shown(at).prepared is not None
         await world.ask(at, V.APPLY, wanted("one"), request="k3")
         for verb, asked in (
@@ -162,7 +162,7 @@ async def test_a_request_id_of_something_else_is_refused() -> None:
             (V.WITHDRAW, prepare.Withdraw()),
         ):
             code, problem = await world.ask(at, verb, asked, request="k3")
-            assert (code, "it made r2" in problem["detail"]) == ("reused_key", True), (verb, problem)
+            assert (code, "it created r2" in problem["detail"]) == ("reused_key", True), (verb, problem)
 
 
 async def test_it_waits_for_no_rollout_and_disturbs_none() -> None:
@@ -306,7 +306,7 @@ async def test_only_the_one_that_was_meant_is_withdrawn() -> None:
     async with world.running() as (at, _tree):
         await good(world, at, V.PREPARE, wanted("one"))
         code, problem = await world.ask(at, V.WITHDRAW, prepare.Withdraw(7))
-        assert (code, problem["detail"]) == ("conflict", "another revision is prepared now (got 7, have 2)")
+        assert (code, problem["detail"]) == ("conflict", "the prepared revision is 2, not 7")
         assert (await good(world, at, V.WITHDRAW, prepare.Withdraw(2)))["revision"] == 2
 
 

@@ -206,7 +206,7 @@ def with_path(path: str) -> model.Document:
     return msgspec.structs.replace(mic_world.basic(), aliases=model.Aliases(paths={"data": path}))
 
 
-def test_what_ran_everywhere_is_known_to_run_whoever_was_in_trouble_later() -> None:
+def test_a_revision_that_is_failing_when_it_is_superseded_stays_failed() -> None:
     """History, rollback and the rollout itself say the same of it."""
 
     async def main() -> None:
@@ -225,7 +225,7 @@ def test_what_ran_everywhere_is_known_to_run_whoever_was_in_trouble_later() -> N
             _, history = await world.ask(served, Verb.HISTORY, base.History())
             _, view = await world.ask(served, Verb.ROLLOUT, base.WaitRollout(rollout=ran))
             told = {one["version"][1]: one["outcome"] for one in history["revisions"]}
-            assert (told[2], history["back"], view["outcome"]) == ("converged", 2, "converged")
+            assert (told[2], history["back"], view["outcome"]) == ("failed", 1, "failed")
 
     anyio.run(main)
 

@@ -17,7 +17,7 @@ Verb = base.Verb
 
 @pytest.fixture(autouse=True)
 def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(controller, "LOOK_S", 0.001)
+    monkeypatch.setattr(controller, "POLL_S", 0.001)
     monkeypatch.setattr(mic_world, "DEADLINE_S", 10.0)
 
 
@@ -33,18 +33,18 @@ async def test_servers_run_it_stage_by_stage_and_then_it_is_active() -> None:
         assert at.ctx.state.version.revision == 2
         shop.obey()
         first = shop.new()
-        await mic_world.until(lambda: "watched" in at.ctx.staged_waits)
+        await mic_world.until(lambda: shop.waiting == "healthy_time")
         shop.later(4.0)
         assert (await shop.look())["stage"] == 1
         shop.later(1.1)
         await shop.until_new(2)
         assert first < shop.new()
         shop.obey()
-        await mic_world.until(lambda: "watched" in at.ctx.staged_waits)
+        await mic_world.until(lambda: shop.waiting == "healthy_time")
         shop.later(4.0)
         shop.later(1.1)
         await mic_world.until(lambda: at.ctx.state.version.revision == 3)
-        assert at.ctx.state.staged.state == "done"
+        assert shop.record.state == "done"
         view = await shop.look()
         assert (view["state"], view["rollout"]) == ("done", at.ctx.state.rollout)
         assert at.ctx.state.records[3].author == at.ctx.state.records[2].author
@@ -78,14 +78,14 @@ async def test_it_stops_at_a_failure_and_an_abort_brings_the_active_one_back() -
         await shop.until_new(1)
         (first,) = shop.new()
         shop.obey(first)
-        await mic_world.until(lambda: at.ctx.state.staged.state == "stopped")
+        await mic_world.until(lambda: shop.record.state == "stopped")
         view = await shop.look()
         assert view["reason"].startswith(f"{first} (north): failed")
         told = (await world.ask(at, Verb.PAST_EVENTS, views.PastEvents()))[1]["events"]
         assert ("stages", "stopped") in [(one["kind"], one.get("now")) for one in told]
         code, answer = await world.apply(at, shops.document(82))
         assert code == "conflict"
-        assert "in stages" in answer["detail"]
+        assert "staged rollout of revision 3" in answer["detail"]
         assert "tiercast rollout abort" in answer["hint"]
         code, view = await shop.steer("abort", revision=3)
         assert (code, view["state"]) == ("", "aborted")
@@ -119,7 +119,7 @@ async def test_a_failure_in_a_stage_is_none_of_the_active_revision() -> None:
         assert (rollout["state"], rollout["ready"], rollout["asked"]) == ("converged", 4, 4)
         assert (following["version"], following["sync"], following["ready"]) == ([1, 3], "applying", 0)
         shop.obey(first)
-        await mic_world.until(lambda: at.ctx.state.staged.state == "stopped")
+        await mic_world.until(lambda: shop.record.state == "stopped")
         rollout, following = await told()
         assert (rollout["state"], rollout["outcome"], rollout["blocking"]) == ("converged", "converged", [])
         assert (following["state"], following["sync"], following["asked"]) == ("stopped", "failed", 1)
@@ -147,9 +147,9 @@ async def test_a_plan_says_that_another_change_is_under_way() -> None:
         wanted = base.Source(files=(mic_world.file(shops.document(82)),))
         code, planned = await world.ask(at, Verb.PLAN, base.Plan(source=wanted))
         assert code == ""
-        assert "is being let out in stages" in planned["text"]
+        assert "waits: the staged rollout of revision 3" in planned["text"]
         code, answer = await world.apply(at, shops.document(82), dry_run=True)
-        assert "tiercast rollout abort" in answer["warnings"][-1]
+        assert (code, "tiercast rollout abort" in answer["hint"]) == ("conflict", True)
 
 
 async def test_another_try_goes_on_where_it_stopped() -> None:
@@ -160,10 +160,10 @@ async def test_another_try_goes_on_where_it_stopped() -> None:
         await shop.apply(81, "1", "rest", stage_s=0.0)
         await shop.until_new(1)
         shop.obey(*shop.new())
-        await mic_world.until(lambda: at.ctx.state.staged.state == "stopped")
+        await mic_world.until(lambda: shop.record.state == "stopped")
         await shop.steer("retry")
-        await mic_world.until(lambda: "failed" in at.ctx.staged_waits)
-        assert at.ctx.state.staged.state == "running"
+        await mic_world.until(lambda: shop.waiting == "recovery")
+        assert shop.record.state == "running"
         shop.obey()
         await mic_world.until(lambda: at.ctx.state.version.revision == 3)
 
@@ -178,8 +178,8 @@ async def test_a_server_that_cannot_run_it_stops_it_before_anything_runs() -> No
         code, _answer = await world.apply(at, shops.document(81), stages=("1", "rest"))
         assert code == ""
         shop.checked("10.2.0.11:81 cannot be listened at")
-        await mic_world.until(lambda: at.ctx.state.staged.state == "stopped")
-        assert "cannot run it: 10.2.0.11:81" in at.ctx.state.staged.reason
+        await mic_world.until(lambda: shop.record.state == "stopped")
+        assert "cannot run the revision: 10.2.0.11:81" in shop.record.reason
         assert shop.new() == set()
 
 
@@ -193,13 +193,13 @@ async def test_another_mic_goes_on_with_the_stage() -> None:
         first, ids = shop.new(), shop.ids
         again = await mic_state.load(world.store, mic_world.CLUSTER)
         assert again is not None
-        assert again.staged == at.ctx.state.staged
+        assert again.latest_rollout == at.ctx.state.latest_rollout
     async with world.running() as (at, tree):
         shop = shops.Shops(world, at, tree)
         shop.ids, shop.seq = ids, 1000
         assert shop.new() == first
         shop.back()
-        await mic_world.until(lambda: "watched" in at.ctx.staged_waits)
+        await mic_world.until(lambda: shop.waiting == "healthy_time")
         shop.later(4.0)
         assert at.ctx.state.version.revision == 2
         shop.later(1.1)
@@ -219,8 +219,8 @@ async def test_paused_it_waits_and_without_the_rest_it_asks() -> None:
         code, _answer = await shop.steer("retry")
         assert code == "conflict"
         await shop.steer("resume")
-        await mic_world.until(lambda: at.ctx.state.staged.state == "paused")
-        assert "lets out the rest" in at.ctx.state.staged.reason
+        await mic_world.until(lambda: shop.record.state == "paused")
+        assert "need your approval" in shop.record.reason
         assert at.ctx.state.version.revision == 2
         await shop.steer("resume")
         await mic_world.until(lambda: at.ctx.state.version.revision == 3)
@@ -236,7 +236,7 @@ async def test_a_freeze_holds_it_where_it_is(site: str) -> None:
         await shop.until_new(1)
         await world.ask(at, Verb.FREEZE, holds.Freeze(site=site, seconds=1e5, message="Christmas"))
         shop.obey()
-        await mic_world.until(lambda: "Christmas" in at.ctx.staged_waits)
+        await mic_world.until(lambda: shop.waiting == "freeze")
         assert at.ctx.state.version.revision == 2
         await world.ask(at, Verb.THAW, holds.Thaw(site))
         await mic_world.until(lambda: at.ctx.state.version.revision == 3)
@@ -294,9 +294,9 @@ async def test_the_document_can_say_how_its_changes_go_out() -> None:
         staged = msgspec.structs.replace(shops.document(82), rollout=section)
         code, answer = await world.apply(at, staged)
         assert (code, answer["staged"]) == ("", True)
-        held = at.ctx.state.staged
+        held = shop.record
         assert held is not None
-        assert ([one.text for one in held.stages], held.stage_s, held.keep) == (
+        assert ([step.stage for step in held.steps], held.policy.healthy_s, held.policy.keep) == (
             ["1", "50%", "rest"],
             120.0,
             2,
@@ -314,7 +314,7 @@ async def test_what_cannot_go_in_stages_is_refused() -> None:
     code, answer = await shop.apply(80, "1", "rest")
     assert (code, answer["unchanged"]) == ("", True)
     code, answer = await shop.apply(81, "1", "rest", dry_run=True)
-    assert (code, at.ctx.state.staged) == ("", None)
+    assert (code, at.ctx.state.latest_rollout.record) == ("", None)
     assert "stage rest: " in answer["plan_text"]
 
     def moved(plain: Any) -> None:

@@ -238,7 +238,7 @@ async def test_a_mic_without_the_newest_signing_key_is_not_believed_and_says_so(
         await rotate_keys.rotate_keys(served.ctx, PUBLICS, CALLER)
         says(served, tree, mic_world.FIRST, 1)
         assert await rotate_keys.retire(served.ctx)
-    with pytest.raises(errors.IdentityError, match="not one that the cluster trusts"):
+    with pytest.raises(errors.IdentityError, match="does not trust this server's signing key"):
         await world.open()
 
 

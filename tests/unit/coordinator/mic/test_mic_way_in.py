@@ -11,7 +11,7 @@ from coordinator.apitypes import base, migration
 from coordinator.config import document_pair, model
 from coordinator.config.migration import ways_in as config_ways_in
 from coordinator.mic import service
-from coordinator.mic.migration import controller, ways_in
+from coordinator.mic.migration import ways_in
 from coordinator.propagation.protocol import events, messages, objects
 from tests.support import builders, mic_world
 
@@ -56,10 +56,10 @@ async def test_the_port_of_the_only_ws_is_not_changed_in_one_step() -> None:
     _, planned = await world.ask(served, Verb.PLAN, base.Plan(source))
     assert planned["verdict"] == "refused"
     assert [step["text"] for step in planned["steps"]] == [
-        "ws1-next answers at https://10.1.0.11:9443 beside https://10.1.0.11:8443",
-        "ws1 leaves https://10.1.0.11:8443",
+        "ws1-next listens on https://10.1.0.11:9443 in addition to https://10.1.0.11:8443",
+        "ws1 stops listening on https://10.1.0.11:8443",
     ]
-    for verb, hint in ((Verb.APPLY, "2 steps make it"), (Verb.PREPARE, "makes this change in steps")):
+    for verb, hint in ((Verb.APPLY, "needs 2 steps"), (Verb.PREPARE, "makes this change in steps")):
         code, answer = await world.ask(served, verb, base.Apply(source=source))
         assert code == "refused"
         assert answer["detail"].startswith("refused by D12: every working admin endpoint would be removed")
@@ -125,14 +125,14 @@ async def test_the_old_port_goes_once_an_administrator_has_asked_at_the_new_one(
     asked = base.Apply(source=base.Source(files=(mic_world.file(wanted),)), steps=-1)
     await ask_through(world, served, Verb.APPLY, asked, "ws1")
     tree.ack(mic_world.FIRST)
-    await controller.look(served.ctx)
+    await mic_world.reconcile(served)
     view = await ask_through(world, served, Verb.MIGRATION, migration.Look(), "ws1")
     assert view["asks"] == ["https://10.1.0.11:9443"]
-    assert view["waits"][0].startswith("an administrator has been answered at https://10.1.0.11:9443: ")
-    await controller.look(served.ctx)
+    assert view["waits"][0].startswith("an administrator has connected to https://10.1.0.11:9443: ")
+    await mic_world.reconcile(served)
     assert served.ctx.state.document != wanted
     await ask_through(world, served, Verb.MIGRATION, migration.Look(), "ws1-next")
-    await controller.look(served.ctx)
+    await mic_world.reconcile(served)
     assert served.ctx.state.document == wanted
 
 
@@ -168,16 +168,15 @@ async def test_a_former_address_goes_once_clients_know_the_present_one(follows: 
     assert (await world.apply(served, wanted, steps=-1))[0] == ""
     world.clock.now += 1.0
     tree.ack(mic_world.FIRST)
-    await controller.look(served.ctx)
+    await mic_world.reconcile(served)
     assert served.ctx.state.document != wanted
-    assert served.ctx.migration is not None
-    (gate,) = served.ctx.migration.gates
-    assert gate.text == "clients that follow it know https://10.1.0.99:8443"
+    (gate,) = served.ctx.rollout_progress.waiting.gates
+    assert gate.text == "waiting clients have learned https://10.1.0.99:8443"
     if follows:
         ways_in.followed(served.ctx)
     else:
         world.clock.now += config_ways_in.LEARN_S
-    await controller.look(served.ctx)
+    await mic_world.reconcile(served)
     assert served.ctx.state.document == wanted
 
 
@@ -197,4 +196,4 @@ async def test_a_client_knows_the_address_once_it_has_an_answer_over_a_link_that
             if ends:
                 tree.feed(events.Gone(link, "gone"))
             await anyio.wait_all_tasks_blocked()
-            assert bool(served.ctx.followed_at) is not ends
+            assert bool(served.ctx.component(ways_in.Access).followed_at) is not ends

@@ -4,7 +4,7 @@ import pytest
 
 from coordinator.apitypes import base
 from coordinator.apitypes import prepare as apitypes_prepare
-from coordinator.mic.state import older_office
+from coordinator.mic.state import rollout_store
 from coordinator.mic.state import state as mic_state
 from tests.support import mic_world, released_office, shops
 
@@ -22,7 +22,7 @@ async def test_its_revision_is_not_taken_back_for_want_of_an_earlier_confirmatio
         code, answer = await world.apply(at, shops.document(82))
         assert (code, answer["version"]) == ("", [1, 4])
     async with world.running() as (at, tree):
-        trial = at.ctx.state.trial
+        trial = at.ctx.state.latest_rollout.summaries.trial
         assert (trial.version.revision, trial.state) == (3, "reverted")
         assert (await world.ask(at, Verb.STATUS, base.Status()))[1]["trial"] is None
         code, answer = await world.apply(at, shops.document(83))
@@ -45,10 +45,10 @@ async def test_a_revision_that_is_still_active_goes_on_waiting_for_its_confirmat
 @pytest.mark.parametrize(
     ("act", "state", "reason"),
     [
-        ("another", "aborted", older_office.ENDED),
+        ("another", "aborted", rollout_store.ENDED_BY_OLDER),
         ("the same", "done", ""),
-        ("withdraw", "aborted", older_office.ENDED),
-        ("prepare", "aborted", older_office.ENDED),
+        ("withdraw", "aborted", rollout_store.ENDED_BY_OLDER),
+        ("prepare", "aborted", rollout_store.ENDED_BY_OLDER),
         ("nothing", "paused", "pause by admin"),
     ],
 )
@@ -75,11 +75,11 @@ async def test_a_rollout_in_stages_ends(act: str, state: str, reason: str) -> No
         assert code == ""
         prepared = at.ctx.state.prepared
     async with world.running() as (at, tree):
-        held = at.ctx.state.staged
+        held = at.ctx.state.latest_rollout.record
         assert (held.state, held.reason) == (state, reason)
         assert at.ctx.state.prepared == prepared
         again = await mic_state.load(world.store, mic_world.CLUSTER)
         assert again is not None
-        assert again.staged == held
+        assert again.latest_rollout.record == held
         code, answer = await world.apply(at, shops.document(83))
         assert code == ("conflict" if act == "nothing" else ""), answer

@@ -19,7 +19,7 @@ ADDRESS = expansion.control_address(DOCUMENT.servers[names.ServerName("n1")])
         ("n1", "n1 is a server: tiercast roles --on n1"),
         ("web1", "web1 is a role on n1: tiercast describe n1"),
         (ADDRESS, "that is an address of n1: tiercast describe n1"),
-        (f"web1@{ADDRESS}", f"web1@{ADDRESS} is a worker node on n1: tiercast describe web1"),
+        (f"web1@{ADDRESS}", f"web1@{ADDRESS} is a worker process on n1: tiercast describe web1"),
         (f"n1@{ADDRESS}", "that is an address of n1: tiercast describe n1"),
         ("n1.branch.acme.example", "did you mean 'n1'?"),
         ("web1.n1", "did you mean 'web1'?"),

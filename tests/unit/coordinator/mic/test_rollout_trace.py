@@ -205,7 +205,7 @@ async def test_a_rollout_that_is_reached_says_how_long_that_took_and_not_since_w
         assert (code, view["state"], view["reached_after_ms"]) == ("", "reached", 2000.0)
         assert view["elapsed_s"] == 86_402.0
         shown = msgspec.convert(view, base.RolloutView)
-        assert ", 2000 ms (ready 1 of reachable 1 of asked 2)" in rollouts.closing(shown)
+        assert ", 2000 ms (1/2 servers ready, 1 offline)" in rollouts.closing(shown)
         overtaken = msgspec.structs.replace(shown, state="superseded")
         assert ", 2000 ms (" in rollouts.closing(overtaken)
         again = msgspec.structs.replace(shown, state="running", outcome="")
@@ -217,7 +217,7 @@ async def test_a_revision_that_was_overtaken_or_applied_before_has_no_trace() ->
     world = mic_world.World()
     served, _ = await world.open()
     code, problem = await world.ask(served, Verb.TRACE, traces.Trace(rollout="1"))
-    assert (code, problem["hint"]) == ("not_found", "how it ended: tiercast rollout status 1")
+    assert (code, problem["hint"]) == ("not_found", "to see its outcome, run `tiercast rollout status 1`")
     told = await applied(world, served, "nonsense")
     assert told["traceparent"] == ""
     assert (await asked(world, served))["caused_by"] == ""

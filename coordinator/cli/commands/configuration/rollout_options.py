@@ -1,0 +1,98 @@
+"""The options of `apply` and `plan` that say how a change is rolled out."""
+
+import shlex
+from typing import Any
+
+import click
+
+from coordinator import errors
+from coordinator.cli import options
+
+VARIABLE = "TIERCAST_STAGES"
+
+replace = click.option(
+    "--replace", is_flag=True, help="End the rollout in progress and make this change instead."
+)
+# fmt: off
+_OPTIONS = (
+    click.option("--stages", default="", metavar="1,10%,rest", envvar=VARIABLE,
+                 help=f"Roll out in stages, and stop at the first failure ({VARIABLE}). "
+                      "A stage is a number, a percentage, site:NAME, server:NAME, label:KEY=VALUE or rest."),
+    click.option("--by", type=click.Choice(["server", "site"]), default=None,
+                 help="Fill the stages with single servers or with whole sites [default: server]."),
+    click.option("--stage-time", "stage_s", type=options.Duration(), default=None,
+                 help="Set how long a stage must stay healthy before the next one starts [default: 30s]."),
+    click.option("--keep", type=click.IntRange(min=0), default=None, metavar="N",
+                 help="Keep N replicas of each template up while the others restart [default: 1]."),
+    click.option("--keep-per", type=click.Choice(["system", "site"]), default=None,
+                 help="Count those replicas in the whole system or at each site [default: site with --by site]."),
+    click.option("--auto-revert", is_flag=True, help="Revert the change automatically if a server fails."),
+    click.option("--confirm", "confirm_s", type=options.Duration(), default=None, metavar="TIME",
+                 help="Revert the change unless `tiercast rollout confirm` is run within this time."),
+    click.option("--window", default=None, metavar="22:00-05:00",
+                 help="Change each site only during this period of its local time."),
+    click.option("--now", "at_once", is_flag=True,
+                 help=f"Ignore the maintenance window, and the stages of the document and of {VARIABLE}."),
+    replace,
+)
+# fmt: on
+_FIELDS = ("by", "stage_s", "keep", "keep_per", "auto_revert", "confirm_s", "window", "at_once", "replace")
+
+
+def given(command: click.decorators.FC) -> click.decorators.FC:
+    """Add the options to a command."""
+    for option in reversed(_OPTIONS):
+        command = option(command)
+    return command
+
+
+def fields(values: dict[str, Any], *, runs: bool = True) -> dict[str, Any]:
+    """Remove these options from `values`, and return the fields of the request. Raises `UsageError`.
+
+    Only the options that were given are sent, because an older coordinator rejects fields that it does not know.
+    """
+    given_values = {name: values.pop(name) for name in _FIELDS}
+    request = {
+        name: value for name, value in given_values.items() if value is not None and value is not False
+    }
+    stages = values.pop("stages")
+    source = click.get_current_context().get_parameter_source("stages")
+    is_default = source is click.core.ParameterSource.ENVIRONMENT
+    if stages and not (is_default and ("at_once" in request or not runs)):
+        request["stages"] = [stage.strip() for stage in stages.split(",")]
+        request |= {"stages_default": True} if is_default else {}
+    if not runs:
+        request.pop("at_once", None)
+    _check(request, runs=runs)
+    return request
+
+
+def _check(request: dict[str, Any], *, runs: bool) -> None:
+    if not runs and request.keys() - {"replace"}:
+        raise errors.UsageError(
+            "a prepared revision does not run, so it takes no rollout options",
+            hint="pass the options when you activate it with `tiercast apply --prepared`",
+        )
+    if request.get("confirm_s") == 0:  # the request could not tell this from no confirmation
+        raise errors.UsageError(
+            "the confirmation time must be between 5 s and 24 h, not 0 s", hint="--confirm 5m"
+        )
+    if request.keys() >= {"window", "at_once"}:
+        raise errors.UsageError("--window and --now cannot be combined")
+    is_gradual = not request.keys().isdisjoint({"stages", "by", "window", "confirm_s"})
+    if not is_gradual and ("keep" in request or ("stage_s" in request and "auto_revert" not in request)):
+        raise errors.UsageError("--stage-time and --keep need --stages", hint="--stages 1,10%,rest")
+
+
+def as_typed(request: dict[str, Any]) -> str:
+    """Return the options that produce these fields, for a command that is suggested to the user."""
+    flags = {parameter.name: parameter.opts[0] for parameter in click.get_current_context().command.params}
+    words = []
+    for name, value in request.items():
+        if value is True and name in flags:
+            words.append(flags[name])
+        elif name == "stages" and not request.get("stages_default"):
+            words += ["--stages", ",".join(value)]
+        elif name in _FIELDS:
+            words += [flags[name], f"{value:g}s" if isinstance(value, float) else str(value)]
+    return f" {shlex.join(words)}" if words else ""

@@ -1,0 +1,83 @@
+"""Waits until the coordinator has taken all steps of a rollout, or until the rollout needs an operator."""
+
+from coordinator import errors
+from coordinator.apitypes import stages
+from coordinator.cli import exits, polling, rollout_wait, session
+from coordinator.cli.http import api_client
+from coordinator.cli.output import stages as stages_text
+
+PATH = f"{api_client.CFG}/stages"
+POLL_S = 20.0
+PAUSE_S = 1.0
+_HALTED = {"stopped": exits.Exit.FAILED, "aborted": exits.Exit.FAILED, "paused": exits.Exit.TIMED_OUT}
+
+
+def current(client: api_client.Client) -> api_client.Answer:
+    """Return the current rollout. An older coordinator only reports staged ones."""
+    try:
+        return client.call(api_client.Ask(path=f"{PATH}?any_kind=true"))
+    except errors.TiercastError as error:
+        if api_client.code_of(error) != errors.UsageError.code:
+            raise
+    return client.call(api_client.Ask(path=PATH))
+
+
+class Waiter:
+    """Waits for the rollout of one revision and prints its progress."""
+
+    def __init__(
+        self, console: session.Session, client: api_client.Client, revision: int, *, any_kind: bool
+    ) -> None:
+        """With `any_kind`, also wait while the coordinator watches the active revision for failures."""
+        self._console = console
+        self._poller = polling.Poller(console, client)
+        self._revision = revision
+        self._path = f"{PATH}?any_kind=true" if any_kind else PATH
+
+    def wait(
+        self, level: rollout_wait.Level, timeout_s: float, *, for_window: bool
+    ) -> tuple[exits.Exit, str]:
+        """Return the exit code, and the id of the revision's rollout if the revision has become active.
+
+        Without `for_window`, the wait ends as soon as only a closed maintenance window delays the rollout.
+        """
+        endings = {} if for_window else {"window": exits.Exit.TIMED_OUT}
+        if level is not rollout_wait.Level.ALL:
+            endings["offline"] = exits.Exit.OK
+        try:
+            return self._until(self._console.clock.monotonic() + timeout_s, endings)
+        except KeyboardInterrupt:
+            self._console.message("detached; the rollout continues: tiercast rollout")
+            return exits.Exit.INTERRUPTED, ""
+
+    def _until(self, deadline: float, endings: dict[str, exits.Exit]) -> tuple[exits.Exit, str]:
+        last: stages.StagesView | None = None
+        while (remaining_s := deadline - self._console.clock.monotonic()) > 0:
+            response = self._poller.get(self._path, last.index if last else None, min(POLL_S, remaining_s))
+            view = None if response is None else response.as_(stages.StagesView)
+            if view is None or view.version.revision < self._revision:  # a cached view of an earlier rollout
+                self._poller.pause(PAUSE_S, deadline)
+                continue
+            if view.version.revision != self._revision:
+                raise errors.ConflictError(
+                    f"revision {view.version.revision} has replaced revision {self._revision}",
+                    hint="tiercast rollout",
+                )
+            if view.state == "done" or (
+                view.rollout and (view.outcome or view.waiting_for == "confirmation")
+            ):
+                return exits.Exit.OK, view.rollout
+            if view.state in _HALTED or view.waiting_for in endings:
+                self._explain(view)
+                return _HALTED[view.state] if view.state in _HALTED else endings[view.waiting_for], ""
+            self._poller.report(stages_text.progress(view))
+            last = view
+        if last is not None and last.hint:
+            self._explain(last)
+        self._console.message("still running; the rollout continues: tiercast rollout")
+        return exits.Exit.ABSENT if last and last.waiting_for == "offline" else exits.Exit.TIMED_OUT, ""
+
+    def _explain(self, view: stages.StagesView) -> None:
+        self._console.message(f"{stages_text.headline(view)}; {view.reason}")
+        if hint := stages_text.following(view):
+            self._console.message(f"  hint: {hint}")

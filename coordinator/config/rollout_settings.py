@@ -1,0 +1,151 @@
+"""Checks stages and maintenance windows, and reads the rollout settings and the site time zones of a document.
+
+Servers of releases 0.1.0 and 0.2.0 reject a document with keys that they do not know, and only the coordinator needs the
+newer rollout settings. `portable` therefore moves these settings into site labels, which every release accepts. Read
+them with `of` and `timezone`, never from the fields of the document.
+"""
+
+import datetime as dt
+import functools
+import re
+import zoneinfo
+from collections.abc import Sequence
+
+import msgspec
+
+from coordinator import errors, limits, names
+from coordinator.config import model
+
+REST = "rest"
+STAGE_TIME_MAX_S = 7 * 86400.0  # a longer stage is a typing mistake
+TIMEZONE_LABEL = "tiercast.timezone"
+ROLLOUT_LABEL = "tiercast.rollout"
+
+_STAGE = re.compile(r"[1-9][0-9]{0,6}%?|(site|server):[^ ,]+|label:[^ ,=]+=[^,]*|rest", re.ASCII)
+_RELEASED_STAGE_TIME = re.compile(r"[0-9]{1,5}[smh]")
+_TIME = r"([01]?[0-9]|2[0-3]):([0-5][0-9])"
+_WINDOW = re.compile(rf"{_TIME} ?[-\u2013] ?(?:{_TIME}|24:00)", re.ASCII)
+
+
+def check_stage_time(seconds: float) -> None:
+    """Raise `UsageError` if the time for which a stage must stay healthy is out of range."""
+    if not 0 <= seconds <= STAGE_TIME_MAX_S:
+        raise errors.UsageError(f"the stage time must be between 0 s and 7 days, not {seconds:g} s")
+
+
+def check_stages(stages: Sequence[str], *, lenient: bool = False) -> None:
+    """Raise `UsageError` if the stages are invalid in every system. `lenient` allows numbers that add no server."""
+    if len(stages) > limits.ROLLOUT_STAGES:
+        raise errors.UsageError(
+            f"too many stages: {len(stages)} (limit {limits.ROLLOUT_STAGES})",
+            hint="combine stages, for example with a percentage or a label",
+        )
+    for index, stage in enumerate(stages):
+        earlier = stages[:index]
+        if not _STAGE.fullmatch(stage):
+            raise errors.UsageError(
+                f"{stage[:64]!r} is not a stage",
+                hint="write 1, 10%, site:NAME, server:NAME, label:KEY=VALUE or rest",
+            )
+        if REST in earlier:
+            raise errors.UsageError(
+                "`rest` must be the last stage", hint=f"move stage {stage[:64]} before it"
+            )
+        if stage[0].isdigit():
+            _check_number(stage, () if lenient else earlier)
+
+
+def _check_number(stage: str, earlier: Sequence[str]) -> None:
+    number, is_share = int(stage.removesuffix("%")), stage.endswith("%")
+    if is_share and number > 100:
+        raise errors.UsageError(f"stage {stage} exceeds 100%")
+    for other in earlier:
+        if other[0].isdigit() and other.endswith("%") == is_share and int(other.removesuffix("%")) >= number:
+            raise errors.UsageError(
+                f"stage {stage} adds no server after stage {other}",
+                hint="a number includes the servers of earlier stages, so the numbers must increase",
+            )
+
+
+class Window(msgspec.Struct, frozen=True):
+    """A daily period of local time, which may span midnight."""
+
+    opens: dt.time
+    closes: dt.time
+
+    @classmethod
+    def parse(cls, text: str) -> "Window":
+        """Parse `22:00-05:00`. Raises `UsageError`."""
+        match = _WINDOW.fullmatch(text)
+        if match is None:
+            raise errors.UsageError(
+                f"{text[:40]!r} is not a maintenance window",
+                hint="write two times of day, such as 22:00-05:00",
+            )
+        numbers = [int(group or 0) for group in match.groups()]
+        window = cls(dt.time(numbers[0], numbers[1]), dt.time(numbers[2], numbers[3]))
+        if window.opens == window.closes:
+            raise errors.UsageError(
+                f"the maintenance window {text} opens and closes at the same time",
+                hint="remove the window to allow changes at any time",
+            )
+        return window
+
+    def is_open(self, wall: float, zone: dt.tzinfo) -> bool:
+        """Return whether the window is open in a time zone at the given number of seconds since 1970."""
+        now = dt.datetime.fromtimestamp(wall, zone).time()
+        if self.opens < self.closes:
+            return self.opens <= now < self.closes
+        return now >= self.opens or now < self.closes
+
+
+@functools.lru_cache(maxsize=1024)
+def zone_named(name: str) -> dt.tzinfo | None:
+    """Return the IANA time zone with this name, or None if there is none."""
+    try:
+        return zoneinfo.ZoneInfo(name)
+    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+        return None
+
+
+def timezone(document: model.Document, site: names.SiteName) -> dt.tzinfo:
+    """Return the time zone of a site. A site without one uses UTC."""
+    entry = document.sites.get(site)
+    name = "" if entry is None else entry.timezone or entry.labels.get(TIMEZONE_LABEL, "")
+    return (zone_named(name) if name else None) or dt.UTC
+
+
+def of(document: model.Document) -> model.Rollout:
+    """Return the rollout settings of a document."""
+    if document.rollout is not None:
+        return document.rollout
+    for site in document.sites.values():
+        if ROLLOUT_LABEL in site.labels:
+            try:
+                return msgspec.json.decode(site.labels[ROLLOUT_LABEL], type=model.Rollout)
+            except msgspec.DecodeError:
+                continue  # a label that someone else wrote
+    return model.Rollout()
+
+
+def portable(document: model.Document) -> model.Document:
+    """Return the document with the settings that older servers would reject moved into site labels."""
+    rollout, sites = document.rollout, dict(document.sites)
+    for name, site in document.sites.items():
+        if site.timezone:
+            labels = {**site.labels, TIMEZONE_LABEL: site.timezone}
+            sites[name] = msgspec.structs.replace(site, timezone="", labels=labels)
+    master = next((name for name, site in sites.items() if site.type != "communication"), None)
+    if rollout is not None and master is not None and _is_new(rollout):
+        labels = {**sites[master].labels, ROLLOUT_LABEL: msgspec.json.encode(rollout).decode()}
+        sites[master], rollout = msgspec.structs.replace(sites[master], labels=labels), None
+    if sites == document.sites:
+        return document
+    return msgspec.structs.replace(document, sites=sites, rollout=rollout)
+
+
+def _is_new(rollout: model.Rollout) -> bool:
+    has_labels = any(str(stage).startswith("label:") for stage in rollout.stages)
+    if has_labels or not _RELEASED_STAGE_TIME.fullmatch(rollout.stage_time):
+        return True
+    return rollout != model.Rollout(rollout.stages, rollout.stage_time, rollout.keep)

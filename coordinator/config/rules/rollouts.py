@@ -1,0 +1,35 @@
+"""Rules for the `rollout` section and for the time zones of sites. They apply the same checks as `tiercast apply`."""
+
+import zoneinfo
+
+from coordinator import errors
+from coordinator.config import findings, rollout_settings
+from coordinator.config.rules import rule_input
+from coordinator.support import units
+
+
+def settings(scope: rule_input.Scope, collector: findings.Findings) -> None:
+    """S19: the stages, the stage time and the maintenance window can be used."""
+    rollout = rollout_settings.of(scope.document)
+    checks = {
+        "stages": lambda: rollout_settings.check_stages(tuple(map(str, rollout.stages)), lenient=True),
+        "stage_time": lambda: rollout_settings.check_stage_time(units.seconds(rollout.stage_time)),
+        "window": lambda: rollout.window and rollout_settings.Window.parse(rollout.window),
+    }
+    for key, check in checks.items():
+        try:
+            check()  # type: ignore[no-untyped-call]
+        except errors.UsageError as error:
+            collector.error("S19", ("rollout", key), error.message, error.hint)
+
+
+def time_zones(scope: rule_input.Scope, collector: findings.Findings) -> None:
+    """S19: the time zone of each site exists."""
+    known: list[str] = []
+    for name, site in scope.document.sites.items():
+        if site.timezone and rollout_settings.zone_named(site.timezone) is None:
+            known = known or sorted(zoneinfo.available_timezones())
+            hint = findings.near(site.timezone[:64], known, "use an IANA name such as Europe/Berlin")
+            collector.error(
+                "S19", ("sites", name, "timezone"), f"there is no time zone {site.timezone[:64]!r}", hint
+            )

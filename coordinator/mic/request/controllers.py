@@ -1,0 +1,41 @@
+"""Runs the background controllers of the coordinator, with common wake-up and error handling."""
+
+from collections.abc import Awaitable, Callable
+
+import anyio
+import msgspec
+
+from coordinator import errors
+from coordinator.host import logs
+from coordinator.mic.request import context
+
+RETRY_S = 1.0  # after an error; a store that stays unavailable makes the coordinator step down
+
+_LOG = logs.Log("mic")
+
+
+class Controller(msgspec.Struct, frozen=True):
+    """A background job that compares the state with what it should be, and acts on the difference."""
+
+    name: str
+    reconcile: Callable[[context.RequestContext], Awaitable[float | None]]
+    """Runs once, and returns the seconds until it should run again, or None if only a change can give it work."""
+    wakes_on_change: bool = False
+    """Run it early whenever `Notifier.notify` is called."""
+
+
+async def run(ctx: context.RequestContext, controller: Controller) -> None:
+    """Run a controller until cancelled. It is idle while the coordinator may not write to the store."""
+    while True:
+        changed, delay_s = ctx.notifier.next_change(), None  # before the run, so that no change is missed
+        if ctx.is_writable:
+            try:
+                delay_s = await controller.reconcile(ctx)
+            except errors.TiercastError as problem:
+                _LOG.warning(
+                    "controller failed and will retry", controller=controller.name, reason=problem.message
+                )
+                await anyio.sleep(RETRY_S)
+                continue
+        with anyio.move_on_after(delay_s):
+            await (changed.wait() if controller.wakes_on_change or delay_s is None else anyio.sleep_forever())

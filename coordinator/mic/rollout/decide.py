@@ -1,0 +1,366 @@
+"""Decides the next action of a rollout from its record and the observed state of the servers.
+
+The module is pure, and `decide` keeps no memory, so a new coordinator continues a rollout from the record alone.
+docs/design/rollouts.md explains the rules.
+"""
+
+import enum
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from coordinator import names
+from coordinator.config.migration import kinds, steps
+from coordinator.host import durations
+from coordinator.mic.rollout import cohorts
+from coordinator.mic.state import rollout_record
+from coordinator.mic.state.rollout_record import OnFailure, Record, State
+from coordinator.support import wording
+
+DEADLINE_S = 600.0  # a server that is still not ready after this long will not recover without help
+RETRY_GRACE_S = 60.0  # after a retry, a failed program may need this long to start again
+OFFLINE_GRACE_S = 120.0  # a longer outage of one healthy server does not delay a stage that others can prove
+SKIP = "tiercast rollout skip"
+
+ReplicaSet = tuple[str, str]
+"""The name of a set of replicas, and the site that they are counted in, which is empty for the whole system."""
+
+
+class Health(enum.StrEnum):
+    """The state of a server, as far as a rollout is concerned."""
+
+    HEALTHY = "healthy"
+    UPDATING = "updating"
+    FAILED = "failed"
+    LOST = "lost"
+    """The server disconnected before it was ready, so the revision itself may have cut it off."""
+    OFFLINE = "offline"
+    MAINTENANCE = "maintenance"
+
+
+class Server(msgspec.Struct, frozen=True):
+    """One server that the revision affects."""
+
+    id: names.ServerId
+    name: names.ServerName
+    site: names.SiteName
+    health: Health
+    reason: str = ""
+    since: float = 0.0
+    """The monotonic time at which the server entered this state."""
+    released: bool = False
+    """The target tells the server to run the new revision."""
+    healthy_s: float | None = None
+    """The longest time for which the server was healthy on the new revision without a break, or None if it never was."""
+    restarts: tuple[ReplicaSet, ...] = ()
+    """One entry for each replica that is up now and will restart."""
+    window_opens: str = ""
+    """When the maintenance window of the site opens, or an empty string if it is open."""
+
+    @property
+    def is_online(self) -> bool:
+        return self.health in {Health.HEALTHY, Health.UPDATING, Health.FAILED}
+
+    def __str__(self) -> str:
+        return f"{self.name} ({self.site}): {self.health}{self.reason and f', {self.reason}'}"
+
+
+class Release(msgspec.Struct, frozen=True):
+    """Tell these servers to run the new revision."""
+
+    servers: tuple[names.ServerId, ...]
+
+
+class Activate(msgspec.Struct, frozen=True):
+    """Make the new revision the active one."""
+
+
+class Advance(msgspec.Struct, frozen=True):
+    """Move on to the next step."""
+
+
+class Skip(msgspec.Struct, frozen=True):
+    """Stop waiting for these servers."""
+
+    servers: tuple[names.ServerId, ...]
+
+
+class Stop(msgspec.Struct, frozen=True):
+    """Halt until an operator retries or aborts."""
+
+    reason: str
+
+
+class Revert(msgspec.Struct, frozen=True):
+    """Return every server to the document that the rollout started from."""
+
+    reason: str
+    is_expired: bool = False
+    """The cause is a missing confirmation, not a failure."""
+
+
+class Migrate(msgspec.Struct, frozen=True):
+    """Begin the next step of a migration, which is either a document or an action."""
+
+    step: steps.Step
+
+
+class Finish(msgspec.Struct, frozen=True):
+    """End the rollout."""
+
+
+class Wait(msgspec.Struct, frozen=True):
+    """Do nothing for now."""
+
+    code: str
+    """What the rollout is waiting for. `apitypes.stages.StagesView.waiting_for` lists the values."""
+    text: str = ""
+    hint: str = ""
+    """How an operator can end the wait."""
+    override: Release | Activate | Advance | Skip | None = None
+    """What `tiercast rollout skip` does instead of waiting."""
+    gates: tuple[kinds.Gate, ...] = ()
+
+
+Decision = Release | Activate | Advance | Skip | Stop | Revert | Migrate | Finish | Wait
+
+
+class Observed(msgspec.Struct, frozen=True):
+    """Everything outside the record that a decision depends on."""
+
+    servers: Mapping[names.ServerId, Server] = {}
+    replicas_up: Mapping[ReplicaSet, int] = {}
+    replicas: Mapping[ReplicaSet, int] = {}
+    """The size of each set, without the replicas on servers that are offline or in maintenance."""
+    settled: bool = True
+    """The servers have had time to connect to this coordinator."""
+    since: float = 0.0
+    """The monotonic time from which this coordinator has seen the rollout in its current step and state."""
+    confirm_by: float | None = None
+    """The monotonic time at which the confirmation expires."""
+    blocked: Wait | Stop | None = None
+    """The first unmet precondition that applies to the whole step, such as a freeze."""
+    next_step: steps.Outcome = steps.Done()
+    """What the migration planner proposes after the active document."""
+
+
+def decide(record: Record, observed: Observed, now: float) -> Decision:
+    """Return the next action of a rollout in progress. `now` is the monotonic time."""
+    if record.awaits_confirmation and observed.confirm_by is not None and now >= observed.confirm_by:
+        allowed = durations.written(record.policy.confirm_s)
+        return Revert(
+            f"revision {record.version.revision} was not confirmed within {allowed}", is_expired=True
+        )
+    if record.state is not State.RUNNING:
+        return _while_halted(record, observed)
+    if not observed.settled:
+        return Wait("coordinator", "waiting for the servers to connect to the new coordinator")
+    step = record.current
+    if step is None:
+        return _after_steps(record, observed)
+    decision = (
+        _failure(record, step, observed, now) or observed.blocked or _progress(record, step, observed, now)
+    )
+    if isinstance(decision, Stop) and step.on_failure is OnFailure.REVERT:
+        return Revert(f"revision {record.version.revision} was reverted automatically: {decision.reason}")
+    return decision
+
+
+def _while_halted(record: Record, observed: Observed) -> Decision:
+    """Let a site that has begun finish during a pause, so that it does not keep running two versions."""
+    servers = list(observed.servers.values())
+    if failed := next(
+        (server for server in servers if server.released and server.health is Health.FAILED), None
+    ):
+        return Wait("operator", str(failed))  # more recent than the reason in the record
+    if record.state is State.PAUSED and observed.settled and observed.blocked is None:
+        begun = _begun_sites(record, observed)
+        pending = [server for server in servers if server.site in begun and not server.released]
+        if batch := _batch(record, observed, [server for server in pending if server.is_online]):
+            return Release(batch)
+    return Wait("operator")
+
+
+def _after_steps(record: Record, observed: Observed) -> Decision:
+    match observed.next_step:
+        case steps.Step() as step:
+            return observed.blocked or Migrate(step)
+        case steps.Wait(gates):
+            blocking = sorted({server for gate in gates for server in gate.servers})
+            cause = wording.listing(blocking) or gates[0].closed
+            hint = "to stop waiting for an offline server, apply the document again with `--strand SERVER`"
+            return Wait(
+                "migration", f"waiting until {gates[0].text} ({cause})", hint if blocking else "", gates=gates
+            )
+        case steps.Refused(refusals):
+            causes = (f"{refusal.rule}: {refusal.message}" for refusal in refusals)
+            return Wait("error", wording.listing(causes, separator="; "), "tiercast rollout abort")
+        case _ if record.awaits_confirmation:
+            return Wait("confirmation", "waiting for a confirmation", "tiercast rollout confirm")
+        case _:
+            return Finish()
+
+
+def _failure(record: Record, step: rollout_record.Step, observed: Observed, now: float) -> Stop | Wait | None:
+    """Check the servers that run the new revision, including those of earlier steps."""
+    for server in observed.servers.values():
+        if not server.released:
+            continue
+        if server.health is Health.FAILED:
+            if record.retried and now - observed.since < RETRY_GRACE_S:
+                return Wait("recovery", f"waiting for the recovery of {server}", SKIP, Skip((server.id,)))
+            return Stop(str(server))
+        is_late = now - max(server.since, observed.since) > DEADLINE_S
+        if is_late and server.health in {Health.UPDATING, Health.LOST}:
+            return Stop(f"{server}; not ready after {durations.written(DEADLINE_S)} in stage {step.stage}")
+    return None
+
+
+def _progress(record: Record, step: rollout_record.Step, observed: Observed, now: float) -> Decision:
+    is_last = record.step == len(record.steps) - 1
+    ids = (
+        record.servers if is_last else step.servers
+    )  # the last step includes servers that missed their stage
+    stage = [observed.servers[server] for server in ids if server in observed.servers]
+    released = [server for server in observed.servers.values() if server.released]
+    if lost := [server for server in released if server.health is Health.LOST]:
+        return _wait_for("reconnect", lost, "to reconnect")
+    pending = [server for server in stage if not server.released]
+    online = [server for server in pending if server.is_online]
+    begun = _begun_sites(record, observed)
+    closed = [server for server in online if server.window_opens and server.site not in begun]
+    offline = [server for server in pending if server.health in {Health.OFFLINE, Health.LOST}]
+    if is_last and not record.activated and not step.is_gradual:
+        closed = [server for server in (*online, *offline) if server.window_opens]
+        return _wait_for_window(closed, Activate()) if closed else Activate()
+    # The active revision reaches an offline server at any time of day, so a window delays the activation.
+    holds_back = is_last and bool(record.policy.window and offline)
+    closed_ids = {server.id for server in closed}
+    ready = [server for server in online if server.id not in closed_ids]
+    if (
+        is_last
+        and online
+        and not closed
+        and not holds_back
+        and len(_keeping(record, observed, ready)) == len(ready)
+    ):
+        return Activate()
+    if batch := _batch(record, observed, ready):
+        return Release(batch)
+    if updating := [server for server in released if server.health is Health.UPDATING]:
+        return _wait_for("servers", updating, "to become ready")
+    # If a target cannot address the remaining servers of an early stage, they follow in the last one.
+    if ready and (is_last or _short_of(record, observed, observed.replicas_up, ready[0])):
+        return _wait_for_replicas(record, observed, ready, Activate() if is_last else Advance())
+    if closed:
+        return _wait_for_window(closed, Activate() if is_last else Advance())
+    if holds_back:
+        return _wait_for("offline", offline, "to connect during the maintenance window")
+    if is_last and not record.activated:
+        return Activate()
+    return _watch(step, stage, now, needs_proof=not is_last)
+
+
+def _watch(step: rollout_record.Step, stage: Sequence[Server], now: float, *, needs_proof: bool) -> Decision:
+    """End the step once each of its servers has been healthy for long enough."""
+    tested = [(server, server.healthy_s) for server in stage if server.healthy_s is not None]
+    unproven = [server for server, healthy_s in tested if healthy_s < step.healthy_s]
+    if any(server.health is Health.HEALTHY for server in unproven):
+        text = f"stage {step.stage} is ready and must stay healthy for {durations.written(step.healthy_s)}"
+        return Wait("healthy_time", text, SKIP, Advance())
+    if needs_proof and stage and len(unproven) == len(tested):
+        waiting = _wait_for(
+            "pilot", stage, f"because no server of stage {step.stage} has proved the revision yet"
+        )
+        return msgspec.structs.replace(waiting, override=Advance())
+    dropped = [s for s in unproven if s.health is Health.OFFLINE and now - s.since < OFFLINE_GRACE_S]
+    return _wait_for("reconnect", dropped, "to reconnect") if dropped else Advance()
+
+
+def _begun_sites(record: Record, observed: Observed) -> frozenset[names.SiteName]:
+    if not record.policy.by_site:
+        return frozenset()
+    return frozenset(server.site for server in observed.servers.values() if server.released)
+
+
+def _keeping(record: Record, observed: Observed, candidates: Sequence[Server]) -> list[Server]:
+    """Return as many of the candidates as can restart together while `keep` replicas of each set stay up."""
+    up, chosen = Counter(observed.replicas_up), []
+    for server in candidates:
+        if not _short_of(record, observed, up, server):
+            up.subtract(server.restarts)
+            chosen.append(server)
+    return chosen
+
+
+def _short_of(
+    record: Record, observed: Observed, up: Mapping[ReplicaSet, int], server: Server
+) -> list[ReplicaSet]:
+    """Return the replica sets that would have too few replicas up while this server restarts."""
+    return [
+        key
+        for key, restarting in Counter(server.restarts).items()
+        if up.get(key, 0) - restarting < min(record.policy.keep, observed.replicas.get(key, 0) - restarting)
+    ]
+
+
+def _batch(record: Record, observed: Observed, candidates: Sequence[Server]) -> tuple[names.ServerId, ...]:
+    """Return the servers to release next. Sites that have begun come first."""
+    begun = _begun_sites(record, observed)
+    ordered = sorted(candidates, key=lambda server: server.site not in begun)
+    return _addressable(record, observed, _keeping(record, observed, ordered))
+
+
+def _addressable(record: Record, observed: Observed, chosen: Sequence[Server]) -> tuple[names.ServerId, ...]:
+    """Shorten the batch until a target can describe it, and complete its sites with their offline servers."""
+    servers = observed.servers.values()
+    while chosen:
+        batch = dict.fromkeys(server.id for server in chosen)
+        if record.policy.by_site:
+            waiting = {s.site for s in servers if s.is_online and not s.released and s.id not in batch}
+            complete = {server.site for server in chosen} - waiting
+            batch |= dict.fromkeys(s.id for s in servers if s.site in complete and not s.released)
+        if cohorts.fits(early(record, observed, tuple(batch))):
+            return tuple(batch)
+        chosen = chosen[: len(chosen) // 2]
+    return ()
+
+
+def early(record: Record, observed: Observed, batch: Sequence[names.ServerId]) -> cohorts.Early:
+    """Describe the servers that run the new revision once `batch` is released."""
+    servers = observed.servers.values()
+    released = {*batch, *(server.id for server in servers if server.released)}
+    is_strict = record.policy.by_site or bool(record.policy.window)
+    optional = frozenset() if is_strict else frozenset(s.id for s in servers if not s.is_online)
+    return cohorts.early(record.version, released, {server.id: server.site for server in servers}, optional)
+
+
+def _wait_for(code: str, servers: Sequence[Server], purpose: str) -> Wait:
+    listed = wording.listing((f"{server.name} ({server.site}, {server.health})" for server in servers), 3)
+    return Wait(code, f"waiting for {listed} {purpose}", SKIP, Skip(tuple(server.id for server in servers)))
+
+
+def _wait_for_window(closed: Sequence[Server], override: Activate | Advance) -> Wait:
+    sites = wording.listing(dict.fromkeys(f"{server.site} ({server.window_opens})" for server in closed), 3)
+    return Wait(
+        "window", f"waiting for the maintenance window of {sites}", "tiercast rollout resume --now", override
+    )
+
+
+def _wait_for_replicas(
+    record: Record, observed: Observed, blocked: Sequence[Server], fallback: Activate | Advance
+) -> Wait:
+    server = blocked[0]
+    short = _short_of(record, observed, observed.replicas_up, server)
+    if not short:
+        return Wait(
+            "capacity", "the stage has more servers than can be addressed individually", SKIP, fallback
+        )
+    name, site = key = short[0]
+    text = (
+        f"waiting for more replicas of {name}{site and f' at {site}'} before {server.name} restarts: "
+        f"{observed.replicas_up.get(key, 0)}/{observed.replicas[key]} are up, and --keep is {record.policy.keep}"
+    )
+    batch = _addressable(record, observed, blocked)
+    return Wait("keep", text, SKIP, Release(batch) if batch else fallback)

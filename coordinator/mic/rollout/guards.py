@@ -1,0 +1,181 @@
+"""The checks that every change must pass, in the order in which they run.
+
+A guard raises a `TiercastError` to reject the change. An apply, a rollback, a preparation and their dry runs all run
+the same list. To add a check, write a function and add it to `GUARDS`.
+"""
+
+from collections.abc import Callable
+
+import msgspec
+
+from coordinator import errors
+from coordinator.config.changes import removal_guard, transition
+from coordinator.config.migration import rendering, steps
+from coordinator.mic.config import plan
+from coordinator.mic.holds import freezes
+from coordinator.mic.request import context
+from coordinator.mic.rollout import request
+from coordinator.mic.state import rollout_record
+from coordinator.propagation.protocol import effective
+from coordinator.support import wording
+
+PLAN_AGAIN = "run `tiercast plan` again, and apply the new plan"
+_NEXT_COMMAND = {
+    rollout_record.State.RUNNING: "wait until it ends (`tiercast rollout`)",
+    rollout_record.State.PAUSED: "continue it with `tiercast rollout resume`",
+    rollout_record.State.STOPPED: "fix the failure and run `tiercast rollout retry`",
+}
+
+
+class Guard(msgspec.Struct, frozen=True):
+    """One check."""
+
+    check: Callable[[context.RequestContext, request.Proposal], None]
+    in_plan: str | None = None
+    """How `plan` reports a rejection: as a warning with this rule name, as an error if None, or not at all if empty,
+    because the text of the plan already shows the cause.
+    """
+    even_if_unchanged: bool = False
+
+
+def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """Raise the error of the first guard that rejects the change."""
+    for guard in _applicable(proposal):
+        guard.check(ctx, proposal)
+
+
+def warnings(ctx: context.RequestContext, proposal: request.Proposal) -> tuple[transition.Warned, ...]:
+    """Run the guards for a plan, and return the rejections that a plan reports as warnings."""
+    rejections = []
+    for guard in _applicable(proposal):
+        try:
+            guard.check(ctx, proposal)
+        except errors.TiercastError as error:
+            if guard.in_plan is None:
+                raise
+            if guard.in_plan:
+                rejections.append(transition.Warned(guard.in_plan, f"{error.message}; {error.hint}"))
+    return tuple(rejections)
+
+
+def _applicable(proposal: request.Proposal) -> list[Guard]:
+    starts_nothing = proposal.is_unchanged or proposal.repeats_running
+    return [guard for guard in GUARDS if guard.even_if_unchanged or not starts_nothing]
+
+
+def _expected_base(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    expected, active = proposal.request, ctx.state.version
+    if expected.if_revision not in {0, active.revision} or expected.if_generation not in {
+        0,
+        active.generation,
+    }:
+        generation = f" of generation {expected.if_generation}" if expected.if_generation else ""
+        raise errors.ConflictError(
+            f"the active revision is {active}, but the change expects revision {expected.if_revision}{generation}",
+            hint=PLAN_AGAIN,
+        )
+    for subject, planned, actual in (
+        ("document", expected.if_digest, proposal.requested.digest),
+        ("active document", expected.if_base_digest, ctx.state.content.digest),
+    ):
+        if planned not in {"", actual}:
+            raise errors.ConflictError(
+                f"the {subject} is not the one that was planned (digest {actual[:12]}, planned {planned[:12]})",
+                hint=PLAN_AGAIN,
+            )
+
+
+def _stranded_servers_exist(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    for name in proposal.stranded:
+        if name not in ctx.state.document.servers:
+            raise errors.UsageError(f"there is no server {name[:64]!r}", hint="tiercast servers")
+
+
+def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    record = proposal.running
+    if record is None or proposal.request.options.replace:
+        return
+    if proposal.merged is not None:
+        if proposal.plan.refusals:
+            cause = request.RuledOutError(proposal.plan.refusals)
+            raise conflict(record, f", and this change needs steps of its own: {cause.message}") from cause
+        if proposal.policy.window or proposal.request.options.auto_revert:
+            raise conflict(record, ", so this change cannot use a maintenance window or auto-revert")
+    elif not (proposal.request.is_rollback and record.activated and record.migration is None):
+        raise conflict(record)
+
+
+def conflict(record: rollout_record.Record, detail: str = "") -> errors.ConflictError:
+    """Return the error that names a rollout in progress and the commands that end it."""
+    next_command = _NEXT_COMMAND[record.state]
+    if record.awaits_confirmation and record.current is None:
+        next_command, detail = (
+            "confirm it with `tiercast rollout confirm`",
+            detail or " and needs a confirmation",
+        )
+    return errors.ConflictError(
+        f"{describe(record)} is {'in progress' if record.state == 'running' else record.state}{detail}",
+        hint=f"{next_command}, undo it with `tiercast rollout abort`, or override it with `--replace`",
+    )
+
+
+def describe(record: rollout_record.Record) -> str:
+    """Name a rollout in a sentence, as in `the staged rollout of revision 43 by ada (new prices)`."""
+    subject = f"{'staged ' if record.is_staged else ''}rollout of revision {record.version.revision}"
+    if record.migration is not None:
+        subject = f"migration {record.id}"
+    return f"the {subject} by {record.author}" + (f" ({record.message})" if record.message else "")
+
+
+def _no_freeze(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    freezes.check(ctx, proposal.plan, proposal.document.document)
+
+
+def _rules_of_change(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    refusals, way = proposal.plan.refusals, proposal.way
+    if not refusals:
+        return
+    if way is None:
+        raise request.RuledOutError(refusals)
+    if way.refusals:
+        raise request.RuledOutError(way.refusals if proposal.request.steps else steps.standing(way, refusals))
+    if not proposal.request.steps:
+        listed = (f"{number}. {rendering.text(step)}" for number, step in enumerate(way.steps, 1))
+        raise request.RuledOutError(
+            refusals,
+            f"the change needs {len(way.steps)} steps; use `tiercast apply`, or set `steps: -1` in the request: "
+            f"{wording.listing(listed, separator='; ')}",
+        )
+
+
+def _removals_are_allowed(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    if not proposal.caller.entry.local:  # the local rollback always shows its plan first
+        waived = proposal.request.is_rollback or ctx.compatible
+        removal_guard.check(proposal.plan.removals, proposal.request.allow_removals, waived=waived)
+
+
+def _can_be_reverted(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    policy = proposal.policy
+    final = next((step for step in proposal.migration_steps if step.final or step.action), None)
+    if final is not None and (policy.confirm_s or proposal.request.options.auto_revert):
+        raise errors.RefusedError(
+            f"this migration cannot be reverted automatically: {final.final or rendering.text(final)}",
+            hint="apply it without --confirm and --auto-revert",
+        )
+    outdated = sorted(name for name, protocol in plan.older(ctx).items() if protocol < effective.SINCE)
+    if policy.confirm_s and outdated:
+        raise errors.RefusedError(
+            f"servers that run version 0.1.0 cannot revert an unconfirmed revision: {wording.listing(outdated)}",
+            hint="upgrade them, or apply without --confirm",
+        )
+
+
+GUARDS: tuple[Guard, ...] = (
+    Guard(_expected_base, even_if_unchanged=True),
+    Guard(_stranded_servers_exist, even_if_unchanged=True),
+    Guard(_no_rollout_in_progress, in_plan="waits"),
+    Guard(_no_freeze, in_plan="frozen"),
+    Guard(_rules_of_change, in_plan=""),
+    Guard(_removals_are_allowed, in_plan=""),
+    Guard(_can_be_reverted),
+)

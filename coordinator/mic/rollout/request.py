@@ -1,0 +1,143 @@
+"""A request to change the configuration, and the proposal that planning turns it into."""
+
+import msgspec
+
+from coordinator import errors, names
+from coordinator.apitypes import base
+from coordinator.apitypes import stages as stage_types
+from coordinator.config import rollout_settings
+from coordinator.config.changes import removal_guard, transition
+from coordinator.config.migration import steps
+from coordinator.host import durations
+from coordinator.mic.config import document_source
+from coordinator.mic.request import context
+from coordinator.mic.state import migrations, rollout_record
+from coordinator.support import wording
+
+CONFIRM_MIN_S, CONFIRM_MAX_S = (
+    5.0,
+    86400.0,
+)  # a person needs time to check; a day later the cause is forgotten
+_DEFAULTS = stage_types.Options()
+
+
+class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """An apply, a rollback, a preparation or a plan, in one form."""
+
+    source: base.Source
+    options: stage_types.Options = _DEFAULTS
+    message: str = ""
+    if_revision: int = 0
+    if_generation: int = 0
+    if_digest: str = ""
+    if_base_digest: str = ""
+    dry_run: bool = False
+    allow_removals: int = removal_guard.UNSAID
+    steps: int = 0
+    """0 rejects a change that needs a migration, -1 runs all of its steps, and a positive number pauses after that many."""
+    is_rollback: bool = False
+    prepare_only: bool = False
+    digest: str = ""
+    """The digest of the API request, by which a repetition is recognised."""
+
+
+class Proposal(msgspec.Struct, frozen=True, kw_only=True):
+    """A planned change, which the guards check and the engine starts."""
+
+    request: ChangeRequest
+    caller: context.Caller
+    requested: document_source.Prepared
+    """The document that the request names."""
+    document: document_source.Prepared
+    """The document to activate. It differs from `requested` if it was merged with a migration in progress."""
+    running: rollout_record.Record | None
+    """The rollout in progress."""
+    policy: rollout_record.Policy
+    plan: transition.Plan
+    way: steps.Way | None = None
+    """The steps of a migration, if the rules reject the change as a single step."""
+    merged: migrations.Documents | None = None
+    """The documents of the migration in progress, with this change included."""
+
+    @property
+    def is_unchanged(self) -> bool:
+        return self.plan.verdict == "unchanged"
+
+    @property
+    def repeats_running(self) -> bool:
+        """Whether the staged rollout in progress already rolls out this document, so the caller only joins the wait."""
+        running = self.running
+        if running is None or running.activated or running.migration or self.request.options.replace:
+            return False
+        return running.steps[0].digest == self.document.digest and bool(
+            self.policy.stages or self.policy.window
+        )
+
+    @property
+    def migration_steps(self) -> tuple[steps.Step, ...]:
+        """The steps, if a migration can make the change."""
+        return () if self.way is None or self.way.refusals else self.way.steps
+
+    @property
+    def stranded(self) -> tuple[names.ServerName, ...]:
+        return tuple(sorted(set(map(names.ServerName, self.request.options.strand))))
+
+
+class RuledOutError(errors.RefusedError):
+    """The rules of change forbid the change. The hint says what to do about each rule."""
+
+    def __init__(self, refusals: tuple[transition.Refusal, ...], hint: str = "") -> None:
+        rules = ", ".join(dict.fromkeys(refusal.rule for refusal in refusals))
+        causes = wording.listing((refusal.message for refusal in refusals), separator="; ")
+        remedies: dict[str, str] = {}
+        for refusal in refusals[: wording.NAMES_LISTED]:
+            remedies.setdefault(refusal.rule, "; ".join(refusal.steps))
+        hints = (f"{rule}: {remedy}" if len(remedies) > 1 else remedy for rule, remedy in remedies.items())
+        super().__init__(f"refused by {rules}: {causes}", hint=hint or "; ".join(hints))
+        self.refusals = refusals
+
+
+def check_options(request: ChangeRequest) -> None:
+    """Raise `UsageError` if the rollout options are invalid whatever the document contains."""
+    options = request.options
+    if request.prepare_only and (options.is_given or options.stages or options.auto_revert):
+        raise errors.UsageError(
+            "a prepared revision does not run, so it takes no rollout options",
+            hint="pass the options when you activate it with `tiercast apply --prepared`",
+        )
+    rollout_settings.check_stages(options.stages, lenient=options.stages_default)
+    if options.window:
+        rollout_settings.Window.parse(options.window)
+    rollout_settings.check_stage_time(options.stage_s)
+    if options.keep < 0:
+        raise errors.UsageError(f"the number of replicas to keep must not be negative, but is {options.keep}")
+    if options.confirm_s and not CONFIRM_MIN_S <= options.confirm_s <= CONFIRM_MAX_S:
+        raise errors.UsageError(
+            f"the confirmation time must be between 5 s and 24 h, not {options.confirm_s:g} s"
+        )
+
+
+def policy_of(request: ChangeRequest, document: document_source.Prepared) -> rollout_record.Policy:
+    """Combine the options of the request with the `rollout` section of the document. The request takes precedence."""
+    if request.is_rollback or request.prepare_only:
+        return rollout_record.Policy()
+    options, settings = request.options, rollout_settings.of(document.document)
+    stages, lenient = options.stages, options.stages_default
+    healthy_s, keep = options.stage_s, options.keep
+    if not stages:
+        stages, lenient = () if options.at_once else tuple(map(str, settings.stages)), True
+        healthy_s = durations.seconds(settings.stage_time) if healthy_s == _DEFAULTS.stage_s else healthy_s
+        keep = settings.keep if keep == _DEFAULTS.keep else keep
+    by_site = (options.by or ("" if options.at_once else settings.by)) == "site"
+    keep_per = options.keep_per or settings.keep_per
+    return rollout_record.Policy(
+        stages=stages or (("1", rollout_settings.REST) if by_site else ()),
+        lenient=lenient,
+        by_site=by_site,
+        healthy_s=healthy_s,
+        keep=keep,
+        keep_per_site=keep_per == "site" if keep_per else by_site,
+        window=options.window or ("" if options.at_once else settings.window),
+        confirm_s=options.confirm_s,
+        auto_revert=options.auto_revert or settings.auto_revert,
+    )

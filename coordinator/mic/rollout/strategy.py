@@ -1,0 +1,187 @@
+"""Turns the policy of a rollout and the plan of one document into the steps of the record."""
+
+from collections.abc import Iterator, Sequence
+
+import msgspec
+
+from coordinator import errors, names
+from coordinator.config import core_params, model, rollout_settings, topology
+from coordinator.config.changes import change_summary, diff
+from coordinator.host import durations
+from coordinator.mic.config import document_source, plan
+from coordinator.mic.request import context
+from coordinator.mic.rollout import cohorts, replicas
+from coordinator.mic.state import membership, records, rollout_record
+from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record
+from coordinator.propagation.protocol import effective
+from coordinator.support import wording
+
+ROLLOUT_ID_BYTES = 3
+LISTED = 3  # servers of one stage in a plan
+
+
+def rollout_id(ctx: context.RequestContext, revision: int) -> names.RolloutId:
+    """Return a new id for the rollout of a revision."""
+    return names.RolloutId(f"r{revision}-{ctx.deps.random.token(ROLLOUT_ID_BYTES)}")
+
+
+def next_version(ctx: context.RequestContext, digest: names.Digest) -> names.Version:
+    """Return the version that a document will get. The prepared revision keeps its number."""
+    state = ctx.state
+    if state.prepared is not None and state.prepared.record.digest == digest:
+        return names.Version(state.version.generation, state.prepared.record.revision)
+    return names.Version(state.version.generation, max(state.records) + 1)
+
+
+def with_steps(
+    ctx: context.RequestContext,
+    record: Record,
+    document: document_source.Prepared,
+    difference: diff.Difference,
+) -> Record:
+    """Return the record with the steps that roll out one document.
+
+    Raises `UsageError`, `ConflictError` or `RefusedError` if the requested stages do not fit the change.
+    """
+    version, policy = next_version(ctx, document.digest), record.policy
+    rollout = rollout_id(ctx, version.revision)
+    record = msgspec.structs.replace(
+        record, id=record.id or rollout, rollout=rollout, previous=ctx.state.version, step=0, activated=False
+    )
+    last = rollout_record.Step(version, document.digest, cohorts.REST)
+    if policy.is_plain:
+        return msgspec.structs.replace(record, steps=(last,))
+    members = affected(ctx, document.document, difference)
+    obstacle = (
+        _obstacle_to_stages(ctx, record, document.document, difference) if members else "it affects no server"
+    )
+    is_strict = bool(policy.stages) and not policy.lenient and record.migration is None
+    if obstacle and is_strict:
+        raise errors.RefusedError(
+            f"the change cannot be rolled out in stages: {obstacle}", hint="apply it without --stages"
+        )
+    lenient = msgspec.structs.replace(policy, lenient=not is_strict, stages=() if obstacle else policy.stages)
+    *canaries, rest = cohorts.divide(lenient, members, version)
+    is_gradual = not obstacle and bool(canaries or policy.window or (policy.stages and not policy.lenient))
+    preconditions = (
+        *([Precondition.KEEP] if is_gradual else []),
+        *([Precondition.WINDOW] if policy.window and members else []),
+    )
+    on_failure = OnFailure.REVERT if policy.auto_revert else OnFailure.STOP
+    template = rollout_record.Step(
+        version, document.digest, "", (), preconditions, policy.healthy_s, on_failure
+    )
+    *steps, last = (_for_cohort(template, cohort) for cohort in (*canaries, rest))
+    if canaries and policy.stages[-1] != cohorts.REST:
+        last = msgspec.structs.replace(last, preconditions=(Precondition.APPROVAL, *preconditions))
+    if not policy.auto_revert and rollout_record.has_arrived(record, document.digest):
+        last = msgspec.structs.replace(last, on_failure=OnFailure.REPORT)
+    elif not (policy.auto_revert or is_gradual):
+        last = msgspec.structs.replace(
+            last, healthy_s=0.0
+        )  # the next document only needs the servers to be ready
+    return msgspec.structs.replace(
+        record,
+        steps=(*steps, last),
+        released_offline=(),
+        restarts=replicas.restarts(ctx, difference) if is_gradual else {},
+        already_failing=replicas.already_failing(ctx, difference),
+    )
+
+
+def check_stages(
+    ctx: context.RequestContext,
+    policy: rollout_record.Policy,
+    goal: document_source.Prepared,
+    difference: diff.Difference,
+) -> None:
+    """Reject stages that fit no part of a migration. Each of its steps later drops the stages that it cannot use."""
+    if policy.stages and (members := affected(ctx, goal.document, difference)):
+        cohorts.divide(policy, members, ctx.state.version)
+
+
+def _for_cohort(template: rollout_record.Step, cohort: records.Cohort) -> rollout_record.Step:
+    return msgspec.structs.replace(template, stage=cohort.text, servers=cohort.servers)
+
+
+def _obstacle_to_stages(
+    ctx: context.RequestContext, record: Record, document: model.Document, difference: diff.Difference
+) -> str:
+    """Return why all servers must receive the document at the same time, or an empty string."""
+    for change in difference.roles:
+        role_type = "" if change.placed is None else change.placed.type
+        if change.action is diff.Action.MOVE:
+            return f"{change.role} moves to another server, so it would run twice or not at all between two stages"
+        if role_type == core_params.MIC:
+            return f"{change.role} is a coordinator, and all coordinators must run the same revision"
+        needs_admission = role_type == core_params.IC or (record.migration and role_type in model.CORE_TYPES)
+        if change.action is diff.Action.START and needs_admission:
+            return f"{change.role} is a new {role_type}, which cannot connect before the revision is active"
+    before, after = topology.places(ctx.state.document), topology.places(document)
+    if record.migration is not None and any(after.get(server) != site for server, site in before.items()):
+        return "a server leaves its site"
+    return ""
+
+
+def affected(
+    ctx: context.RequestContext, document: model.Document, difference: diff.Difference
+) -> list[cohorts.Member]:
+    """Return the enrolled servers that the change affects. Servers of 0.1.0 only ever run the active revision."""
+    changed = {server for _, servers in change_summary.summary(difference).servers for server in servers}
+    changed -= {name for name, protocol in plan.older(ctx).items() if protocol < effective.SINCE}
+    convergence = ctx.master.convergence
+    coordinators = {role.server for role in ctx.state.expanded.by_type.get(core_params.MIC, ())}
+    return [
+        cohorts.Member(
+            server,
+            entry.name,
+            entry.site,
+            online=bool(convergence.facts[server].links) and server not in convergence.excused,
+            last=entry.name in coordinators,
+            labels=_labels(
+                document if entry.name in document.servers else ctx.state.document, entry.name, entry.site
+            ),
+        )
+        for server, entry in convergence.asked.items()
+        if entry.name in changed and not entry.leaving and membership.enrolled(server)
+    ]
+
+
+def _labels(document: model.Document, server: names.ServerName, site: names.SiteName) -> dict[str, str]:
+    entries = (document.sites.get(site), document.servers.get(server))
+    return {key: value for entry in entries if entry is not None for key, value in entry.labels.items()}
+
+
+def describe(ctx: context.RequestContext, record: Record, document: model.Document) -> str:
+    """Return the lines that a plan adds to explain how the change will be rolled out."""
+    return "\n".join((*_stage_lines(ctx, record), *_policy_lines(ctx, record, document)))
+
+
+def _stage_lines(ctx: context.RequestContext, record: Record) -> Iterator[str]:
+    policy, known = record.policy, ctx.master.convergence.asked
+    if record.migration is not None:
+        if policy.stages:
+            yield f"each step is rolled out in stages if its changes allow that: {', '.join(policy.stages)}"
+    elif any(step.is_gradual for step in record.steps):
+        for step in record.steps:
+            entries = [known[server] for server in step.servers]
+            units: Sequence[str] = [entry.name for entry in entries]
+            if policy.by_site:
+                units = list(dict.fromkeys(f"site {entry.site}" for entry in entries))
+            yield f"stage {step.stage}: {wording.listing(units, LISTED) or 'no server'}"
+        if dropped := [stage for stage in policy.stages if all(step.stage != stage for step in record.steps)]:
+            yield f"omitted because they add no server: stage {', stage '.join(dropped)}"
+
+
+def _policy_lines(ctx: context.RequestContext, record: Record, document: model.Document) -> Iterator[str]:
+    policy, known = record.policy, ctx.master.convergence.asked
+    if policy.window and (record.servers or record.migration):
+        sites = {known[server].site for server in record.servers} or document.sites.keys()
+        zones = sorted({str(rollout_settings.timezone(document, site)) for site in sites})
+        yield f"maintenance window: {policy.window} ({wording.listing(zones, LISTED)}); --now overrides it"
+    if policy.auto_revert:
+        watched = durations.written(policy.healthy_s)
+        yield f"auto-revert: the change is reverted if a server fails before it has been healthy for {watched}"
+    if policy.confirm_s:
+        allowed = durations.written(policy.confirm_s)
+        yield f"confirmation: the change is reverted unless it is confirmed within {allowed} of its start"

@@ -1,0 +1,428 @@
+"""The one entry point for configuration changes: apply, rollback, prepare and plan.
+
+Every request takes the same path: deduplicate, resolve the document, plan, run the guards, choose the steps, commit.
+A dry run omits only the commit. A plan omits the transaction too, because viewers may plan without the write lock.
+"""
+
+import datetime as dt
+import functools
+from collections.abc import Awaitable, Callable, Iterator
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import base, stages
+from coordinator.apitypes import prepare as prepare_types
+from coordinator.config import topology
+from coordinator.config.changes import excerpt, rendering, transition
+from coordinator.config.migration import steps
+from coordinator.mic.config import document_source, returning, undone
+from coordinator.mic.config import plan as planning
+from coordinator.mic.migration import merging, plan_pages
+from coordinator.mic.request import context, idempotency
+from coordinator.mic.request import rollout as history
+from coordinator.mic.rollout import engine, guards, request, strategy, transaction
+from coordinator.mic.state import membership, migrations, rollout_record
+from coordinator.support import trace_context, wording
+
+MIGRATION_ID_BYTES = 3
+WARNINGS = 40  # listed in one response; the rest are counted
+
+Resolver = Callable[[context.RequestContext, document_source.Prepared], Awaitable[document_source.Prepared]]
+RESOLVERS: tuple[Resolver, ...] = ()
+"""Steps that complete a valid document before it is planned, for example by pinning versions. They run in this order,
+without the write lock, and may raise a `TiercastError`. A rollback skips them, because it restores a resolved document.
+"""
+
+
+async def apply(ctx: context.RequestContext, caller: context.Caller, arguments: base.Apply) -> base.Applied:
+    """Make a document the active revision. Raises `InvalidError`, `UsageError`, `RefusedError` or `ConflictError`."""
+    return await submit(ctx, caller, _change_request(caller, arguments, source=arguments.source))
+
+
+async def rollback(
+    ctx: context.RequestContext, caller: context.Caller, arguments: base.Rollback
+) -> base.Applied:
+    """Restore the document of an earlier revision, or abort the migration in progress. Raises like `apply`."""
+    source = base.Source(revision=arguments.to)
+    return await submit(ctx, caller, _change_request(caller, arguments, source=source, is_rollback=True))
+
+
+async def prepare(
+    ctx: context.RequestContext, caller: context.Caller, arguments: base.Apply
+) -> prepare_types.Prepared:
+    """Distribute a document without running it. Raises like `apply`."""
+    change = _change_request(caller, arguments, source=arguments.source, prepare_only=True, steps=0)
+    applied = await submit(ctx, caller, change)
+    earlier = idempotency.preparation(ctx, caller, change.digest)
+    active = ctx.state.version if earlier is None else earlier.base
+    return prepare_types.Prepared(
+        applied.version, applied.digest, active, applied.unchanged, applied.plan_text, applied.left_out
+    )
+
+
+def _change_request(
+    caller: context.Caller, arguments: base.Apply | base.Rollback, **fields: object
+) -> request.ChangeRequest:
+    given = msgspec.structs.asdict(arguments)
+    fields = {name: given[name] for name in request.ChangeRequest.__struct_fields__ if name in given} | fields
+    options = msgspec.convert(arguments, stages.Options, from_attributes=True)
+    return request.ChangeRequest(options=options, digest=idempotency.digest(caller, arguments), **fields)  # type: ignore[arg-type]  # the fields of the same name
+
+
+async def submit(
+    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
+) -> base.Applied:
+    """Carry out a change. If it is rejected only because servers are reconnecting, wait for them and try once more."""
+    request.check_options(change)
+    try:
+        return await _submit(ctx, caller, change)
+    except errors.TiercastError as error:
+        cause = error if isinstance(error, request.RuledOutError) else error.__cause__
+        is_about_absence = isinstance(cause, request.RuledOutError) and returning.concerns(cause.refusals)
+        if not is_about_absence or not await returning.waited(ctx):
+            raise
+    return await _submit(ctx, caller, change)
+
+
+async def _submit(
+    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
+) -> base.Applied:
+    if earlier := _repeated(ctx, caller, change):
+        return earlier
+    document = None if change.is_rollback else await _resolve(ctx, change.source)
+    async with ctx.write_lock:
+        ctx.may_change()
+        if earlier := _repeated(ctx, caller, change):  # the first attempt may have finished in the meantime
+            return earlier
+        txn, record = (
+            transaction.Transaction(ctx, caller, change.digest),
+            ctx.state.latest_rollout.in_progress,
+        )
+        if document is None and record is not None and record.migration and not change.options.replace:
+            response = await _abort_migration(txn, record, change)
+        else:
+            if document is None:
+                change, document = await _resolve_rollback(ctx, change)
+            proposal = await _propose(ctx, caller, change, document)
+            guards.check(ctx, proposal)
+            response = await _start(txn, proposal)
+        if change.dry_run and not response.unchanged:  # nothing was started
+            return msgspec.structs.replace(
+                response, version=ctx.state.version, rollout="", traceparent="", migration="", staged=False
+            )
+        if txn.state is not ctx.state and not change.dry_run:
+            await txn.commit()
+        return response
+
+
+async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: base.Plan) -> base.Planned:
+    """Return what an apply with these options would do. Raises `InvalidError`, `UsageError` or `ConflictError`."""
+    options = msgspec.convert(arguments, stages.Options, from_attributes=True)
+    change = request.ChangeRequest(source=arguments.source, options=options, steps=-1)
+    request.check_options(change)
+    document = await _resolve(ctx, change.source)
+    proposal = await _propose(ctx, caller, change, document)
+    if _depends_on_returning(ctx, proposal) and await returning.waited(ctx):
+        proposal = await _propose(ctx, caller, change, document)
+    state, change_plan, way = ctx.state, proposal.plan, proposal.way
+    change_plan = msgspec.structs.replace(
+        change_plan,
+        warnings=(*change_plan.warnings, *guards.warnings(ctx, proposal)),
+        refusals=steps.standing(way, change_plan.refusals) if way and way.refusals else change_plan.refusals,
+    )
+    is_possible = (change_plan.verdict == "direct" and proposal.merged is None) or bool(
+        proposal.migration_steps
+    )
+    lines = strategy.describe(ctx, _record(ctx, proposal), document.document) if is_possible else ""
+    content = await planning.beside(
+        document, functools.partial(excerpt.plan, change_plan, full=arguments.full)
+    )
+    planned = base.Planned(
+        verdict=change_plan.verdict,
+        base=state.version,
+        base_digest=state.content.digest,
+        digest=proposal.document.digest,
+        text=content.text,
+        plan=content.data,
+        findings=document.warnings,
+        left_out=content.left_out,
+    )
+    if way is not None and proposal.migration_steps:
+        planned = await plan_pages.with_steps(ctx, planned, way, full=arguments.full)
+    return msgspec.structs.replace(planned, text=_joined(planned.text, lines))
+
+
+def _depends_on_returning(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
+    """Return whether the change would be rejected or delayed because of servers that are reconnecting."""
+    if proposal.way is None:
+        return False
+    servers = returning.present(ctx)
+    gates = (gate for step in proposal.way.steps for gate in step.gates)
+    return returning.concerns(proposal.way.refusals) or any(
+        not servers.isdisjoint(gate.servers) for gate in gates
+    )
+
+
+# --- deduplicate, resolve, plan ---------------------------------------------------------------------------------------
+
+
+def _repeated(
+    ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
+) -> base.Applied | None:
+    """Return the response to an earlier attempt of the same request. Raises `ReusedKeyError` if its content differs."""
+    record = ctx.state.latest_rollout.record
+    if (
+        record is not None
+        and caller.request
+        and (record.request, record.author) == (caller.request, caller.name)
+    ):
+        if record.request_digest != change.digest:
+            raise idempotency.reused(f"it started {guards.describe(record)}")
+        return _response(caller, record, ctx.state.rollout)
+    if preparation := idempotency.preparation(ctx, caller, change.digest):
+        return base.Applied(preparation.version, preparation.digest, "", unchanged=False)
+    if entry := idempotency.activation(ctx, caller, change.digest):
+        traceparent = trace_context.of_rollout(caller.trace, entry.id)
+        return base.Applied(entry.version, entry.digest, entry.id, unchanged=False, traceparent=traceparent)
+    return None
+
+
+async def _resolve(ctx: context.RequestContext, source: base.Source) -> document_source.Prepared:
+    document = await document_source.prepared(ctx, source)
+    for resolver in RESOLVERS:
+        document = await resolver(ctx, document)
+    return document
+
+
+async def _resolve_rollback(
+    ctx: context.RequestContext, change: request.ChangeRequest
+) -> tuple[request.ChangeRequest, document_source.Prepared]:
+    revision = change.source.revision or history.back(ctx)
+    if not revision:
+        raise errors.NotFoundError("there is no revision before the active one")
+    change = msgspec.structs.replace(change, message=change.message or f"rollback to revision {revision}")
+    return change, await document_source.prepared(ctx, base.Source(revision=revision))
+
+
+async def _propose(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    change: request.ChangeRequest,
+    requested: document_source.Prepared,
+) -> request.Proposal:
+    document, merged, policy = requested, None, request.policy_of(change, requested)
+    record = ctx.state.latest_rollout.in_progress
+    if record is not None and _may_merge(record, change, requested):
+        try:
+            merged, document = await merging.merged(ctx, requested)
+        except merging.OverlapError as overlap:
+            raise guards.conflict(record, f", and {overlap.message}") from None
+        policy = msgspec.structs.replace(policy, stages=())
+    change_plan = await planning.plan(ctx, document, caller.entry)
+    if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
+        warnings = (*change_plan.warnings, *await undone.warnings(ctx, document))
+        change_plan = msgspec.structs.replace(change_plan, warnings=warnings)
+    proposal = request.Proposal(
+        request=change,
+        caller=caller,
+        requested=requested,
+        document=document,
+        running=record,
+        policy=policy,
+        plan=change_plan,
+        merged=merged,
+    )
+    if not change_plan.refusals or merged is not None or change.prepare_only:
+        return proposal
+    way = await engine.way_to(ctx, document.document, proposal.stranded, caller)
+    return msgspec.structs.replace(proposal, way=way)
+
+
+def _may_merge(
+    record: rollout_record.Record, change: request.ChangeRequest, requested: document_source.Prepared
+) -> bool:
+    """Return whether the change can be made alongside a migration, or merely repeats the migration's goal."""
+    if record.migration is None or change.prepare_only or change.options.replace:
+        return False
+    is_between_steps = record.current is None and not record.awaits_confirmation
+    return rollout_record.has_arrived(record, requested.digest) or (
+        is_between_steps and not change.options.is_given
+    )
+
+
+# --- choose the steps and build the transaction -----------------------------------------------------------------------
+
+
+def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_record.Record:
+    """Return the record of the proposed rollout. Raises if the stages do not fit the change."""
+    change, policy, state = proposal.request, proposal.policy, ctx.state
+    record = rollout_record.Record(
+        id="",
+        author=proposal.caller.name,
+        message=change.message,
+        started=ctx.clock.wall(),
+        base=state.version,
+        policy=policy,
+        request=proposal.caller.request,
+        request_digest=change.digest,
+        confirmation=rollout_record.Confirmation() if policy.confirm_s else None,
+    )
+    if not proposal.migration_steps:
+        return strategy.with_steps(ctx, record, proposal.document, proposal.plan.difference)
+    strategy.check_stages(ctx, policy, proposal.document, proposal.plan.difference)
+    if any(step.final or step.action for step in proposal.migration_steps):
+        policy = msgspec.structs.replace(
+            policy, auto_revert=False
+        )  # the document's default; a guard rejects the option
+    migration = rollout_record.Migration(
+        proposal.document.digest,
+        state.content.digest,
+        total=len(proposal.migration_steps),
+        pause_after=max(0, change.steps),
+        stranded=proposal.stranded,
+    )
+    migration_id = f"m{state.version.revision}-{ctx.deps.random.token(MIGRATION_ID_BYTES)}"
+    return msgspec.structs.replace(record, id=migration_id, policy=policy, migration=migration)
+
+
+async def _start(txn: transaction.Transaction, proposal: request.Proposal) -> base.Applied:
+    """Add the first action of the rollout to the transaction, and return the response."""
+    ctx, change, document = txn.ctx, proposal.request, proposal.document
+    running, lines = ctx.state.latest_rollout.in_progress, ""
+    revision = transaction.Revision(document, proposal.plan.difference, change.message)
+    if running is not None and (proposal.merged is not None or proposal.repeats_running):
+        response = await _join(txn, running, proposal)
+    elif proposal.is_unchanged:
+        if running is not None and change.options.replace:
+            engine.supersede(txn, running, None)
+        response = base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True)
+    else:
+        if running is not None:
+            engine.supersede(txn, running, document)
+        if change.prepare_only:
+            response = await _prepare(txn, revision)
+        else:
+            record = await _begin(txn, proposal, revision)
+            response = _response(proposal.caller, record, txn.state.rollout)
+            lines = strategy.describe(ctx, record, document.document)
+    if proposal.way is not None:
+        page = await plan_pages.page(ctx, proposal.way, full=False)
+    else:
+        page = await planning.beside(document, functools.partial(rendering.plan_page, proposal.plan))
+    return msgspec.structs.replace(
+        response,
+        plan_text=_joined(page.text, lines),
+        left_out=page.left_out,
+        warnings=(*_warnings(txn, proposal), *response.warnings),
+    )
+
+
+async def _begin(
+    txn: transaction.Transaction, proposal: request.Proposal, revision: transaction.Revision
+) -> rollout_record.Record:
+    ctx, record = txn.ctx, _record(txn.ctx, proposal)
+    if record.migration is None:
+        record = await engine.begin(txn, record, revision)
+        if record.is_staged or record.current or record.confirmation:  # otherwise the history says everything
+            txn.save(record)
+        return record
+    documents = migrations.Documents(revision.document.document, ctx.state.document, revision.document.texts)
+    first, txn.detail = proposal.migration_steps[0], f"migration {record.id}: {record.message}"
+    if first.action is None and all(gate.is_open for gate in first.gates):
+        record = await engine.begin_migration_step(txn, record, first, documents)
+    txn.save(record, documents)
+    return record
+
+
+async def _prepare(txn: transaction.Transaction, revision: transaction.Revision) -> base.Applied:
+    digest, prepared = revision.document.digest, txn.state.prepared
+    version = strategy.next_version(txn.ctx, digest)
+    is_prepared = prepared is not None and prepared.record.digest == digest
+    if not is_prepared:
+        assert txn.caller is not None
+        operations, txn.state = idempotency.remembered(
+            txn.state, txn.caller, txn.request_digest, version, digest
+        )
+        txn.operations += operations
+        await txn.prepare(revision)
+    return base.Applied(version, digest, "", unchanged=is_prepared)
+
+
+async def _join(
+    txn: transaction.Transaction, record: rollout_record.Record, proposal: request.Proposal
+) -> base.Applied:
+    """Handle a request that repeats the rollout in progress, or that makes another change during a migration."""
+    document, merged = proposal.document, proposal.merged
+    if record.migration is None or merged is None:
+        return msgspec.structs.replace(_response(proposal.caller, record, txn.state.rollout), unchanged=True)
+    is_goal = rollout_record.has_arrived(record, proposal.requested.digest)
+    stranded = tuple(sorted({*record.migration.stranded, *proposal.stranded}))
+    if not proposal.is_unchanged:
+        await txn.activate(transaction.Revision(document, proposal.plan.difference, proposal.request.message))
+    if not proposal.is_unchanged or stranded != record.migration.stranded:
+        txn.detail = txn.detail or f"migration {record.id}: does not wait for {', '.join(proposal.stranded)}"
+        txn.save(rollout_record.with_migration(record, stranded=stranded), merged)
+    return base.Applied(
+        txn.state.version,
+        document.digest,
+        txn.state.rollout,
+        proposal.is_unchanged,
+        warnings=()
+        if is_goal
+        else (f"{guards.describe(record)} continues, and its result includes this change",),
+        traceparent=trace_context.of_rollout(proposal.caller.trace, txn.state.rollout),
+        migration=record.id if is_goal else "",
+    )
+
+
+async def _abort_migration(
+    txn: transaction.Transaction, record: rollout_record.Record, change: request.ChangeRequest
+) -> base.Applied:
+    """Treat a rollback to the start of the migration in progress, or to one of its steps, as an abort."""
+    start = record.base.revision
+    if 0 < change.source.revision < start:
+        raise guards.conflict(record, f", and revision {change.source.revision} is older than its start")
+    assert txn.caller is not None
+    txn.detail = f"migration {record.id}: cancel"
+    txn.save(await engine.revert(txn, record, f"abort by {txn.caller.name}", engine.ABORTED))
+    state, warning = txn.state, f"{guards.describe(record)} is returning to revision {start}"
+    return base.Applied(
+        state.version, state.content.digest, state.rollout, False, warnings=(warning,), migration=record.id
+    )
+
+
+def _response(caller: context.Caller, record: rollout_record.Record, active_rollout: str) -> base.Applied:
+    traceparent = trace_context.of_rollout(caller.trace, record.rollout) if record.rollout else ""
+    response = functools.partial(
+        base.Applied, unchanged=False, traceparent=traceparent, auto_revert=record.policy.auto_revert
+    )
+    if record.migration is not None:
+        version = record.version if record.activated else record.base
+        return response(version, record.migration.goal, active_rollout, migration=record.id)
+    rollout = record.rollout if record.activated else ""
+    return response(record.version, record.steps[0].digest, rollout, staged=record.is_staged)
+
+
+def _joined(page: str, lines: str) -> str:
+    return f"{page.rstrip()}\n{lines}\n" if lines else page
+
+
+def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Iterator[str]:
+    findings = (finding for finding in proposal.document.warnings if finding.severity == "warning")
+    yield from (f"{finding.rule}: {finding.message}" for finding in findings)
+    warnings: tuple[transition.Warned, ...] = () if proposal.way else proposal.plan.warnings
+    yield from (f"{warning.rule}: {warning.message}" for warning in warnings[:WARNINGS])
+    if len(warnings) > WARNINGS:
+        yield wording.and_more(len(warnings) - WARNINGS, "warning")
+    enrolled = membership.by_name(txn.ctx.state.content)
+    if missing := sorted(topology.places(proposal.document.document).keys() - enrolled.keys()):
+        yield f"not enrolled yet: {wording.listing(missing)}; each server receives the revision when it joins"
+    record = txn.state.latest_rollout.in_progress
+    if record is None or record.confirmation is None or not record.awaits_confirmation:
+        return
+    if proposal.is_unchanged and record.confirmation.until:
+        deadline = dt.datetime.fromtimestamp(record.confirmation.until, dt.UTC)
+        yield f"revision {record.version.revision} is reverted at {deadline:%H:%M:%S} UTC unless you run `tiercast confirm`"
+    elif sum(step.healthy_s for step in record.steps[:-1]) >= record.policy.confirm_s:
+        yield "the confirmation time ends before the last stage begins, so confirm while the stages are running"

@@ -1,0 +1,276 @@
+"""Builds and commits the single store transaction of one rollout action.
+
+The transaction is conditional on the target that the action was planned against. A revision number is issued once, and
+a revision that any server may have run stays in the history. The caller must hold `write_lock`.
+"""
+
+import functools
+from typing import Any
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import expansion
+from coordinator.config.changes import change_summary, diff
+from coordinator.mic.config import document_source, plan, revision_changes, revision_traces
+from coordinator.mic.members import prepare as store_members
+from coordinator.mic.request import change_events, context
+from coordinator.mic.request import rollout as history
+from coordinator.mic.rollout import strategy
+from coordinator.mic.servers import admissions
+from coordinator.mic.state import (
+    chunks,
+    keys,
+    membership,
+    migrations,
+    records,
+    rollout_record,
+    rollout_store,
+    rollout_summaries,
+    state,
+)
+from coordinator.propagation import convergence, mirror, signed_revision
+from coordinator.propagation.protocol import objects
+from coordinator.store import commands
+from coordinator.support import trace_context
+
+EVENT_KIND = "stages"
+
+
+class Revision(msgspec.Struct, frozen=True):
+    """A document that is about to become a revision."""
+
+    document: document_source.Prepared
+    difference: diff.Difference
+    message: str
+
+
+class Transaction:
+    """Collects the writes of one action, and the state that results from them."""
+
+    def __init__(
+        self, ctx: context.RequestContext, caller: context.Caller | None, request_digest: str = ""
+    ) -> None:
+        """`caller` is recorded in the audit log and is the author of new revisions."""
+        self.ctx = ctx
+        self.caller = caller
+        self.state = ctx.state
+        self.detail = ""
+        """The text of the audit entry."""
+        self.operations: list[commands.Operation] = []
+        self.request_digest = request_digest
+        self._events: list[records.Event] = []
+        self._moves_store = False
+        self._removes_entry = False
+
+    @property
+    def target(self) -> objects.Target:
+        assert self.state.content.target is not None
+        return self.state.content.target.content
+
+    def _signed_target(self, record: mirror.SignedRecord | None, **changes: Any) -> mirror.SignedTarget:  # noqa: ANN401 fields of a target
+        term = self.ctx.may_change().term
+        target = msgspec.structs.replace(self.target, seq=self.target.seq + 1, term=term, **changes)
+        return signed_revision.sign_target(self.ctx.signer, target, record)
+
+    def retarget(self, **changes: Any) -> None:  # noqa: ANN401 fields of a target
+        """Sign the next target, which differs from the current one in the given fields."""
+        content = self.state.content.take(self._signed_target(self.state.content.record, **changes))
+        self.state = msgspec.structs.replace(self.state, content=content)
+
+    def withdraw(self) -> None:
+        """Withdraw the prepared revision. Servers that run it return to the active revision."""
+        self.retarget(prepared=None, early=None, unconfirmed=None)
+        self.state = msgspec.structs.replace(self.state, prepared=None)
+
+    async def prepare(self, revision: Revision) -> change_summary.Summary:
+        """Distribute a revision to all servers without running it."""
+        body = revision.document.body
+        signed, summary = await self._store(revision)
+        record = signed.content
+        self.retarget(prepared=objects.Pointer(record.revision, record.digest, len(body)), early=None)
+        self.state = msgspec.structs.replace(self.state, prepared=state.Prepared(record, body))
+        self.detail = f"revision {record.revision} prepared{self._trace}: {record.message}".removesuffix(": ")
+        return summary
+
+    async def activate(
+        self, revision: Revision, rollout: names.RolloutId | None = None, confirm_s: float = 0.0
+    ) -> None:
+        """Make a revision the active one. With `confirm_s`, each server reverts it after that time."""
+        ctx, before, document = self.ctx, self.state, revision.document
+        signed, _ = await self._store(revision)
+        record, expanded = signed.content, expansion.expand(document.document)
+        rollout = rollout or strategy.rollout_id(ctx, record.revision)
+        target = self._signed_target(
+            signed,
+            active=objects.Pointer(record.revision, record.digest),
+            rollout=rollout,
+            prepared=None,
+            early=None,
+            unconfirmed=self.unconfirmed(confirm_s),
+        )
+        seated = admissions.signed(ctx, membership.seated(before.content, expanded))
+        content = before.content.take_all((signed, target, *seated))
+        self._supersede_active()
+        self.state = msgspec.structs.replace(
+            self.state, content=content, body=document.body, expanded=expanded, prepared=None
+        )
+        self.add_to_history(self._history_entry(rollout, content.version, record.digest))
+        pruned, self.state = state.prune(self.state, frozenset(await plan.held(ctx)))
+        member_changes = await store_members.decision(ctx, expanded)
+        self.operations += (*admissions.puts(tuple(seated)), *pruned, *member_changes)
+        self._moves_store = store_members.leaves(member_changes)
+        self._removes_entry = self.caller is not None and _removes_entry(expanded, self.caller)
+        self.detail = f"revision {record.revision}{self._trace}: {record.message}".removesuffix(": ")
+
+    def unconfirmed(self, seconds: float) -> objects.Unconfirmed | None:
+        """Return the instruction that makes servers return to the currently active revision after `seconds`."""
+        active = objects.Pointer(self.state.version.revision, self.state.content.digest, len(self.state.body))
+        return objects.Unconfirmed(active, seconds) if seconds else None
+
+    @property
+    def _trace(self) -> str:
+        return "" if self.caller is None else revision_traces.told(self.caller)
+
+    async def _store(self, revision: Revision) -> tuple[mirror.SignedRecord, change_summary.Summary]:
+        """Write the record, the document and the summary of a revision.
+
+        The prepared revision keeps its number, and its message unless the request has one.
+        """
+        ctx, document, caller = self.ctx, revision.document, self.caller
+        assert caller is not None
+        version = strategy.next_version(ctx, document.digest)
+        prepared = self.state.records.get(version.revision)
+        record = objects.Record(
+            version.generation,
+            version.revision,
+            self.state.content.digest,
+            document.digest,
+            len(document.body),
+            caller.name,
+            revision.message or ("" if prepared is None else prepared.message),
+            ctx.clock.wall(),
+        )
+        signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record), record)
+        self.state = msgspec.structs.replace(
+            self.state, records={**self.state.records, record.revision: record}
+        )
+        forgotten, self.state = state.forget_unused(self.state, self.state.version.revision, record.revision)
+        summary = await plan.beside(document, functools.partial(change_summary.summary, revision.difference))
+        self.operations += (
+            *forgotten,
+            commands.put(keys.record(record.revision), signed.raw),
+            revision_traces.begun(record.revision, caller, ctx.clock.monotonic()),
+            *revision_changes.puts(record.revision, summary),
+        )
+        if not (await ctx.store.scan(keys.body(document.digest), limit=1)).items:
+            self.operations += chunks.split(keys.body(document.digest), document.body)
+        if document.texts and prepared is None:
+            self.operations += chunks.split(
+                keys.document(record.revision), msgspec.msgpack.encode(document.texts)
+            )
+        return signed, summary
+
+    def _history_entry(
+        self, rollout: names.RolloutId, version: names.Version, digest: names.Digest
+    ) -> records.Rollout:
+        expanded = self.state.expanded
+        return records.Rollout(
+            rollout,
+            version,
+            digest,
+            self.ctx.clock.wall(),
+            roles=sum(role.running for role in expanded.roles.values()),
+            sites=len(expanded.document.sites),
+            asked=len(membership.asked(self.state.content, expanded)),
+            author="" if self.caller is None else self.caller.name,
+            request="" if self.caller is None else self.caller.request,
+            request_digest=self.request_digest,
+        )
+
+    def add_to_history(self, entry: records.Rollout) -> None:
+        self.state = msgspec.structs.replace(self.state, rollouts={**self.state.rollouts, entry.id: entry})
+
+    def record_outcome(self, record: rollout_record.Record, outcome: str) -> None:
+        """Note in the history that the revision of a rollout was aborted, failed or reverted."""
+        entry = next((item for item in self.state.rollouts.values() if item.version == record.version), None)
+        if entry is None:
+            entry = msgspec.structs.replace(
+                self._history_entry(record.rollout, record.version, record.steps[0].digest),
+                started=record.started,
+                author=record.author,
+                request=record.request,
+                request_digest=record.request_digest,
+                state=convergence.RolloutState.ABORTED,
+            )
+        self.add_to_history(msgspec.structs.replace(entry, overtaken=outcome))
+
+    def _supersede_active(self) -> None:
+        """Fix the outcome of the revision that was active until now."""
+        entry = self.state.rollouts.get(self.state.rollout)
+        if entry is not None:
+            self.add_to_history(history.superseded(self.ctx, entry))
+
+    def save(self, record: rollout_record.Record, documents: migrations.Documents | None = None) -> None:
+        """Store the rollout record, and end the rollout if nothing is left to do."""
+        if documents is not None:
+            record = documents.named_in(record)
+        record = rollout_record.finished_if_complete(record, self.state.content.digest)
+        record = msgspec.structs.replace(record, last_revision=self.state.version.revision)
+        latest = self.state.latest_rollout.with_record(record, documents)
+        self.state = msgspec.structs.replace(self.state, latest_rollout=latest)
+
+    def summarise(self, record: rollout_record.Record) -> None:
+        """Update only the summaries that coordinators of 0.2.0 read."""
+        latest = self.state.latest_rollout
+        latest = msgspec.structs.replace(
+            latest, summaries=rollout_summaries.updated(latest.summaries, record)
+        )
+        self.state = msgspec.structs.replace(self.state, latest_rollout=latest)
+
+    def announce(self, record: rollout_record.Record, status: str, reason: str, changed: str = "") -> None:
+        """Add an event to the event log. `changed` summarises the change when a rollout begins."""
+        trace = trace_context.read("" if self.caller is None else self.caller.trace)
+        self._events.append(
+            records.Event(
+                self.ctx.clock.wall(),
+                EVENT_KIND,
+                record.version,
+                now=status,
+                reason=reason,
+                author="" if self.caller is None else self.caller.name,
+                message=record.message if changed else "",
+                changed=changed,
+                trace=trace.trace if trace is not None and changed else "",
+            )
+        )
+
+    async def commit(self) -> None:
+        """Commit and publish. Raises what `RequestContext.commit` raises."""
+        ctx, before, after = self.ctx, self.ctx.state, self.state
+        operations = [*self.operations, *rollout_store.writes(before.latest_rollout, after.latest_rollout)]
+        if after.content.target is not None and after.content.target is not before.content.target:
+            operations.append(commands.put(keys.TARGET, after.content.target.raw))
+        operations += (
+            commands.put(keys.rollout(entry.id), records.encode(entry))
+            for entry in after.rollouts.values()
+            if before.rollouts.get(entry.id) != entry
+        )
+        if after.rollout != before.rollout:
+            ctx.rollout_progress.activated_at[after.rollout] = ctx.clock.monotonic()
+        publish = not (self._moves_store or self._removes_entry)
+        unchanged_target = (commands.compare_mod(keys.TARGET, before.target_mod),)
+        change = context.Change(tuple(operations), after, unchanged_target, self.caller, self.detail, publish)
+        await change_events.commit(ctx, change, tuple(self._events))
+        ctx.rollout_progress.follow(after.latest_rollout.in_progress, ctx.clock)
+        if self._moves_store:
+            ctx.moves()
+        elif self._removes_entry:
+            ctx.owed = True
+
+
+def _removes_entry(expanded: expansion.Expanded, caller: context.Caller) -> bool:
+    """Return whether the change stops the web role that carries the request, which must deliver the response first."""
+    through = caller.entry.through
+    placed = None if through is None else expanded.roles.get(through.role)
+    return through is not None and (placed is None or not placed.running or placed.server != through.server)

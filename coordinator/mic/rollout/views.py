@@ -1,0 +1,236 @@
+"""API responses that describe the current rollout, the most recent migration and the prepared revision."""
+
+from coordinator import errors, names
+from coordinator.apitypes import base, migration, prepare, stages
+from coordinator.mic.config import prepare_status
+from coordinator.mic.migration import outdated
+from coordinator.mic.request import context, long_poll
+from coordinator.mic.request import rollout as history
+from coordinator.mic.rollout import cohorts, observation
+from coordinator.mic.state import membership, rollout_progress, rollout_record, rollout_summaries
+from coordinator.mic.state.rollout_record import Record, State
+from coordinator.mic.views import status
+from coordinator.propagation import convergence
+
+STAGE_NAMES = 10  # servers that a stage lists by name
+WAITED_NAMES = 50  # servers that a migration lists as blocking it
+ACTIVATE = "activate it with `tiercast apply --prepared`, or withdraw it with `tiercast rollout abort`"
+_UNFINISHED = {"running": State.RUNNING, "failed": State.STOPPED}
+"""The state shown for a rollout whose revision is active while the servers have not converged on it."""
+
+
+def selected(ctx: context.RequestContext, *, any_kind: bool) -> Record:
+    """Return the current rollout, or without `any_kind` the most recent staged one. Raises `NotFoundError`."""
+    state, record = ctx.state, ctx.state.latest_rollout.record
+    if not any_kind:
+        staged = (
+            record
+            if record and record.is_staged
+            else rollout_summaries.from_staged(state.latest_rollout.summaries)
+        )
+        if staged is None:
+            raise errors.NotFoundError(
+                "there has been no staged rollout", hint="tiercast apply FILES --stages 1,10%,rest"
+            )
+        return staged
+    if record is not None and record.in_progress:
+        return record
+    if record is not None and record.last_revision == state.version.revision and state.prepared is None:
+        return record
+    return _from_history(ctx)
+
+
+def _from_history(ctx: context.RequestContext) -> Record:
+    """Return the one-step record of a plain apply or a prepared revision, which needs no stored record."""
+    state, is_active = ctx.state, ctx.state.prepared is None
+    revision = state.records.get(state.version.revision) if state.prepared is None else state.prepared.record
+    if revision is None:
+        raise errors.NotFoundError("no revision is active", hint="tiercast status")
+    version = names.Version(revision.generation, revision.revision)
+    parent = names.Version(revision.generation, history.parent(ctx, revision.revision))
+    step = rollout_record.Step(version, revision.digest, cohorts.REST, tuple(ctx.master.convergence.asked))
+    return Record(
+        id=state.rollout if is_active else f"r{revision.revision}",
+        author=revision.author,
+        message=revision.message,
+        started=revision.issued,
+        base=parent,
+        state=State.DONE if is_active else State.PAUSED,
+        reason="" if is_active else "the revision is prepared, and no server runs it yet",
+        steps=(step,),
+        step=int(is_active),
+        previous=parent,
+        activated=is_active,
+        rollout=state.rollout if is_active else names.RolloutId(f"r{revision.revision}"),
+    )
+
+
+def is_only_prepared(ctx: context.RequestContext, record: Record) -> bool:
+    """Return whether the record stands for a revision from `apply --prepare`, which the controller does not drive."""
+    return record.in_progress and ctx.state.latest_rollout.in_progress is None
+
+
+def _outcome(ctx: context.RequestContext, record: Record) -> str:
+    """Return how the servers are doing on the revision of a rollout that has nothing left to decide."""
+    if record.state is not State.DONE or record.version != ctx.state.version:
+        return ""
+    return history.outcome(ctx, record.version.revision)
+
+
+def is_unfinished(ctx: context.RequestContext, record: Record) -> bool:
+    """Return whether the revision is active, but servers are still starting it or have failed."""
+    can_revert = record.migration is None and record.previous.revision > 0
+    return can_revert and _outcome(ctx, record) in _UNFINISHED
+
+
+async def look(
+    ctx: context.RequestContext, _caller: context.Caller, request: stages.Look
+) -> stages.StagesView:
+    """Return the current rollout once the index exceeds the given one. Raises `NotFoundError`."""
+    await long_poll.until_above(ctx, request.index, request.wait_s)
+    return view(ctx, selected(ctx, any_kind=request.any_kind), any_kind=request.any_kind)
+
+
+def view(ctx: context.RequestContext, record: Record, *, any_kind: bool) -> stages.StagesView:
+    """Describe a rollout. Without `any_kind`, a rollout is done as soon as its revision is active."""
+    outcome, waiting = _outcome(ctx, record), _waiting(ctx, record)
+    state = _UNFINISHED.get(outcome, record.state)
+    if not any_kind and record.activated and record.state is not State.ABORTED:
+        state = State.DONE
+    progress = record.migration
+    return stages.StagesView(
+        version=record.version,
+        digest=record.steps[0].digest if record.steps else ctx.state.content.digest,
+        base=record.base,
+        state=state,
+        stage=min(record.step + 1, len(record.steps)),
+        stages=tuple(_stage(ctx, record, index, state) for index in range(len(record.steps))),
+        reason=status.rollout_reason(ctx, record),
+        author=record.author,
+        message=record.message,
+        started=record.started,
+        stage_s=record.policy.healthy_s,
+        keep=record.policy.keep,
+        index=long_poll.index(ctx),
+        rollout=record.rollout if record.activated else "",
+        outcome=outcome,
+        waiting_for=waiting.code,
+        hint=ACTIVATE if is_only_prepared(ctx, record) else waiting.hint,
+        by="site" if record.policy.by_site else "server",
+        window=record.policy.window,
+        auto_revert=record.policy.auto_revert,
+        confirmation=None if record.confirmation is None else status.confirmation(ctx, record),
+        migration=None
+        if progress is None
+        else stages.Steps(record.id, progress.done, progress.total, progress.back),
+    )
+
+
+def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Waiting:
+    return ctx.rollout_progress.waiting if record.state is State.RUNNING else rollout_progress.Waiting()
+
+
+def _stage(ctx: context.RequestContext, record: Record, index: int, state: State) -> stages.Stage:
+    step, known = record.steps[index], ctx.master.convergence
+    current = min(record.step, len(record.steps) - 1)
+    if state is State.DONE or index < current or (record.current is None and record.in_progress):
+        stage_state = "done"
+    else:
+        stage_state = state if index == current else "waiting"
+    servers = [server for server in step.servers if server in known.asked]
+    runs = record.state is not State.ABORTED
+    released = [server for server in servers if runs and observation.is_released(ctx, record, server)]
+    online = sum(bool(known.facts[server].links) and server not in known.excused for server in servers)
+    return stages.Stage(
+        step.stage,
+        stage_state,
+        len(step.servers),
+        len(released),
+        sum(known.facts[server].sync is convergence.Sync.CONVERGED for server in released),
+        len(step.servers) - online,
+        tuple(known.asked[server].name for server in servers[:STAGE_NAMES]),
+    )
+
+
+async def look_at_migration(
+    ctx: context.RequestContext, _caller: context.Caller, request: migration.Look
+) -> migration.MigrationView:
+    """Return the most recent migration once the index exceeds the given one. Raises `NotFoundError`."""
+    await long_poll.until_above(ctx, request.index, request.wait_s)
+    return await migration_view(ctx)
+
+
+async def migration_view(ctx: context.RequestContext) -> migration.MigrationView:
+    """Describe the most recent migration. Raises `NotFoundError`."""
+    record, documents = ctx.state.latest_rollout.record, ctx.state.latest_rollout.documents
+    if record is None or record.migration is None:
+        record = rollout_summaries.from_migration(ctx.state.latest_rollout.summaries)
+    if record is None or record.migration is None:
+        raise errors.NotFoundError(
+            "there has been no migration", hint="`tiercast apply` starts one if a change needs several steps"
+        )
+    progress, waiting = record.migration, _waiting(ctx, record)
+    if documents is not None:
+        stale = await outdated.told(ctx, documents.base, documents.ends(progress)[1])
+    else:
+        stale = await outdated.told(ctx, await ctx.document(record.base.revision), ctx.state.document)
+    ids = {name: admission.server_id for name, admission in membership.by_name(ctx.state.content).items()}
+    gated = sorted({server for gate in waiting.gates for server in gate.servers})
+    blocking = [name for name in gated if name not in ids or not _has_converged(ctx, ids[name])]
+    halted_because = record.reason if record.in_progress and record.state is not State.RUNNING else ""
+    is_explained = record.state is not State.RUNNING or progress.back
+    return migration.MigrationView(
+        id=record.id,
+        state="cancelled" if record.state is State.ABORTED else record.state,
+        author=record.author,
+        message=record.message,
+        begun=record.started,
+        base=record.base,
+        version=ctx.state.version,
+        rollout=ctx.state.rollout,
+        done=progress.done,
+        total=progress.total,
+        back=progress.back,
+        waits=tuple(gate.text + (f": {gate.closed}" if gate.closed else "") for gate in waiting.gates),
+        asks=tuple(url for gate in waiting.gates for url in gate.asks),
+        waits_for=tuple(_blocking(ctx, name, ids.get(name)) for name in blocking[:WAITED_NAMES]),
+        left_out=max(0, len(blocking) - WAITED_NAMES),
+        problem=waiting.text if waiting.code in {"error", "freeze"} else halted_because,
+        stranded=tuple(
+            name for name in progress.stranded if name in ids and not _has_converged(ctx, ids[name])
+        ),
+        outdated=stale,
+        index=long_poll.index(ctx),
+        waiting_for=waiting.code,
+        reason=record.reason if is_explained else waiting.text,
+        hint=waiting.hint,
+        failed=record.reverted_automatically,
+    )
+
+
+def _has_converged(ctx: context.RequestContext, server: names.ServerId) -> bool:
+    facts = ctx.master.convergence.facts.get(server)
+    return facts is not None and facts.sync is convergence.Sync.CONVERGED
+
+
+def _blocking(
+    ctx: context.RequestContext, name: names.ServerName, server: names.ServerId | None
+) -> base.Blocking:
+    if server is not None and server in ctx.master.convergence.asked:
+        return status.blocking(ctx, server)
+    return base.Blocking(name, "", "unknown", membership.NOT_ENROLLED, 0.0)
+
+
+async def look_at_prepared(
+    ctx: context.RequestContext, _caller: context.Caller, _request: prepare.Look
+) -> prepare.PreparedView:
+    """Return how far each server has got with checking the prepared revision. Raises `NotFoundError`."""
+    prepared = ctx.state.prepared
+    if prepared is None:
+        raise errors.NotFoundError("no revision is prepared", hint="tiercast apply --prepare FILES")
+    await prepare_status.ask(ctx, prepared)
+    if ctx.state.prepared is not prepared:
+        raise errors.NotFoundError(
+            f"revision {prepared.record.revision} is no longer prepared", hint="tiercast history"
+        )
+    return prepare_status.view(ctx, prepared)

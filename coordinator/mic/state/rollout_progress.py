@@ -1,0 +1,43 @@
+"""What the coordinator knows about the rollout in progress only in memory. A new coordinator works it out again."""
+
+import msgspec
+
+from coordinator import effects, names
+from coordinator.config.migration import kinds
+from coordinator.mic.state import rollout_record
+
+
+class Waiting(msgspec.Struct, frozen=True):
+    """What a rollout is waiting for, and how an operator can end the wait."""
+
+    code: str = ""
+    text: str = ""
+    hint: str = ""
+    gates: tuple[kinds.Gate, ...] = ()
+
+
+class Progress:
+    """Timers and the current wait. All times are monotonic, so setting the wall clock has no effect."""
+
+    def __init__(self) -> None:
+        self.activated_at: dict[names.RolloutId, float] = {}
+        """When this coordinator activated each revision."""
+        self.waiting = Waiting()
+        self.since = 0.0
+        """When the rollout entered its current step and state."""
+        self.confirm_by: float | None = None
+        self._position: object = None
+        self._deadline: object = None
+
+    def follow(self, record: rollout_record.Record | None, clock: effects.Clock) -> None:
+        """Update the timers after the record was loaded or committed."""
+        position = record and (record.id, record.version, record.step, record.state, record.activated)
+        if position != self._position:
+            self._position, self.since = position, clock.monotonic()
+        self.waiting = Waiting()
+        if record is None or record.confirmation is None or not record.confirmation.until:
+            self._deadline = self.confirm_by = None
+        elif (record.id, record.confirmation.until) != self._deadline:
+            self._deadline = record.id, record.confirmation.until
+            remaining_s = min(record.confirmation.until - clock.wall(), record.policy.confirm_s)
+            self.confirm_by = clock.monotonic() + remaining_s

@@ -1,0 +1,229 @@
+"""The record of one rollout: its steps, how far it has come, and how it ended.
+
+Every change is a rollout. A plain apply has one step, a staged rollout has one step per stage, and a migration replaces
+its steps each time the planner produces the next document. The coordinator stores the most recent record that outlives
+the request that created it. New fields must come last and have a default.
+"""
+
+import enum
+from collections.abc import Mapping
+
+import msgspec
+
+from coordinator import names
+
+
+class State(enum.StrEnum):
+    """The state of a rollout."""
+
+    RUNNING = "running"
+    PAUSED = "paused"
+    STOPPED = "stopped"
+    """A step failed, and an operator must retry or abort."""
+    ABORTED = "aborted"
+    DONE = "done"
+
+
+class Precondition(enum.StrEnum):
+    """A condition that must hold before a step releases its revision to a server."""
+
+    APPROVAL = "approval"
+    """An operator has resumed the rollout."""
+    KEEP = "keep"
+    """Enough replicas of each template stay up."""
+    WINDOW = "window"
+    """The maintenance window of the server's site is open."""
+
+
+class OnFailure(enum.StrEnum):
+    """What happens when a server fails during a step."""
+
+    REPORT = "report"
+    """The failure only appears in the status. The step ends as soon as its revision is active."""
+    STOP = "stop"
+    REVERT = "revert"
+
+
+class Policy(msgspec.Struct, frozen=True, array_like=True):
+    """The rollout options, combined from the request and the document."""
+
+    stages: tuple[str, ...] = ()
+    lenient: bool = False
+    """The stages are a default, so stages that do not fit the change are dropped instead of rejected."""
+    by_site: bool = False
+    healthy_s: float = 0.0
+    keep: int = 0
+    keep_per_site: bool = False
+    window: str = ""
+    confirm_s: float = 0.0
+    auto_revert: bool = False
+
+    @property
+    def is_plain(self) -> bool:
+        return not (self.stages or self.window or self.confirm_s or self.auto_revert)
+
+
+class Step(msgspec.Struct, frozen=True, array_like=True):
+    """Releases one revision to a set of servers. The last step makes the revision active everywhere."""
+
+    version: names.Version
+    digest: names.Digest
+    stage: str
+    servers: tuple[names.ServerId, ...] = ()
+    preconditions: tuple[Precondition, ...] = ()
+    healthy_s: float = 0.0
+    on_failure: OnFailure = OnFailure.REPORT
+
+    @property
+    def is_gradual(self) -> bool:
+        """Whether servers may run the revision before it is active."""
+        return Precondition.KEEP in self.preconditions
+
+
+class Confirmation(msgspec.Struct, frozen=True, array_like=True):
+    """The operator's confirmation that `--confirm` asks for."""
+
+    state: str = "waiting"
+    """`waiting`, `confirmed` or `reverted`."""
+    until: float = 0.0
+    """The deadline in wall-clock seconds, or 0 until the first server receives the change."""
+    by: str = ""
+
+
+class Migration(msgspec.Struct, frozen=True, array_like=True):
+    """The progress of a change that needs several documents. `state.migrations` stores the documents at both ends."""
+
+    goal: names.Digest
+    before: names.Digest
+    done: int = 0
+    total: int = 0
+    """The number of steps that the planner foresaw."""
+    pause_after: int = 0
+    stranded: tuple[names.ServerName, ...] = ()
+    """Offline servers that no step waits for."""
+    back: bool = False
+    """The migration was aborted and is returning to the document that it started from."""
+
+
+class Record(msgspec.Struct, frozen=True, array_like=True):
+    """One rollout."""
+
+    id: str
+    author: str
+    message: str
+    started: float
+    """Wall-clock seconds."""
+    base: names.Version
+    """The revision that was active before the rollout. An abort restores its document."""
+    policy: Policy = Policy()
+    request: str = ""
+    """The idempotency key of the request."""
+    request_digest: str = ""
+    state: State = State.RUNNING
+    reason: str = ""
+    """Why the rollout was paused, stopped or aborted."""
+    steps: tuple[Step, ...] = ()
+    step: int = 0
+    """The index of the current step, or `len(steps)` when all steps are complete."""
+    previous: names.Version = names.NO_VERSION
+    """The revision that was active before the revision of `steps`."""
+    activated: bool = False
+    """The revision of `steps` has become the active one."""
+    rollout: names.RolloutId = names.RolloutId("")
+    """The id under which the history lists that revision's rollout."""
+    restarts: Mapping[names.ServerId, tuple[str, ...]] = {}
+    """For each server, the replica set of every role that restarts there."""
+    already_failing: tuple[names.RoleName, ...] = ()
+    """Roles that were failing beforehand and that the revision does not change."""
+    skipped: tuple[names.ServerId, ...] = ()
+    """Servers that an operator has told the rollout not to wait for."""
+    released_offline: tuple[names.ServerId, ...] = ()
+    """Servers that were already offline when they were told to run the revision, so it cannot have cut them off."""
+    retried: bool = False
+    """An operator retried the current step, so failed servers get time to recover."""
+    confirmation: Confirmation | None = None
+    migration: Migration | None = None
+    last_revision: int = 0
+    """The active revision when the record was last written."""
+    reverted_automatically: bool = False
+
+    @property
+    def in_progress(self) -> bool:
+        return self.state not in {State.DONE, State.ABORTED}
+
+    @property
+    def current(self) -> Step | None:
+        return self.steps[self.step] if self.step < len(self.steps) else None
+
+    @property
+    def version(self) -> names.Version:
+        """The revision of the steps, or the base if a migration has not issued one yet."""
+        return self.steps[0].version if self.steps else self.base
+
+    @property
+    def is_staged(self) -> bool:
+        """Whether the revision is distributed first and activated later."""
+        return any(step.preconditions for step in self.steps)
+
+    @property
+    def servers(self) -> tuple[names.ServerId, ...]:
+        """The servers that the revision affects."""
+        return tuple(server for step in self.steps for server in step.servers)
+
+    @property
+    def awaits_confirmation(self) -> bool:
+        return self.confirmation is not None and self.confirmation.state == "waiting"
+
+
+def with_state(record: Record, state: State, reason: str = "") -> Record:
+    """Return the record in another state."""
+    return msgspec.structs.replace(record, state=state, reason=reason, retried=False)
+
+
+def aborted(record: Record, reason: str) -> Record:
+    """Return the record of a rollout that has ended early. A pending confirmation can no longer be given."""
+    confirmation = Confirmation("reverted", record.confirmation.until) if record.confirmation else None
+    if record.awaits_confirmation:
+        record = msgspec.structs.replace(record, confirmation=confirmation)
+    return with_state(record, State.ABORTED, reason)
+
+
+def with_migration(record: Record, **changes: object) -> Record:
+    """Return the record with the given fields of its migration replaced."""
+    assert record.migration is not None
+    return msgspec.structs.replace(record, migration=msgspec.structs.replace(record.migration, **changes))
+
+
+def advanced(record: Record) -> Record:
+    """Return the record at its next step, paused if that step needs an operator's approval."""
+    record = msgspec.structs.replace(record, step=record.step + 1, retried=False)
+    if record.current is not None and Precondition.APPROVAL in record.current.preconditions:
+        reason = "all listed stages are healthy, and the remaining servers need your approval"
+        return with_state(record, State.PAUSED, reason)
+    return record
+
+
+def after_migration_step(record: Record) -> Record:
+    """Count one more completed step of the migration, and pause if the operator asked for only that many."""
+    migration = record.migration
+    assert migration is not None
+    done = migration.done + 1
+    record = with_migration(record, done=done, total=max(migration.total, done))
+    return with_state(record, State.PAUSED) if migration.pause_after == done < migration.total else record
+
+
+def finished_if_complete(record: Record, active: names.Digest) -> Record:
+    """End the rollout if nothing is left to do. `active` is the digest of the active document."""
+    if not record.in_progress or record.current is not None or record.awaits_confirmation:
+        return record
+    if not has_arrived(record, active):
+        return record
+    if record.migration is not None and record.migration.back:
+        return with_state(record, State.ABORTED, record.reason)
+    return with_state(record, State.DONE)
+
+
+def has_arrived(record: Record, active: names.Digest) -> bool:
+    """Return whether the rollout needs no further document after the active one."""
+    migration = record.migration
+    return migration is None or active == (migration.before if migration.back else migration.goal)

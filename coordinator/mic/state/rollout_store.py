@@ -1,0 +1,98 @@
+"""Reads and writes the rollout record, together with its summaries and the documents of a migration."""
+
+from typing import TypeVar
+
+import msgspec
+
+from coordinator.mic.state import keys, migrations, records, rollout_record, rollout_summaries
+from coordinator.propagation.protocol import objects
+from coordinator.store import commands, port
+
+ENDED_BY_OLDER = "a coordinator of an older version replaced or withdrew the revision"
+
+_Value = TypeVar("_Value")
+
+
+class Stored(msgspec.Struct, frozen=True, array_like=True):
+    """The value of `keys.ROLLOUT`."""
+
+    record: rollout_record.Record
+    fingerprint: bytes
+    """Identifies the summaries that were written with the record. If they differ now, 0.2.0 has changed them."""
+
+
+class Latest(msgspec.Struct, frozen=True):
+    """Everything that the store holds about the most recent rollout."""
+
+    record: rollout_record.Record | None = None
+    documents: migrations.Documents | None = None
+    """Set while a migration is in progress."""
+    summaries: rollout_summaries.Summaries = rollout_summaries.Summaries()
+
+    @property
+    def in_progress(self) -> rollout_record.Record | None:
+        return self.record if self.record is not None and self.record.in_progress else None
+
+    @property
+    def migration(self) -> rollout_record.Migration | None:
+        """The migration in progress."""
+        return None if self.in_progress is None else self.in_progress.migration
+
+    def with_record(
+        self, record: rollout_record.Record, documents: migrations.Documents | None = None
+    ) -> "Latest":
+        """Return the state with another record. A migration keeps its documents unless new ones are given."""
+        is_migrating = record.in_progress and record.migration is not None
+        documents = (documents or self.documents) if is_migrating else None
+        return Latest(record, documents, rollout_summaries.updated(self.summaries, record))
+
+
+STORED = msgspec.msgpack.Decoder(Stored)
+
+
+async def load(store: port.Store, target: objects.Target) -> Latest:
+    """Read the record, taking into account what coordinators of older releases have done since it was written."""
+    staged = await _read(store, keys.STAGED, records.STAGED)
+    trial = await _read(store, keys.TRIAL, records.TRIAL)
+    migration = await _read(store, keys.MIGRATION, records.MIGRATION)
+    summaries = rollout_summaries.Summaries(staged, trial, migration)
+    stored = await _read(store, keys.ROLLOUT, STORED)
+    if stored is not None and stored.fingerprint == summaries.fingerprint:
+        record: rollout_record.Record | None = stored.record
+    else:
+        record = rollout_summaries.imported(summaries, target.active.digest)
+    if record is None or not record.in_progress:
+        return Latest(record, None, summaries)
+    documents = None if record.migration is None else await migrations.load(store, record.migration)
+    return Latest(record, documents, summaries).with_record(_reconciled(record, target))
+
+
+async def _read(store: port.Store, key: bytes, decoder: msgspec.msgpack.Decoder[_Value]) -> _Value | None:
+    item = await store.get(key)
+    return None if item is None else decoder.decode(item.value)
+
+
+def _reconciled(record: rollout_record.Record, target: objects.Target) -> rollout_record.Record:
+    """Adjust a rollout in progress to the target, which an older coordinator may have changed without knowing of it."""
+    is_prepared = target.prepared is not None and target.prepared.revision == record.version.revision
+    if is_prepared or not record.steps or (record.current is None and not record.awaits_confirmation):
+        return rollout_record.finished_if_complete(record, target.active.digest)
+    if target.version != record.version:
+        return rollout_record.aborted(record, ENDED_BY_OLDER)
+    if not record.activated:
+        record = msgspec.structs.replace(record, activated=True, step=len(record.steps))
+    return rollout_record.finished_if_complete(record, target.active.digest)
+
+
+def writes(before: Latest, after: Latest) -> tuple[commands.Operation, ...]:
+    """Return the operations that take the store from one state to the next."""
+    if after is before or after.record is None:
+        return ()
+    values = {
+        keys.ROLLOUT: Stored(after.record, after.summaries.fingerprint),
+        keys.STAGED: after.summaries.staged,
+        keys.TRIAL: after.summaries.trial,
+        keys.MIGRATION: after.summaries.migration,
+    }
+    puts = (commands.put(key, records.encode(value)) for key, value in values.items() if value is not None)
+    return (*puts, *migrations.writes(before.documents, after.documents))

@@ -1,0 +1,197 @@
+"""Converts between the rollout record and the three records that release 0.2.0 keeps instead.
+
+The coordinator writes these summaries together with every rollout record, so that a coordinator of 0.2.0 can continue the
+rollout after a failover or a downgrade. A rollout that 0.2.0 cannot carry out is summarised as paused, with the reason.
+In the other direction, the summaries are the source of the record whenever 0.2.0 has changed them.
+"""
+
+import hashlib
+
+import msgspec
+
+from coordinator import names
+from coordinator.mic.state import records, rollout_record
+from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record, State
+
+NEEDS_UPGRADE = (
+    "this rollout uses options that need version 0.3.0; upgrade the coordinator, or abort the rollout"
+)
+
+
+class Summaries(msgspec.Struct, frozen=True, array_like=True):
+    """The most recent rollout of each kind."""
+
+    staged: records.Staged | None = None
+    trial: records.Trial | None = None
+    migration: records.Migration | None = None
+
+    @property
+    def fingerprint(self) -> bytes:
+        return hashlib.sha256(msgspec.msgpack.encode(self)).digest()
+
+
+def updated(summaries: Summaries, record: Record) -> Summaries:
+    """Return the summaries with every kind that the record belongs to replaced."""
+    return Summaries(
+        _staged(record) if record.is_staged else summaries.staged,
+        _trial(record) or summaries.trial,
+        _migration(record) or summaries.migration,
+    )
+
+
+def _needs_upgrade(record: Record) -> bool:
+    policy = record.policy
+    kinds = sum(map(bool, (policy.stages, policy.confirm_s, record.migration)))
+    is_new = policy.by_site or policy.keep_per_site or policy.window or policy.auto_revert
+    return record.in_progress and bool(kinds > 1 or is_new)
+
+
+def _staged(record: Record) -> records.Staged:
+    state, reason = record.state, record.reason
+    if record.activated:
+        state, reason = State.DONE, ""
+    elif _needs_upgrade(record):
+        state, reason = State.PAUSED, NEEDS_UPGRADE
+    return records.Staged(
+        version=record.version,
+        digest=record.steps[0].digest,
+        base=record.base,
+        stages=tuple(records.Cohort(step.stage, step.servers) for step in record.steps),
+        stage_s=record.policy.healthy_s,
+        keep=record.policy.keep,
+        author=record.author,
+        message=record.message,
+        started=record.started,
+        state=state.value,
+        stage=min(record.step, len(record.steps) - 1),
+        reason=reason,
+        asks=Precondition.APPROVAL in record.steps[-1].preconditions,
+        restarts=record.restarts,
+        request=record.request,
+        request_digest=record.request_digest,
+        rollout=record.rollout,
+    )
+
+
+def _trial(record: Record) -> records.Trial | None:
+    confirmation = record.confirmation
+    if confirmation is None or (record.awaits_confirmation and not record.activated):
+        return None  # 0.2.0 can only revert an active revision
+    previous = record.base
+    if record.migration is not None:  # 0.2.0 reverts one step, as the servers do
+        previous = record.previous
+    seconds, until = record.policy.confirm_s, confirmation.until
+    return records.Trial(
+        record.version, previous, seconds, until, record.author, confirmation.state, confirmation.by
+    )
+
+
+def _migration(record: Record) -> records.Migration | None:
+    if record.migration is None:
+        return None
+    state = {State.STOPPED: "paused", State.ABORTED: "cancelled"}.get(record.state, record.state.value)
+    return records.Migration(
+        id=record.id,
+        author=record.author,
+        message=record.message,
+        begun=record.started,
+        base=record.base,
+        state="paused" if _needs_upgrade(record) and not record.migration.back else state,
+        request=record.request,
+        request_digest=record.request_digest,
+        **msgspec.structs.asdict(record.migration),
+    )
+
+
+def imported(summaries: Summaries, active: names.Digest) -> Record | None:
+    """Return the record of the rollout in progress, or else of the most recent one. `active` is the active digest."""
+    staged, trial, migration = (
+        from_staged(summaries),
+        from_trial(summaries, active),
+        from_migration(summaries),
+    )
+    step = next((record for record in (staged, trial) if record is not None and record.in_progress), None)
+    if migration is None or not migration.in_progress:
+        finished = (record for record in (staged, trial, migration) if record is not None)
+        return step or max(finished, key=lambda record: record.started, default=None)
+    if step is None:
+        return migration
+    return msgspec.structs.replace(
+        step, id=migration.id, base=migration.base, state=migration.state, migration=migration.migration
+    )
+
+
+def from_staged(summaries: Summaries) -> Record | None:
+    """Return the most recent staged rollout as a record."""
+    staged = summaries.staged
+    if staged is None:
+        return None
+    keep, is_done = (Precondition.KEEP,), staged.state == State.DONE
+    *early, rest = (
+        rollout_record.Step(
+            staged.version, staged.digest, cohort.text, cohort.servers, keep, staged.stage_s, OnFailure.STOP
+        )
+        for cohort in staged.stages
+    )
+    preconditions = (Precondition.APPROVAL, *keep) if staged.asks else keep
+    rest = msgspec.structs.replace(rest, preconditions=preconditions, on_failure=OnFailure.REPORT)
+    stages = tuple(cohort.text for cohort in staged.stages)
+    return Record(
+        id=staged.rollout,
+        author=staged.author,
+        message=staged.message,
+        started=staged.started,
+        base=staged.base,
+        policy=rollout_record.Policy(stages, healthy_s=staged.stage_s, keep=staged.keep),
+        request=staged.request,
+        request_digest=staged.request_digest,
+        state=State(staged.state),
+        reason=staged.reason,
+        steps=(*early, rest),
+        step=len(stages) if is_done else staged.stage,
+        previous=staged.base,
+        activated=is_done,
+        rollout=staged.rollout,
+        restarts=staged.restarts,
+        last_revision=(staged.version if is_done else staged.base).revision,
+    )
+
+
+def from_trial(summaries: Summaries, digest: names.Digest) -> Record | None:
+    """Return the most recent rollout with `--confirm` as a record. The summary lacks the `digest` of its document."""
+    trial = summaries.trial
+    if trial is None:
+        return None
+    return Record(
+        id=f"r{trial.version.revision}",
+        author=trial.author,
+        message="",
+        started=trial.until - trial.seconds,
+        base=trial.previous,
+        policy=rollout_record.Policy(confirm_s=trial.seconds),
+        state={"waiting": State.RUNNING, "confirmed": State.DONE}.get(trial.state, State.ABORTED),
+        steps=(rollout_record.Step(trial.version, digest, "rest"),),
+        step=1,
+        previous=trial.previous,
+        activated=True,
+        confirmation=rollout_record.Confirmation(trial.state, trial.until, trial.by),
+        last_revision=trial.version.revision,
+    )
+
+
+def from_migration(summaries: Summaries) -> Record | None:
+    """Return the most recent migration as a record."""
+    head = summaries.migration
+    if head is None:
+        return None
+    return Record(
+        id=head.id,
+        author=head.author,
+        message=head.message,
+        started=head.begun,
+        base=head.base,
+        request=head.request,
+        request_digest=head.request_digest,
+        state=State.ABORTED if head.state == "cancelled" else State(head.state),
+        migration=msgspec.convert(head, rollout_record.Migration, from_attributes=True),
+    )

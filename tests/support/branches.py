@@ -1,0 +1,214 @@
+"""A real coordinator on a memory store, with simulated branches and a virtual clock.
+
+Each branch has two servers with one replica of the template `shop`. The test drives the rollout controller itself, so a
+run is deterministic. The servers choose their revision with the same functions as the server agent.
+"""
+
+import json
+import random
+
+import msgspec
+
+from coordinator import names
+from coordinator.apitypes import base, stages
+from coordinator.config import model
+from coordinator.mic.rollout import controller
+from coordinator.propagation.parent import requests
+from coordinator.propagation.protocol import effective, messages
+from nodeagent.servershell import trial
+from tests.support import builders, mic_world
+
+ZONES = {"a": "Europe/Berlin", "b": "Europe/Berlin", "d": "Asia/Tokyo"}
+SERVERS = tuple(f"{site}{number}" for site in ZONES for number in (1, 2))
+BROKEN = "broken"
+"""A shop of this version fails."""
+UNROUTABLE = 66
+"""A server whose address ends with this number cannot reach the coordinator."""
+
+
+def document(version="v1", hosts=None, rollout=None, change=lambda _plain: None):
+    """Return the document in which the shops run `version`. `hosts` changes the last number of servers' addresses."""
+
+    def build(plain):
+        north = plain["sites"].pop("north")
+        del plain["structure"]["north"], plain["servers"]["n1"], plain["roles"]["web1"]
+        relay = plain["roles"].pop("icn1")
+        plain["templates"] = {"shop": {"type": "process", "params": {"command": ["/bin/shop", version]}}}
+        for index, (site, zone) in enumerate(ZONES.items()):
+            plain["sites"][site] = {
+                **north,
+                "timezone": zone,
+                "labels": {"ring": "main" if index else "pilot"},
+            }
+            plain["roles"][f"ic{site}"] = {**relay, "order": 10 + index}
+            plain["structure"][site] = {
+                f"{site}1": [f"ic{site}", f"shop{site}1"],
+                f"{site}2": [f"shop{site}2"],
+            }
+            for server in plain["structure"][site]:
+                host = (hosts or {}).get(server, 10 + int(server[1]))
+                plain["servers"][server] = {"interfaces": {"lan": f"10.{2 + index}.0.{host}"}}
+                plain["roles"][f"shop{server}"] = {"like": "shop"}
+        if rollout:
+            plain["rollout"] = rollout
+        change(plain)
+
+    return builders.bent(build)
+
+
+class Agent:
+    """One simulated server."""
+
+    def __init__(self, name, server_id):
+        self.name, self.id, self.site = name, server_id, "central" if name == "c1" else name[0]
+        self.line_is_up = True
+        self.target = self.pointer = self.shop = self.reported = None
+        self.trial = trial.Trial(None)
+        self.ready_at = 0.0
+        self.failing_roles = ()
+        """Roles that fail whatever the revision is."""
+
+    @property
+    def is_cut_off(self):
+        return self.shop is not None and self.shop[1].endswith(f".{UNROUTABLE}")
+
+    def is_up(self, now):
+        return now >= self.ready_at and self.shop[0] != BROKEN
+
+
+class Chain:
+    """The coordinator, the head office and three branches."""
+
+    def __init__(self, rng=None):
+        self.rng = rng or random.Random(0)
+        self.world = mic_world.World()
+        self.agents = {}
+        self.documents = {}
+        self._acks = 0
+
+    async def open(self, first=None):
+        self.mic, self.tree = await self.world.open()
+        self.agents = {"c1": Agent("c1", mic_world.FIRST)}
+        for name in SERVERS:
+            self.agents[name] = Agent(name, await self.world.enroll(self.mic, name))
+        self.ctx.settled = True
+        assert (await self.apply(first or document(), at_once=True))[0] == ""
+        await self.run(10)
+        return self
+
+    async def fail_over(self):
+        self.mic, self.tree = await self.world.open()
+        await self.step_servers()
+        self.ctx.settled = True
+
+    @property
+    def ctx(self):
+        return self.mic.ctx
+
+    @property
+    def now(self):
+        return self.world.clock.now
+
+    @property
+    def target(self):
+        return self.ctx.state.content.target.content
+
+    @property
+    def record(self):
+        return self.ctx.state.latest_rollout.record
+
+    @property
+    def waiting(self):
+        return self.ctx.rollout_progress.waiting.code
+
+    def versions(self):
+        """Return the version of the shop on each server, as one string such as `v2 v2 v1 v1 v1 v1`."""
+        return " ".join(self.agents[name].shop[0] for name in SERVERS)
+
+    async def apply(self, wanted, **options):
+        return await self.world.apply(self.mic, wanted, **options)
+
+    async def ask(self, verb, request):
+        return await self.world.ask(self.mic, verb, request)
+
+    async def steer(self, action, **options):
+        return await self.ask(base.Verb.STEER, stages.Steer(action=action, any_kind=True, **options))
+
+    async def view(self):
+        return (await self.ask(base.Verb.STAGES, stages.Look(any_kind=True)))[1]
+
+    async def outcomes(self):
+        """Return the outcome of each revision in the history, and the revision that a rollback would restore."""
+        history = (await self.ask(base.Verb.HISTORY, base.History()))[1]
+        return {entry["version"][1]: entry["outcome"] for entry in history["revisions"]}, history["back"]
+
+    async def run(self, seconds, tick_s=2.0):
+        for _ in range(round(seconds / tick_s)):
+            self.world.clock.now += tick_s
+            await self.step_servers()
+            await self.reconcile()
+
+    async def reconcile(self):
+        prepared = self.ctx.state.prepared
+        if prepared is not None:
+            checked = {
+                "revision": prepared.record.revision,
+                "digest": prepared.record.digest,
+                "stage": "held",
+            }
+            self.tree.answers[requests.CHECK] = ("", json.dumps({**checked, "troubles": []}).encode())
+        await controller.reconcile(self.ctx)
+
+    async def shop_in(self, pointer, agent):
+        """Return what decides whether the shop of a server restarts: its version and the server's address."""
+        if pointer.digest not in self.documents:
+            self.documents[pointer.digest] = model.decode(await self.ctx.body(pointer.revision))
+        found = self.documents[pointer.digest]
+        version = "" if agent.name == "c1" else found.templates["shop"].params["command"][1]
+        return version, found.servers[agent.name].interfaces["lan"]
+
+    async def step_servers(self):
+        for agent in self.agents.values():
+            if agent.line_is_up and not agent.is_cut_off and agent.target is not self.target:
+                agent.target = self.target
+                agent.trial.follow(agent.target, self.now)
+                for pointer in (agent.target.active, *effective.others(agent.target)):
+                    await self.shop_in(pointer, agent)
+            agent.trial.expires(self.now)
+            agent.pointer = effective.running(agent.target, agent.id, agent.site, expired=agent.trial.expired)
+            shop = await self.shop_in(agent.pointer, agent)
+            if shop != agent.shop:
+                agent.shop, agent.ready_at = shop, self.now + self.rng.uniform(1.0, 5.0)
+            self._report(agent)
+        self.ctx.master.convergence.tick(self.now)
+
+    def _report(self, agent):
+        if not agent.line_is_up or agent.is_cut_off:
+            if agent.id in self.tree.links:
+                self.tree.leave(agent.id)
+            return
+        if agent.id not in self.tree.links:
+            self.tree.connect(agent.id)
+            agent.reported = None
+        level = messages.Level.READY if self.now >= agent.ready_at else messages.Level.APPLIED
+        shop = f"shop{agent.name}"
+        failing = (
+            *agent.failing_roles,
+            *([shop] if agent.shop[0] == BROKEN and self.now >= agent.ready_at else []),
+        )
+        roles = [messages.RoleAck(role, messages.Level.APPLIED, messages.Outcome.FAILED) for role in failing]
+        if failing and level is not messages.Level.READY:
+            roles.append(messages.RoleAck(shop, level, messages.Outcome.OK))
+        ack = messages.AckState(
+            effective.version(agent.target, agent.pointer),
+            agent.pointer.digest,
+            level,
+            messages.Outcome.FAILED if failing else messages.Outcome.OK,
+            names.Epoch(1, 0),
+            messages.REVERTED if agent.trial.expired else "exited" if failing else "",
+            roles=tuple(roles),
+            speaks=messages.PROTOCOL,
+        )
+        if ack != agent.reported:
+            agent.reported, self._acks = ack, self._acks + 1
+            self.tree.say(agent.id, msgspec.structs.replace(ack, epoch=names.Epoch(1, self._acks)))

@@ -1,0 +1,261 @@
+"""Rollout strategies at the coordinator: auto-revert, sites, windows, replacing a rollout, and what the history says."""
+
+import datetime as dt
+
+import msgspec
+import pytest
+
+from coordinator.apitypes import base, stages
+from coordinator.config import document_keys
+from coordinator.mic.rollout import decide
+from coordinator.mic.state import keys, records, rollout_summaries
+from coordinator.store import commands
+from tests.support import branches, mic_world
+from tests.support.branches import BROKEN, UNROUTABLE, document
+
+pytestmark = pytest.mark.anyio
+Verb = base.Verb
+OLD, NEW = "v1 v1 v1 v1 v1 v1", "v2 v2 v2 v2 v2 v2"
+PILOT = {"stages": ("label:ring=pilot", "rest"), "by": "site", "stage_s": 10.0}
+
+
+@pytest.fixture
+async def chain():
+    return await branches.Chain().open()
+
+
+async def started(chain, wanted, seconds=0, **options):
+    code, response = await chain.apply(wanted, **options)
+    assert code == "", response
+    await chain.run(seconds)
+    return response
+
+
+async def at_utc(chain, hour):
+    """Let time pass until the given hour, and then long enough for a rollout to act."""
+    now = dt.datetime.fromtimestamp(chain.world.clock.wall(), dt.UTC)
+    chain.world.clock.now += (now.replace(hour=hour, minute=0) - now).total_seconds() % 86400
+    await chain.run(60)
+
+
+@pytest.mark.parametrize(
+    ("options", "outcome"), [(PILOT, "aborted"), ({}, "failed")], ids=["canary", "plain"]
+)
+async def test_auto_revert_restores_the_previous_document(chain, options, outcome):
+    await started(chain, document(BROKEN), 30, auto_revert=True, **options)
+    view = await chain.view()
+    assert (chain.versions(), view["state"], "reverted automatically" in view["reason"]) == (
+        OLD,
+        "aborted",
+        True,
+    )
+    await started(chain, document("v2"), 10)
+    outcomes, back = await chain.outcomes()
+    assert (outcomes[3], outcomes[back]) == (outcome, "converged")
+    assert BROKEN in (await chain.ask(Verb.SHOW, base.Show(revision=3, document=True)))[1]["files"][0]["text"]
+
+
+async def test_an_aborted_revision_can_be_applied_again(chain):
+    await started(chain, document("v2"), 6, **PILOT)
+    await chain.steer("abort")
+    code, response = await chain.ask(Verb.APPLY, base.Apply(source=base.Source(revision=3)))
+    assert (code, response["version"]) == ("", [1, 4])
+
+
+async def test_a_revision_that_fails_after_converging_is_no_rollback_target(chain):
+    await started(chain, document("v2"), 10)
+    chain.agents["a1"].failing_roles = ("shopa1",)
+    await chain.run(2)
+    await started(chain, document("v3"), 10)
+    outcomes, back = await chain.outcomes()
+    assert (outcomes[3], back) == ("failed", 2)
+
+
+async def test_by_site_the_replicas_of_a_branch_restart_in_turn(chain):
+    await started(chain, document("v2"), **PILOT)
+    seen = []
+    for _ in range(25):
+        await chain.run(2)
+        assert any(chain.agents[name].is_up(chain.now) for name in ("a1", "a2"))
+        seen.append(chain.versions())
+    assert "v2 v2 v1 v1 v1 v1" in seen
+    assert seen[-1] == NEW
+
+
+async def test_an_unrelated_failed_program_delays_nothing(chain):
+    for name in ("a1", "b1"):
+        chain.agents[name].failing_roles = (f"ic{name[0]}",)
+    await chain.run(2)
+    await started(chain, document("v2"), 60, **PILOT)
+    assert (chain.versions(), chain.record.state) == (NEW, "done")
+
+
+async def test_a_pilot_whose_line_drops_delays_the_rollout_until_it_returns(chain):
+    await started(chain, document("v2"), 4, stages=("server:a2", "rest"), stage_s=10.0, auto_revert=True)
+    chain.agents["a2"].line_is_up = False
+    await chain.run(120)
+    view = await chain.view()
+    assert (view["state"], "a2" in view["reason"], view["hint"]) == ("running", True, decide.SKIP)
+    chain.agents["a2"].line_is_up = True
+    await chain.run(60)
+    assert (chain.versions(), chain.record.state) == (NEW, "done")
+
+
+async def test_skip_ends_a_wait(chain):
+    await started(chain, document("v2"), 20, stages=("1", "rest"), stage_s=3600.0)
+    assert (await chain.steer("skip"))[0] == ""
+    await chain.run(20)
+    assert chain.versions() == NEW
+
+
+async def test_a_canary_that_is_cut_off_is_noticed_by_the_next_coordinator(chain):
+    goal = document(hosts={"a2": UNROUTABLE})
+    await started(chain, goal, 6, steps=-1, stages=("1", "rest"), auto_revert=True, confirm_s=900.0)
+    await chain.fail_over()
+    await chain.run(decide.DEADLINE_S + 60, tick_s=20.0)
+    assert (chain.record.state, chain.record.reverted_automatically) == ("aborted", True)
+    await chain.run(300, tick_s=20.0)
+    assert not chain.agents["a2"].is_cut_off, "the server reverts on its own"
+
+
+async def test_each_site_restarts_in_its_own_night(chain):
+    await at_utc(chain, 11)  # noon in Berlin, 20:00 in Tokyo
+    for name in ("b1", "b2"):
+        chain.agents[name].line_is_up = False
+    await started(chain, document("v2", rollout={"window": "22:00-05:00"}), 30)
+    view = await chain.view()
+    assert (chain.versions(), view["waiting_for"], "--now" in view["hint"]) == (OLD, "window", True)
+    await at_utc(chain, 13)
+    assert chain.versions() == "v1 v1 v1 v1 v2 v2"
+    await at_utc(chain, 22)
+    assert (chain.versions(), chain.waiting) == ("v2 v2 v1 v1 v2 v2", "offline")
+    await at_utc(chain, 11)
+    for name in ("b1", "b2"):
+        chain.agents[name].line_is_up = True
+    await chain.run(60)
+    assert (chain.versions(), chain.agents["b1"].target.prepared.revision) == ("v2 v2 v1 v1 v2 v2", 3)
+    await at_utc(chain, 21)
+    assert (chain.versions(), chain.record.state) == (NEW, "done")
+
+
+async def test_now_overrides_the_window(chain):
+    await at_utc(chain, 11)
+    await started(chain, document("v2", rollout={"window": "22:00-05:00"}), 10)
+    await chain.steer("resume", now=True)
+    await chain.run(20)
+    assert chain.versions() == NEW
+    response = await started(chain, document("v3", rollout={"window": "22:00-05:00"}), at_once=True)
+    assert (response["staged"], chain.ctx.state.version.revision) == (False, 4)
+
+
+async def test_released_servers_can_read_a_document_with_the_new_settings(chain):
+    settings = {
+        "stages": ["label:ring=pilot", "rest"],
+        "window": "22:00-05:00",
+        "by": "site",
+        "auto_revert": True,
+    }
+    await started(chain, document("v2", rollout=settings), 60, at_once=True)
+    assert document_keys.newer(chain.ctx.state.document, 1) == ()
+    await started(chain, document("v3", rollout=settings))
+    policy = chain.record.policy
+    assert (policy.stages[0], policy.window, policy.by_site, policy.auto_revert) == (
+        "label:ring=pilot",
+        "22:00-05:00",
+        True,
+        True,
+    )
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda plain: plain.update(rollout={"stages": list(range(1, 34))}),
+        lambda plain: plain.update(rollout={"stages": ["rest", 1]}),
+        lambda plain: plain.update(rollout={"stage_time": "999h"}),
+        lambda plain: plain.update(rollout={"window": "22:00-25:00"}),
+        lambda plain: plain.update(rollout={"window": "22:00-22:00"}),
+        lambda plain: plain["sites"]["a"].update(timezone="Europe/Berln"),
+        lambda plain: plain["sites"]["a"].update(timezone="../zoneinfo/UTC"),
+        lambda plain: plain["sites"]["a"].update(timezone="Europe"),
+    ],
+)
+async def test_validate_rejects_unusable_settings(change):
+    world = mic_world.World()
+    mic, _ = await world.open()
+    _, verdict = await world.ask(
+        mic, Verb.VALIDATE, base.Validate((mic_world.file(document(change=change)),))
+    )
+    assert [finding["rule"] for finding in verdict["findings"]] == ["S19"]
+
+
+async def test_an_urgent_change_replaces_a_paused_rollout(chain):
+    await started(chain, document("v2"), 40, stages=("site:a",), stage_s=2.0)
+    assert (chain.record.state, (await chain.apply(document("v3")))[0]) == ("paused", "conflict")
+    await started(chain, document("v3"), 10, replace=True)
+    assert (chain.versions(), await chain.outcomes()) == (
+        "v3 v3 v3 v3 v3 v3",
+        ({1: "running", 2: "converged", 3: "aborted", 4: "converged"}, 2),
+    )
+
+
+async def test_confirm_uses_the_stages_of_the_document(chain):
+    await started(
+        chain, document("v2", rollout={"stages": [1, "rest"], "stage_time": "20s"}), 10, confirm_s=300.0
+    )
+    assert chain.versions().count("v2") == 1
+    await chain.run(60)
+    assert (chain.versions(), chain.waiting) == (NEW, "confirmation")
+    assert (await chain.ask(Verb.CONFIRM, stages.Confirm()))[0] == ""
+    await chain.run(400, tick_s=100.0)
+    assert (chain.versions(), chain.record.state) == (NEW, "done")
+
+
+async def test_an_unconfirmed_migration_returns_to_its_start(chain):
+    before = chain.ctx.state.document
+    await started(chain, document(hosts={"a2": 99}), 40, steps=-1, confirm_s=60.0)
+    assert (chain.agents["a2"].shop[1], chain.waiting) == ("10.2.0.99", "confirmation")
+    await chain.run(80)
+    assert (chain.ctx.state.document, chain.record.state) == (before, "aborted")
+
+
+async def test_the_rollout_commands_cover_a_plain_apply(chain):
+    assert (await chain.steer("abort"))[0] == "conflict", "a converged revision is undone with rollback"
+    await started(chain, document(BROKEN), 10)
+    view = await chain.view()
+    assert (view["state"], view["outcome"], (await chain.steer("pause"))[0]) == (
+        "stopped",
+        "failed",
+        "conflict",
+    )
+    for _ in range(2):
+        code, view = await chain.steer("abort")
+        assert (code, view["state"], chain.ctx.state.version.revision) == ("", "aborted", 4)
+    await chain.run(10)
+    assert chain.versions() == OLD
+
+
+async def test_plan_takes_the_rollout_options(chain):
+    source = base.Source(files=(mic_world.file(document("v2")),))
+    _, planned = await chain.ask(Verb.PLAN, base.Plan(source, **PILOT))
+    assert "stage label:ring=pilot: site a\n" in planned["text"]
+    assert (await chain.ask(Verb.PLAN, base.Plan(source, stages=("site:x",))))[0] == "usage"
+
+
+@pytest.mark.parametrize(
+    ("options", "summary"),
+    [({"stages": ("1", "rest")}, ("running", "")), (PILOT, ("paused", rollout_summaries.NEEDS_UPGRADE))],
+)
+async def test_a_coordinator_of_0_2_0_sees_the_rollout_and_can_end_it(chain, options, summary):
+    await started(chain, document("v2"), 4, **options)
+    staged = records.STAGED.decode((await chain.world.store.get(keys.STAGED)).value)
+    assert (staged.state, staged.reason) == summary
+    await chain.fail_over()
+    assert chain.record.state == "running"
+    paused = msgspec.structs.replace(staged, state="paused", reason="pause by bob")
+    await chain.world.store.commit(commands.Txn((), (commands.put(keys.STAGED, records.encode(paused)),), ()))
+    await chain.fail_over()
+    assert (chain.record.state, chain.record.reason) == ("paused", "pause by bob")
+    await chain.steer("resume")
+    await chain.run(90)
+    assert chain.versions() == NEW
