@@ -382,6 +382,14 @@ its present place. Such a module is one of its own, since the present one may us
 """
 
 ATTRIBUTES: dict[str, str] = {
+    "coordinator.cli.catalogue:loaded": "coordinator.cli.session:_installed",
+    "coordinator.cli.passwords:asked": "coordinator.cli.password_prompt:prompt",
+    "coordinator.cli.usage:told": "coordinator.cli.usage_errors:explained",
+    "coordinator.domains.gate:Gate": "coordinator.domains.password_workers:PasswordWorkers",
+    "coordinator.runtime.home:at": "coordinator.runtime.server_state:load",
+    "coordinator.store.watch:History": "coordinator.store.history:History",
+    "coordinator.tiers.desk:Desk": "coordinator.mic.request.context:RequestContext",
+    "coordinator.tiers.requests_joining:Proven": "coordinator.mic.request.permissions:Proven",
     "coordinator.mic.config.apply:RuledOutError": "coordinator.mic.rollout.request:RuledOutError",
     "coordinator.mic.state.migrations:Migration": "coordinator.mic.state.records:Migration",
     "coordinator.hop.driver:Ground": "coordinator.hop.driver:DriverEnv",
