@@ -51,6 +51,11 @@ class Item(msgspec.Struct, frozen=True, kw_only=True):
         return base64.b64decode(self.value) if self.encoding == "base64" else self.value.encode()
 
     @property
+    def text(self) -> str:
+        """The value as text. Raises `UnicodeDecodeError` if it is not UTF-8."""
+        return self.data.decode()
+
+    @property
     def name(self) -> str:
         """Return the key for display, with bytes that are not UTF-8 escaped."""
         return (
@@ -204,3 +209,46 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int
     quota_keys: int
     quota_bytes: int
+
+
+class AwaitDelivery(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Asks which servers have stored the change of a published key at `revision`. The response is sent as soon as
+    every reachable server has, or after `wait_s` seconds.
+    """
+
+    key: str
+    revision: int = 0
+    """The current revision if 0."""
+    wait_s: float = 0.0
+
+
+class Delivery(msgspec.Struct, frozen=True, kw_only=True):
+    """How far a change has spread among the servers to which its key is published."""
+
+    revision: int
+    confirmed: int
+    """The number of servers that have the change on disk."""
+    waiting: tuple[str, ...] = ()
+    """The reachable servers that have not confirmed the change yet."""
+    offline: tuple[str, ...] = ()
+    """The unreachable servers that have not confirmed the change."""
+
+
+class LocalKeys(msgspec.Struct, frozen=True, kw_only=True):
+    """Published keys from a server's own copy, as of one store revision."""
+
+    generation: int
+    revision: int
+    age_s: float
+    """The time since the coordinator last confirmed that the copy was current."""
+    items: tuple[Item, ...] = ()
+
+
+class LocalChanges(msgspec.Struct, frozen=True, kw_only=True):
+    """The difference between two states of a server's own copy. With `reset`, `events` lists every existing key."""
+
+    generation: int
+    revision: int
+    age_s: float
+    events: tuple[Event, ...] = ()
+    reset: bool = False

@@ -6,7 +6,6 @@ a terminal.
 
 import contextlib
 import os
-import pathlib
 import re
 import sys
 import time
@@ -16,12 +15,12 @@ from typing import BinaryIO, TextIO
 import click
 
 from coordinator import effects, errors, role
-from coordinator.cli.http import api_client
+from coordinator.cli.http import api_client, selection
 from coordinator.host import clock as clocks
-from coordinator.host import contexts, durations, pem, settings
+from coordinator.host import contexts, durations, settings
 from coordinator.support import redaction
 
-SERVER, CA, TOKEN = "TIERCAST_SERVER", "TIERCAST_CA", "TIERCAST_TOKEN"
+SERVER, CA, TOKEN = selection.SERVER, selection.CA, selection.TOKEN
 _SECONDS = re.compile(r"\d{1,12}(?:\.\d{1,6})?", re.ASCII)
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
 parsed = contexts.parsed
@@ -219,38 +218,7 @@ class Session:
         """Return the address, CA and token to use. Options take precedence over variables, and variables over the
         context.
         """
-        server = self.server or settings.variable(self.environment, SERVER)
-        context = self._chosen(needed=not (server and CA in self.environment))
-        ca = settings.variable(self.environment, CA)
-        return contexts.Context(
-            tuple(server.split(",")) if "," in server else server or context.server,
-            _file(ca) if ca else context.ca,
-            settings.variable(self.environment, TOKEN).strip() or context.token,
-        )
-
-    def _chosen(self, *, needed: bool) -> contexts.Context:
-        if not needed and not self.context:
-            return contexts.Context("")
-        place = contexts.path(self.environment)
-        known = contexts.read(place)
-        name = self.context or known.current
-        if name in known.contexts:
-            return known.contexts[name]
-        server = self.server or settings.variable(self.environment, SERVER)
-        if not known.contexts and server:
-            raise errors.UsageError(
-                f"no CA certificate is configured for {server}",
-                hint=f"set {CA}=ca.pem; to get that file, run `tiercast web --ca ca.pem` on a machine that has a context for the system",
-            )
-        if not known.contexts:
-            raise errors.UsageError(
-                f"no system is configured: there is no context in {place}",
-                hint="run `tiercast server init`, or copy that file from the machine on which it was run",
-            )
-        raise errors.UsageError(
-            f"there is no context {name!r} (known contexts: {', '.join(sorted(known.contexts))})",
-            hint="tiercast context use NAME",
-        )
+        return selection.system(self.environment, self.context, self.server)
 
 
 class _Noting:
@@ -336,15 +304,6 @@ def _draws(stream: TextIO) -> bool:
     except UnicodeEncodeError:
         return False
     return True
-
-
-def _file(path: str) -> str:
-    try:
-        return pem.certificates(pathlib.Path(path).read_bytes())
-    except (OSError, errors.UsageError) as error:
-        raise errors.UsageError(
-            f"cannot read {path}: {redaction.reason(error)}", hint=f"{CA} must be the path of a PEM file"
-        ) from None
 
 
 def _columns(environment: Mapping[str, str], descriptor: int) -> int:

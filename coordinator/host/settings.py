@@ -83,6 +83,9 @@ class Layout:
         self.state = self.root / "state"
         self.run = self.root / "run"
         self.logs = self.root / "logs"
+        self.published = self.root / "published"
+        self.keys_socket = self.root / "keys.sock"
+        """The socket for programs that run as another user, who cannot enter `run`."""
 
     def check(self) -> None:
         """Raise `UsageError` if the directory's path is too long for its Unix sockets."""

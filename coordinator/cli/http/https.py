@@ -98,6 +98,7 @@ class HttpsClient:
                     raise
                 lines.append(problem)
             except (OSError, http.client.HTTPException) as error:
+                self._try_last(connection)
                 if ask.method != "GET":
                     raise _unknown(_place(connection), error) from error
                 silence.because(connection, error)
@@ -128,6 +129,11 @@ class HttpsClient:
             return
         raise silence.error()
 
+    def _try_last(self, connection: _Connection) -> None:
+        """Move a server that failed to the end of the list, so that later requests do not wait for it."""
+        failed = connection.host, connection.port
+        self._servers = sorted(self._servers, key=lambda server: server == failed)
+
     def _silence(self, ask: api_client.Ask) -> "_Silence":
         for_s = min(limits.CONNECT_PATIENCE_S, ask.timeout_s) if ask.patient else 0.0
         return _Silence(retry.Patience(self._clock, self._sleep, for_s))
@@ -143,6 +149,7 @@ class HttpsClient:
                 try:
                     _connect(connection)
                 except (OSError, http.client.HTTPException) as error:
+                    self._try_last(connection)
                     silence.because(connection, error)
                     shut += [(host, port)] if isinstance(error, retry.PASSING) else []
                     continue

@@ -15,7 +15,7 @@ from coordinator import errors, limits
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_copy, kv_lock, kv_programs, kv_requests
-from coordinator.cli.http import api_client
+from coordinator.cli.http import api_client, key_requests
 from coordinator.cli.output import printing
 from coordinator.host import command_group
 from coordinator.support import decoding, redaction
@@ -59,8 +59,8 @@ def get(key: str, limit: int | None, rev: int | None, form: str, *, prefix: bool
     console = session.current()
     if not key and not prefix:
         raise errors.UsageError("no key was specified", hint="to read all keys: tiercast kv get --prefix")
-    pages = kv_requests.pages(
-        console, {"key": key, "prefix": prefix, "keys_only": keys_only}, limit, rev or 0
+    pages = key_requests.pages(
+        console.client(), {"key": key, "prefix": prefix, "keys_only": keys_only}, limit, rev or 0
     )
     result: list[apitypes_kv.Item] = []
     bodies: list[bytes] = []
@@ -126,9 +126,9 @@ def put(
     data = console.stdin.read(most + 1) if value in {None, "-"} else value.encode(errors="surrogateescape")
     if len(data) > most:
         raise errors.TooLargeError(f"the value is too large (limit {most} bytes)")
-    request = {"key": key, "value": _text(data), "lease": lease}
+    request = {"key": key, "value": key_requests.text_of(data), "lease": lease}
     if request["value"] is None:
-        coded = [kv_requests.coded(part) for part in (key.encode(), data)]
+        coded = [key_requests.coded(part) for part in (key.encode(), data)]
         request = {"key": coded[0], "value": coded[1], "encoding": "base64", "lease": lease}
     if if_absent or if_revision is not None:
         answer = _put_if(console, request, if_revision or 0)
@@ -137,17 +137,6 @@ def put(
     done = answer.as_(apitypes_kv.Done)
     console.say(printing.structured(form, answer.body) or f"revision {done.revision}")
     return exits.Exit.OK
-
-
-def _text(data: bytes) -> str | None:
-    """Decode a value, or return None if it must be sent as base64 because it is not UTF-8 or contains control
-    characters.
-    """
-    try:
-        text = data.decode()
-    except UnicodeDecodeError:
-        return None
-    return text if len(msgspec.json.encode(text)) <= 2 * len(data) + 2 else None
 
 
 def _put_if(console: session.Session, put: dict[str, Any], revision: int) -> api_client.Answer:
@@ -290,7 +279,7 @@ def _current(
     """Return the current keys as events, to replace changes that are no longer stored. A missing single key
     becomes a deletion.
     """
-    pages = kv_requests.pages(console, {"key": key, "prefix": prefix})
+    pages = key_requests.pages(console.client(), {"key": key, "prefix": prefix})
     items = [item for page, _ in pages for item in page.items]
     if not items and not prefix:
         deleted = apitypes_kv.Item(key=key, mod_revision=revision)
@@ -311,7 +300,7 @@ def _change(event: apitypes_kv.Event) -> str:
 def usage(form: str) -> int:
     """Show how much of the storage quota the keys use."""
     console = session.current()
-    answer = console.client().call(api_client.Ask(path=f"{kv_requests.KV}/usage"))
+    answer = console.client().call(api_client.Ask(path=f"{key_requests.KV}/usage"))
     used = answer.as_(apitypes_kv.Usage)
     plain = (
         f"{used.keys} of {used.quota_keys} keys, {printing.size(used.size_bytes)} of "
@@ -382,7 +371,7 @@ def revoke(number: int) -> int:
 def list_leases(form: str) -> int:
     """List all leases with their remaining time."""
     console = session.current()
-    answer = console.client().call(api_client.Ask(path=f"{kv_requests.KV}/leases"))
+    answer = console.client().call(api_client.Ask(path=f"{key_requests.KV}/leases"))
     leases = answer.as_(apitypes_kv.Leases).leases
     structured = printing.structured(form, answer.body)
     if structured is not None:

@@ -17,6 +17,7 @@ from coordinator import errors, limits
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_requests
+from coordinator.cli.http import key_requests
 from coordinator.cli.output import printing
 from coordinator.support import decoding, redaction, wording
 
@@ -53,15 +54,15 @@ def export(prefix: str) -> int:
     lease are skipped, because they expire with the lease.
     """
     console = session.current()
-    wanted = {"key": kv_requests.coded(prefix.encode()), "prefix": True, "encoding": "base64"}
+    wanted = {"key": key_requests.coded(prefix.encode()), "prefix": True, "encoding": "base64"}
     count = leased = 0
-    for page, _body in kv_requests.pages(console, wanted):
+    for page, _body in key_requests.pages(console.client(), wanted):
         for item in page.items:
             if item.lease:
                 leased += 1
                 continue
             count += 1
-            console.raw(msgspec.json.encode(_line(kv_requests.key_bytes(item), item.data)).decode() + "\n")
+            console.raw(msgspec.json.encode(_line(key_requests.key_bytes(item), item.data)).decode() + "\n")
     left = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
     console.message(f"{printing.count(count, 'key')}{left}")
     return exits.Exit.OK
@@ -113,7 +114,7 @@ def _line(key: bytes, value: bytes) -> Line:
     try:
         return Line(key.decode(), value.decode())
     except UnicodeDecodeError:
-        return Line(kv_requests.coded(key), kv_requests.coded(value), "base64")
+        return Line(key_requests.coded(key), key_requests.coded(value), "base64")
 
 
 def _read(source: BinaryIO) -> list[Pair]:
@@ -208,12 +209,14 @@ def _compared(console: session.Session, pairs: Sequence[Pair]) -> tuple[list[Pai
     fresh: list[Pair] = []
     changed: list[Pair] = []
     for batch in _batches(pairs):
-        gets = [{"op": "get", "key": kv_requests.coded(one.key)} for one in batch]
+        gets = [{"op": "get", "key": key_requests.coded(one.key)} for one in batch]
         answer = _txn(console, {"success": gets})
         for pair, response in zip(batch, answer.responses, strict=True):
             item = next(iter(response.items), None)
             if item is None and response.more:  # a response is limited to 4 MiB
-                request = kv_requests.get("keys", {"key": kv_requests.coded(pair.key), "encoding": "base64"})
+                request = key_requests.get(
+                    "keys", {"key": key_requests.coded(pair.key), "encoding": "base64"}
+                )
                 item = next(iter(console.client().call(request).as_(apitypes_kv.Ranged).items), None)
             if item is None:
                 fresh.append(pair)
@@ -226,10 +229,10 @@ def _write(console: session.Session, batch: Sequence[Pair], before: int) -> None
     """Write one batch. Raises `ConflictError` if one of its keys has changed since it was compared."""
     wanted = {
         "compare": [
-            {"key": kv_requests.coded(one.key), "target": "mod", "number": one.found} for one in batch
+            {"key": key_requests.coded(one.key), "target": "mod", "number": one.found} for one in batch
         ],
         "success": [
-            {"op": "put", "key": kv_requests.coded(one.key), "value": kv_requests.coded(one.value)}
+            {"op": "put", "key": key_requests.coded(one.key), "value": key_requests.coded(one.value)}
             for one in batch
         ],
     }

@@ -18,7 +18,7 @@ from coordinator import errors
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_programs, kv_requests, user_command
-from coordinator.cli.http import api_client
+from coordinator.cli.http import api_client, key_requests
 from coordinator.support import wording
 
 LEAST_S: Final = 5.0  # a shorter lease could expire during a coordinator failover
@@ -41,7 +41,7 @@ class _Lease:
         begun = console.clock.monotonic()
         granted = kv_requests.post(console, "leases", {"ttl_s": ttl_s}).as_(apitypes_kv.Lease)
         self.number, self.until = granted.lease, begun + ttl_s
-        self.key = f"{key.rstrip('/')}/{self.number:x}"
+        self.key = f"{key_requests.queue_of(key)}{self.number:x}"
         put = {"op": "put", "key": self.key, "lease": self.number}
         try:
             done = kv_requests.post(console, "txn", {"success": [put]})
@@ -58,10 +58,10 @@ class _Lease:
     def renew(self) -> None:
         """Renew the lease, or do nothing if no coordinator responds. Raises `_LostError` if the lock is lost."""
         begun = self._console.clock.monotonic()
-        path = f"{kv_requests.KV}/leases/{self.number}/keepalive"
+        path = f"{key_requests.KV}/leases/{self.number}/keepalive"
         try:
             self._asked(api_client.post(path, b"", self._console.random.token(16)))
-            found = self._asked(kv_requests.get("keys", {"key": self.key, "keys_only": True}))
+            found = self._asked(key_requests.get("keys", {"key": self.key, "keys_only": True}))
             items = found.as_(apitypes_kv.Ranged).items
         except (api_client.ProblemError, errors.UnreachableError, errors.UnknownOutcomeError) as error:
             code = api_client.code_of(error)
@@ -164,14 +164,9 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
 def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float | None) -> None:
     """Wait until this lease's key is the oldest in the queue. Raises `_LostError` or `TimedOutError`."""
     announced: str | None = None
-    queue = f"{key.rstrip('/')}/"
     while True:
         try:
-            found = [
-                page
-                for page, _ in kv_requests.pages(console, {"key": queue, "prefix": True, "keys_only": True})
-            ]
-            before = [one for page in found for one in page.items if one.create_revision < lease.revision]
+            before, revision = key_requests.ahead(console.client(), key, lease.revision)
             if not before:
                 lease.renew()
                 return
@@ -187,11 +182,7 @@ def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float |
                     f"{key} is still locked",
                     hint=blocker or "`tiercast kv lease list` shows who holds its lease",
                 )
-            last = max(before, key=lambda one: one.create_revision)
-            wanted = {
-                "key": last.key, "encoding": last.encoding, "revision": found[0].revision + 1, "wait": f"{left_s:.1f}s",
-            }  # fmt: skip
-            console.client().call(kv_requests.get("watch", wanted, patient=False))
+            key_requests.await_turn(console.client(), before, revision, left_s)
         except (api_client.ProblemError, errors.UnreachableError) as error:
             if exits.of_code(api_client.code_of(error)) not in _GONE:
                 raise

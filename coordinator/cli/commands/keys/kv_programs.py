@@ -15,7 +15,8 @@ import msgspec
 
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import session
-from coordinator.cli.commands.keys import kv_requests, user_command
+from coordinator.cli.commands.keys import user_command
+from coordinator.cli.http import key_requests
 
 SIGNALLED = 128  # a shell reports 128 plus the signal's number for a killed program
 
@@ -106,7 +107,7 @@ def run_for(
     """Run the command with one change as its input. Returns its exit code, or 128 plus the signal that this
     process received.
     """
-    key = os.fsdecode(kv_requests.key_bytes(event.item).replace(b"\0", b"\\x00"))
+    key = os.fsdecode(key_requests.key_bytes(event.item).replace(b"\0", b"\\x00"))
     variables = {
         "TIERCAST_EVENT": event.type,
         "TIERCAST_KEY": key,

@@ -1,0 +1,107 @@
+"""The requests for keys that the command line and the Python client share: pages, watches and lock queues."""
+
+import base64
+import urllib.parse
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+import msgspec
+
+from coordinator.apitypes import kv
+from coordinator.cli.http import api_client
+
+KV = f"{api_client.ADMIN}/kv"
+POLL_S = 25.0
+
+
+def get(path: str, parameters: Mapping[str, object], *, patient: bool = True) -> api_client.Ask:
+    """Build a GET request with these query parameters."""
+    query = {
+        name: str(value).lower() if isinstance(value, bool) else value for name, value in parameters.items()
+    }
+    return api_client.Ask(path=f"{KV}/{path}?{urllib.parse.urlencode(query)}", patient=patient)
+
+
+def pages(
+    client: api_client.Client, wanted: dict[str, Any], limit: int | None = None, revision: int = 0
+) -> Iterator[tuple[kv.Ranged, bytes]]:
+    """Yield pages with up to `limit` keys in total, all read at the same revision."""
+    left = limit
+    while True:
+        answer = client.call(get("keys", {"after": "", **wanted, "limit": left or 0, "revision": revision}))
+        page = answer.as_(kv.Ranged)
+        yield page, answer.body
+        left = None if left is None else left - len(page.items)
+        if not page.more or left == 0 or not page.items:
+            return
+        wanted, revision = _following(wanted, page.items[-1]), page.revision
+
+
+def _following(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:
+    """Return the query for the page after `last`. It switches to base64 at the first key that is not UTF-8."""
+    if wanted.get("encoding"):
+        return {**wanted, "after": last.key}
+    after = key_bytes(last)
+    try:
+        return {**wanted, "after": after.decode()}
+    except UnicodeDecodeError:
+        prefix = str(wanted["key"]).encode()
+        return {**wanted, "key": coded(prefix), "after": coded(after), "encoding": "base64"}
+
+
+def poll(client: api_client.Client, key: str, revision: int, *, prefix: bool) -> kv.Watched:
+    """Wait for the changes from `revision` on. With revision 0, return the current revision immediately."""
+    wanted = {"key": key, "prefix": prefix, "revision": revision, "wait": f"{POLL_S if revision else 0:g}s"}
+    return client.call(get("watch", wanted, patient=False)).as_(kv.Watched)
+
+
+def delivery(
+    client: api_client.Client, key: str, revision: int, timeout_s: float, now: Callable[[], float]
+) -> kv.Delivery:
+    """Wait until every reachable server has a change of a published key, or for `timeout_s` seconds."""
+    deadline = now() + timeout_s
+    while True:
+        wait_s = min(POLL_S, max(0.0, deadline - now()))
+        wanted = {"key": key, "revision": revision, "wait": f"{wait_s:.1f}s"}
+        state = client.call(get("delivery", wanted)).as_(kv.Delivery)
+        if not state.waiting or wait_s < POLL_S:
+            return state
+
+
+def queue_of(lock: str) -> str:
+    """Return the prefix of a lock's queue. Each waiter writes a leased key there, and the oldest key holds the lock."""
+    return f"{lock.rstrip('/')}/"
+
+
+def ahead(client: api_client.Client, lock: str, revision: int) -> tuple[list[kv.Item], int]:
+    """Return the keys that joined a lock's queue before `revision`, and the revision at which they were read."""
+    read = [page for page, _ in pages(client, {"key": queue_of(lock), "prefix": True, "keys_only": True})]
+    return [item for page in read for item in page.items if item.create_revision < revision], read[0].revision
+
+
+def await_turn(client: api_client.Client, queued: list[kv.Item], revision: int, wait_s: float) -> None:
+    """Wait until the last key of `queued` changes after `revision`, or for `wait_s` seconds."""
+    last = max(queued, key=lambda item: item.create_revision)
+    wanted = {"key": last.key, "encoding": last.encoding, "revision": revision + 1, "wait": f"{wait_s:.1f}s"}
+    client.call(get("watch", wanted, patient=False))
+
+
+def text_of(data: bytes) -> str | None:
+    """Decode a value, or return None if it must be sent as base64 because it is not UTF-8 or contains control
+    characters.
+    """
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        return None
+    return text if len(msgspec.json.encode(text)) <= 2 * len(data) + 2 else None
+
+
+def coded(data: bytes) -> str:
+    """Encode a key or value for a request with `encoding: base64`."""
+    return base64.b64encode(data).decode()
+
+
+def key_bytes(item: kv.Item) -> bytes:
+    """Return the decoded key of an item."""
+    return base64.b64decode(item.key) if item.encoding == "base64" else item.key.encode()

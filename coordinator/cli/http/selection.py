@@ -1,0 +1,57 @@
+"""Selects the system to connect to from options, environment variables and the contexts file."""
+
+import pathlib
+from collections.abc import Mapping
+
+from coordinator import errors
+from coordinator.host import contexts, pem, settings
+from coordinator.support import redaction
+
+SERVER, CA, TOKEN = "TIERCAST_SERVER", "TIERCAST_CA", "TIERCAST_TOKEN"
+
+
+def system(environment: Mapping[str, str], name: str = "", server: str = "") -> contexts.Context:
+    """Return the addresses, CA and token to use. Raises `UsageError`.
+
+    The arguments take precedence over the variables, and the variables over the context called `name`.
+    """
+    server = server or settings.variable(environment, SERVER)
+    is_complete = server and CA in environment and not name
+    context = contexts.Context("") if is_complete else _stored(environment, name, server)
+    ca = settings.variable(environment, CA)
+    return contexts.Context(
+        tuple(server.split(",")) if "," in server else server or context.server,
+        _file(ca) if ca else context.ca,
+        settings.variable(environment, TOKEN).strip() or context.token,
+    )
+
+
+def _stored(environment: Mapping[str, str], name: str, server: str) -> contexts.Context:
+    place = contexts.path(environment)
+    known = contexts.read(place)
+    name = name or known.current
+    if name in known.contexts:
+        return known.contexts[name]
+    if not known.contexts and server:
+        raise errors.UsageError(
+            f"no CA certificate is configured for {server}",
+            hint=f"set {CA}=ca.pem; to get that file, run `tiercast web --ca ca.pem` on a machine that has a context for the system",
+        )
+    if not known.contexts:
+        raise errors.UsageError(
+            f"no system is configured: there is no context in {place}",
+            hint="run `tiercast server init`, or copy that file from the machine on which it was run",
+        )
+    raise errors.UsageError(
+        f"there is no context {name!r} (known contexts: {', '.join(sorted(known.contexts))})",
+        hint="tiercast context use NAME",
+    )
+
+
+def _file(path: str) -> str:
+    try:
+        return pem.certificates(pathlib.Path(path).read_bytes())
+    except (OSError, errors.UsageError) as error:
+        raise errors.UsageError(
+            f"cannot read {path}: {redaction.reason(error)}", hint=f"{CA} must be the path of a PEM file"
+        ) from None

@@ -1,0 +1,102 @@
+"""A blocking client of the server agent's local socket, for `kv get --local`, `kv watch --local` and `tiercast.Local`."""
+
+import os
+import socket
+import time
+from collections.abc import Callable, Generator, Iterator, Mapping
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import kv
+from coordinator.host import settings
+from coordinator.support import redaction
+
+VARIABLE = "TIERCAST_SOCKET"
+RESPONSE_S = 30.0
+RETRY_S = 0.5
+_REFUSALS = {
+    kind.code: kind for kind in (errors.NotAllowedError, errors.UnreachableError, errors.TooLargeError)
+}
+
+
+class _Refusal(msgspec.Struct, frozen=True):
+    error: str
+    code: str = ""
+    hint: str = ""
+
+
+def path(environment: Mapping[str, str], directory: str | None) -> str:
+    """Return the socket that this user can open. Raises `UsageError`."""
+    if directory is None and (named := settings.variable(environment, VARIABLE)):
+        return named
+    layout = settings.Layout(settings.read(environment, {"dir": directory}).dir)
+    is_other_user = layout.keys_socket.exists() and not os.access(layout.run, os.X_OK)
+    return str(layout.keys_socket) if is_other_user else layout.socket("view")
+
+
+def checked(line: bytes) -> bytes:
+    """Return a line of a response. Raises `TiercastError` if the line is an error or is incomplete."""
+    if not line.endswith(b"\n"):
+        raise errors.UnreachableError("the server agent closed the connection")
+    if line.startswith(b'{"error"'):
+        refusal = msgspec.json.decode(line, type=_Refusal)
+        raise _REFUSALS.get(refusal.code, errors.UsageError)(refusal.error, hint=refusal.hint)
+    return line
+
+
+def unreachable(place: str, error: OSError) -> errors.TiercastError:
+    """Explain why the socket cannot be used."""
+    if isinstance(error, PermissionError):
+        return errors.NotAllowedError(
+            f"this user may not open {place}",
+            hint="run as root or as the server agent's user, or list prefixes in the `keys` parameter of the role",
+        )
+    return errors.UnreachableError(
+        f"cannot reach the server agent at {place} ({redaction.reason(error)})",
+        hint="check --dir; if the server is not running, start it with `tiercast server run`",
+    )
+
+
+def _lines(place: str, request: Mapping[str, object]) -> Generator[bytes]:
+    try:
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.settimeout(None if "watch" in request else RESPONSE_S)
+            connection.connect(place)
+            connection.sendall(msgspec.json.encode(request) + b"\n")
+            with connection.makefile("rb") as responses:
+                while True:
+                    yield checked(responses.readline())
+    except OSError as error:
+        raise unreachable(place, error) from error
+
+
+def ask(place: str, request: Mapping[str, object]) -> bytes:
+    """Return the response to a request. Raises `TiercastError`."""
+    lines = _lines(place, request)
+    try:
+        return next(lines)
+    finally:
+        lines.close()
+
+
+def read(place: str, key: str, *, prefix: bool) -> kv.LocalKeys:
+    """Read published keys. Raises `TiercastError`."""
+    return msgspec.json.decode(ask(place, {"get": "keys", "key": key, "prefix": prefix}), type=kv.LocalKeys)
+
+
+def watch(
+    place: str, key: str, *, prefix: bool, on_outage: Callable[[str], None] = lambda _reason: None
+) -> Iterator[kv.LocalChanges]:
+    """Yield the changes of published keys. Once the server agent has responded, the watch outlasts its restarts."""
+    has_responded = False
+    while True:
+        try:
+            for line in _lines(place, {"watch": "keys", "key": key, "prefix": prefix}):
+                has_responded = True
+                yield msgspec.json.decode(line, type=kv.LocalChanges)
+        except errors.UnreachableError as error:
+            if not has_responded:
+                raise
+            on_outage(error.message)
+            time.sleep(RETRY_S)

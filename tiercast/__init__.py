@@ -1,0 +1,30 @@
+"""The Python client of Tiercast; see docs/reference/python-client.md.
+
+`Client` talks to the coordinator, and `Local` reads the published keys and the configuration of the server on which
+the program runs. `tiercast.aio` has both for asyncio.
+"""
+
+from coordinator.apitypes.kv import Event, Item
+from coordinator.errors import (
+    ConflictError,
+    NoCoordinatorError,
+    NoSpaceError,
+    NotAllowedError,
+    NotFoundError,
+    TiercastError,
+    TimedOutError,
+    UnknownOutcomeError,
+    UnreachableError,
+    UsageError,
+)
+from tiercast.client import Changes, Client
+from tiercast.leases import Lease, Lock
+from tiercast.local import Local
+from tiercast.transactions import Compare, Delete, Get, Put
+from tiercast.transport import InvalidDocumentError
+
+__all__ = [
+    "Client", "Local", "Lease", "Lock", "Changes", "Event", "Item", "Compare", "Put", "Delete", "Get",
+    "TiercastError", "ConflictError", "InvalidDocumentError", "NoCoordinatorError", "NoSpaceError", "NotAllowedError",
+    "NotFoundError", "TimedOutError", "UnknownOutcomeError", "UnreachableError", "UsageError",
+]  # fmt: skip

@@ -1,0 +1,173 @@
+"""The blocking client for the coordinator's API. One client may be shared by several threads."""
+
+import os
+import pathlib
+import time
+import urllib.parse
+from collections.abc import Iterator, Sequence
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import base, kv
+from coordinator.cli.http import api_client, https, key_requests, selection
+from coordinator.support import decoding
+from tiercast import leases, transactions, transport
+
+
+class Changes(msgspec.Struct, frozen=True):
+    """The changes of whole transactions, up to `revision`."""
+
+    revision: int
+    events: tuple[kv.Event, ...]
+    reset: bool = False
+    """If set, `events` lists every existing key, and replaces everything that the watcher knew."""
+
+
+class Client:
+    """A client of one system. Every method raises `TiercastError` on failure."""
+
+    def __init__(
+        self,
+        context: str = "",
+        *,
+        servers: Sequence[str] | str = (),
+        ca: str | os.PathLike[str] = "",
+        token: str = "",
+        retry: float = 15.0,
+    ) -> None:
+        """Select the system as the command line does. The arguments take precedence over the environment.
+
+        `ca` is the path of a PEM file. A request is retried for `retry` seconds while no coordinator responds.
+        """
+        given = {selection.CA: os.fspath(ca), selection.TOKEN: token}
+        environment = {**os.environ, **{name: value for name, value in given.items() if value}}
+        addresses = servers if isinstance(servers, str) else ",".join(servers)
+        system = selection.system(environment, context, addresses)
+        self._api = transport.Transport(https.HttpsClient(system), retry)
+
+    # --- keys ---------------------------------------------------------------------------------------------------------
+
+    def get(self, key: str) -> kv.Item | None:
+        """Return a key with its value, or None if it does not exist."""
+        return next(iter(self._read(key, prefix=False).items), None)
+
+    def get_prefix(self, prefix: str) -> tuple[kv.Item, ...]:
+        """Return all keys with a prefix, in order and as of one revision."""
+        return self._read(prefix, prefix=True).items
+
+    def _read(self, key: str, *, prefix: bool) -> kv.Ranged:
+        pages = [page for page, _ in key_requests.pages(self._api, {"key": key, "prefix": prefix})]
+        return kv.Ranged(
+            revision=pages[0].revision, items=tuple(item for page in pages for item in page.items)
+        )
+
+    def put(self, key: str, value: str | bytes, *, lease: int = 0) -> int:
+        """Set a key, and return the revision of the change."""
+        return self.txn(success=[transactions.Put(key, value, lease)]).revision
+
+    def delete(self, key: str, *, prefix: bool = False) -> int:
+        """Delete a key or all keys with a prefix, and return the revision of the change."""
+        return self.txn(success=[transactions.Delete(key, prefix)]).revision
+
+    def txn(
+        self,
+        compare: Sequence[transactions.Compare] = (),
+        success: Sequence[transactions.Operation] = (),
+        failure: Sequence[transactions.Operation] = (),
+    ) -> kv.Done:
+        """Run `success` atomically if all conditions hold, and `failure` otherwise."""
+        request = transactions.request(compare, success, failure)
+        return self._api.post(f"{key_requests.KV}/txn", request).as_(kv.Done)
+
+    def watch(self, key: str, *, prefix: bool = False, revision: int = 0) -> Iterator[Changes]:
+        """Yield the current keys as a reset, and then every change. With `revision`, yield the changes from there on.
+
+        The watch resumes after any outage. If the missed changes are no longer stored, it yields another reset.
+        """
+        while True:
+            changes = self.poll(key, prefix=prefix, revision=revision)
+            if changes is not None:
+                revision = changes.revision + 1
+                if changes.events or changes.reset:
+                    yield changes
+
+    def poll(self, key: str, *, prefix: bool = False, revision: int = 0) -> Changes | None:
+        """Make one request of `watch`. Returns None after a pause if no coordinator responds."""
+        try:
+            batch = key_requests.poll(self._api.once(), key, revision, prefix=prefix) if revision else None
+            if batch is not None and not batch.reset:
+                return Changes(batch.revision, batch.events)
+            current = self._read(key, prefix=prefix)
+        except errors.TiercastError as error:
+            if not transport.is_temporary(error):
+                raise
+            time.sleep(transport.PAUSE_S)
+            return None
+        return Changes(
+            current.revision, tuple(kv.Event(type="put", item=item) for item in current.items), reset=True
+        )
+
+    def wait_published(self, key: str, revision: int, *, timeout: float = 60.0) -> kv.Delivery:
+        """Wait until every reachable server has stored a change of a published key, or for `timeout` seconds."""
+        return key_requests.delivery(self._api, key, revision, timeout, time.monotonic)
+
+    # --- leases, locks and elections ----------------------------------------------------------------------------------
+
+    def lease(self, ttl: float = 30.0) -> leases.Lease:
+        """Create a lease that is renewed in the background until it is revoked."""
+        return leases.Lease(self._api, ttl)
+
+    def lock(self, name: str, *, ttl: float = 30.0, timeout: float | None = None) -> leases.Lock:
+        """Return a lock, which a `with` statement acquires."""
+        return leases.Lock(self._api, name, "", ttl, timeout)
+
+    def campaign(
+        self, election: str, value: str | bytes, *, ttl: float = 30.0, timeout: float | None = None
+    ) -> leases.Lock:
+        """Return a lock whose holder is the leader of an election. `leader` shows the holder's `value`."""
+        return leases.Lock(self._api, election, value, ttl, timeout)
+
+    def leader(self, election: str) -> kv.Item | None:
+        """Return the key and value of an election's leader, or None if there is no candidate."""
+        candidates = self.get_prefix(key_requests.queue_of(election))
+        return min(candidates, key=lambda item: item.create_revision, default=None)
+
+    # --- the configuration --------------------------------------------------------------------------------------------
+
+    def status(self) -> base.StatusView:
+        """Return the state of the system. Unlike the command line, this never returns cached data."""
+        return self._api.call(api_client.Ask(path=f"{api_client.CFG}/status?details=true")).as_(
+            base.StatusView
+        )
+
+    def apply(self, *paths: str | os.PathLike[str], message: str = "", if_revision: int = 0) -> base.Applied:
+        """Apply the document in these files without asking for confirmation. See `wait` for its rollout."""
+        source = base.Source(files=tuple(map(_file, paths)))
+        request = base.Apply(source=source, message=message, if_revision=if_revision)
+        return self._api.post(f"{api_client.CFG}/apply", request).as_(base.Applied)
+
+    def wait(self, applied: base.Applied, *, timeout: float = 300.0) -> base.RolloutView:
+        """Wait until a rollout has ended, or for `timeout` seconds. Its `state` is then still `running`."""
+        if not applied.rollout:
+            raise errors.UsageError(
+                "the revision is rolled out in stages and is not active yet",
+                hint="follow it with `tiercast rollout`",
+            )
+        deadline, index = time.monotonic() + timeout, 0
+        while True:
+            wait_s = min(key_requests.POLL_S, max(0.0, deadline - time.monotonic())) if index else 0.0
+            path = f"{api_client.CFG}/rollouts/{urllib.parse.quote(applied.rollout)}?index={index}&wait={wait_s:.1f}s"
+            rollout = self._api.call(api_client.Ask(path=path)).as_(base.RolloutView)
+            if rollout.state != "running" or time.monotonic() >= deadline:
+                return rollout
+            index = rollout.index
+
+
+def _file(path: str | os.PathLike[str]) -> base.File:
+    try:
+        return base.File(os.fspath(path), decoding.document(pathlib.Path(path).read_bytes()))
+    except OSError as error:
+        raise errors.UsageError(f"cannot read {os.fspath(path)}: {error.strerror}") from error
+    except decoding.NotTextError as error:
+        raise errors.UsageError(f"{os.fspath(path)} is not a text file") from error

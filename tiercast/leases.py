@@ -1,0 +1,194 @@
+"""Leases that renew themselves, and the locks and elections that are built on them.
+
+Invariant: `Lease.alive` turns false no later than the coordinator may let the lease expire, because the time to live is
+counted from the moment at which the last successful renewal was sent.
+"""
+
+import contextlib
+import math
+import threading
+import time
+from typing import Self
+
+from coordinator import errors
+from coordinator.apitypes import kv
+from coordinator.cli.http import key_requests
+from tiercast import transactions, transport
+
+RENEWALS = 3  # per time to live
+
+
+def _now() -> float:
+    """Return a time that also advances while the machine is suspended."""
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+class Lease:
+    """A lease that a background thread renews until it is revoked or lost."""
+
+    def __init__(self, api: transport.Transport, ttl_s: float) -> None:
+        self._api = api
+        self._prompt = api.once(ttl_s / RENEWALS / 2)
+        self.ttl_s = ttl_s
+        self._until = _now() + ttl_s
+        self.id = api.post(f"{key_requests.KV}/leases", {"ttl_s": ttl_s}).as_(kv.Lease).lease
+        self._ended = threading.Event()
+        self._guarded: tuple[str, int] | None = None
+        if self._until - _now() < ttl_s / 2:  # the grant took long, so most of that time was not the lease's
+            self._until = _now() + ttl_s
+            api.post(f"{key_requests.KV}/leases/{self.id}/keepalive")
+        threading.Thread(target=self._keep, name=f"tiercast lease {self.id}", daemon=True).start()
+
+    @property
+    def alive(self) -> bool:
+        """Whether the lease certainly still exists. A lease that was lost never becomes alive again."""
+        if _now() >= self._until:
+            self._ended.set()
+        return not self._ended.is_set()
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Wait until the lease is lost or revoked. Returns False if `timeout` seconds pass first."""
+        deadline = math.inf if timeout is None else _now() + timeout
+        while self.alive and _now() < deadline:
+            self._ended.wait(min(deadline, self._until) - _now())
+        return not self.alive
+
+    def guard(self, key: str, revision: int) -> None:
+        """Treat the lease as lost once the key that was created at `revision` has been deleted."""
+        self._guarded = key, revision
+
+    def revoke(self) -> None:
+        """Delete the lease and its keys. If no coordinator responds, the lease expires instead."""
+        self._ended.set()
+        with contextlib.suppress(errors.TiercastError):
+            self._prompt.post(f"{key_requests.KV}/leases/{self.id}/revoke")
+
+    def _keep(self) -> None:
+        due = self._until - self.ttl_s + self.ttl_s / RENEWALS
+        while not self.wait_lost(due - _now()):
+            sent = _now()
+            try:
+                self._renew()
+            except errors.TiercastError as error:
+                if not transport.is_temporary(error):
+                    self._ended.set()
+                due = _now() + transport.PAUSE_S
+            else:
+                if self.alive:
+                    self._until, due = sent + self.ttl_s, sent + self.ttl_s / RENEWALS
+
+    def _renew(self) -> None:
+        self._prompt.post(f"{key_requests.KV}/leases/{self.id}/keepalive")
+        if self._guarded is not None and not exists(self._prompt, *self._guarded):
+            self._ended.set()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.revoke()
+
+
+def exists(api: transport.Transport, key: str, revision: int) -> bool:
+    """Return whether the key that was created at `revision` still exists."""
+    page = api.call(key_requests.get("keys", {"key": key, "keys_only": True})).as_(kv.Ranged)
+    return any(item.create_revision == revision for item in page.items)
+
+
+class Lock:
+    """A fair lock, which is shared with `tiercast kv lock` and `etcdctl lock`. It is not reentrant."""
+
+    def __init__(
+        self, api: transport.Transport, name: str, value: str | bytes, ttl_s: float, timeout: float | None
+    ) -> None:
+        if not name.strip("/"):
+            raise errors.UsageError("the name of a lock must not be empty")
+        self._api, self._name, self._value = api, name, value
+        self._ttl_s, self._timeout = ttl_s, timeout
+        self._lease: Lease | None = None
+        self._is_first = False
+        self.key = ""
+        self.revision = 0
+        """A fencing token, which is greater for every later holder."""
+
+    @property
+    def held(self) -> bool:
+        """Whether this process holds the lock. A deletion of its key is noticed at the next renewal."""
+        return self._is_first and self._lease is not None and self._lease.alive
+
+    @property
+    def condition(self) -> transactions.Compare:
+        """A condition that makes a transaction succeed only while the lock is held."""
+        return transactions.Compare(self.key, "create", "=", self.revision)
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Wait until the lock is lost or released. Returns False if `timeout` seconds pass first."""
+        return self._lease is None or self._lease.wait_lost(timeout)
+
+    def acquire(self, cancelled: threading.Event | None = None) -> None:
+        """Wait for the lock. Raises `TimedOutError` after the timeout or once `cancelled` is set."""
+        if self._lease is not None:
+            raise errors.UsageError(
+                f"this object is already using the lock {self._name}", hint="release it first"
+            )
+        deadline = math.inf if self._timeout is None else _now() + self._timeout
+        try:
+            while not self._advance(deadline):
+                if _now() >= deadline or (cancelled is not None and cancelled.is_set()):
+                    raise errors.TimedOutError(f"{self._name} is still locked")  # noqa: TRY301 leaves the queue
+        except BaseException:
+            self.release()
+            raise
+        self._is_first = True
+
+    def _advance(self, deadline: float) -> bool:
+        """Join the queue if necessary, and return whether this key is the oldest. Otherwise wait for a while."""
+        try:
+            if self._lease is None or not self._lease.alive:
+                self._join()
+            queued, revision = key_requests.ahead(self._api, self._name, self.revision)
+            if queued:
+                wait_s = min(self._ttl_s / RENEWALS, key_requests.POLL_S, max(0.0, deadline - _now()))
+                key_requests.await_turn(self._api, queued, revision, wait_s)
+            elif exists(self._api, self.key, self.revision):
+                return self._lease is not None and self._lease.alive
+            else:
+                self.release()
+        except errors.TiercastError as error:
+            if not transport.is_temporary(error) or _now() >= deadline:
+                raise
+            time.sleep(transport.PAUSE_S)
+        return False
+
+    def _join(self) -> None:
+        self.release()
+        lease = Lease(self._api, self._ttl_s)
+        self.key = f"{key_requests.queue_of(self._name)}{lease.id:x}"
+        request = transactions.request((), [transactions.Put(self.key, self._value, lease.id)], ())
+        try:
+            self.revision = self._api.post(f"{key_requests.KV}/txn", request).as_(kv.Done).revision
+        except BaseException:
+            lease.revoke()
+            raise
+        lease.guard(self.key, self.revision)
+        self._lease = lease
+
+    def release(self) -> None:
+        """Release the lock, or leave its queue."""
+        lease, self._lease, self._is_first = self._lease, None, False
+        if lease is not None:
+            lease.revoke()
+
+    def __enter__(self) -> Self:
+        self.acquire()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Release the lock. Raises `ConflictError` if it was lost while the block ran."""
+        was_lost = self._is_first and not self.held
+        self.release()
+        if was_lost and kind is None:
+            raise errors.ConflictError(
+                f"the lock {self._name} was lost before the work was finished",
+                hint="another process may have held the lock in the meantime",
+            )

@@ -1,0 +1,35 @@
+"""Reads the published keys and the configuration from the server agent on this machine, without a token."""
+
+import os
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from coordinator.apitypes import kv
+from coordinator.cli import local_socket
+
+
+class Local:
+    """A client of the local socket. It keeps working while the server is offline."""
+
+    def __init__(self, directory: str | os.PathLike[str] | None = None) -> None:
+        """Use the server in `directory`, or else the one that `TIERCAST_SOCKET` or `TIERCAST_DIR` names."""
+        self.path = local_socket.path(os.environ, None if directory is None else os.fspath(directory))
+
+    def read(self, key: str, *, prefix: bool = False) -> kv.LocalKeys:
+        """Return one key or all keys with a prefix, together with the revision and the age of the local copy."""
+        return local_socket.read(self.path, key, prefix=prefix)
+
+    def get(self, key: str) -> kv.Item | None:
+        """Return a key with its value, or None if it does not exist."""
+        return next(iter(self.read(key).items), None)
+
+    def watch(self, key: str, *, prefix: bool = False) -> Iterator[kv.LocalChanges]:
+        """Yield the current keys as a reset, and then the changes. The watch outlasts a restart of the server agent."""
+        return local_socket.watch(self.path, key, prefix=prefix)
+
+    def view(self, *, document: bool = False) -> dict[str, Any]:
+        """Return this server's view of the configuration, optionally with the whole document."""
+        line = local_socket.ask(self.path, {"get": "document" if document else "view"})
+        return msgspec.json.decode(line, type=dict[str, Any])

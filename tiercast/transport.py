@@ -1,0 +1,93 @@
+"""Adds retries and typed errors to the HTTPS client that the command line uses.
+
+Invariant: every attempt of a change has the same idempotency key, so the change is made at most once.
+"""
+
+import secrets
+import time
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import base
+from coordinator.cli import exits
+from coordinator.cli.http import api_client
+
+PAUSE_S = 0.25
+_CLASSES = {
+    kind.code: kind for kind in errors.TiercastError.__subclasses__() if kind.__module__ == errors.__name__
+}
+
+
+class InvalidDocumentError(errors.TiercastError):
+    """The document failed validation. `faults` lists the reasons."""
+
+    code = "invalid"
+    faults: tuple[base.Fault, ...] = ()
+
+
+def is_temporary(error: errors.TiercastError) -> bool:
+    """Return whether the same request may succeed later."""
+    return exits.of_code(api_client.code_of(error)) in {exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT}
+
+
+def _typed(error: errors.TiercastError) -> errors.TiercastError:
+    if not isinstance(error, api_client.ProblemError):
+        return error
+    if error.problem.code == InvalidDocumentError.code:
+        invalid = InvalidDocumentError(error.message, hint=error.hint)
+        invalid.faults = error.problem.errors
+        return invalid
+    fallback = errors.NoCoordinatorError if is_temporary(error) else errors.TiercastError
+    return _CLASSES.get(error.problem.code, fallback)(error.message, hint=error.hint)
+
+
+def _current(answer: api_client.Answer) -> api_client.Answer:
+    """Reject a response from the web role's cache, because a program would take it for the current state."""
+    if answer.as_of:
+        raise errors.NoCoordinatorError("no coordinator is responding", hint="try again shortly")
+    return answer
+
+
+class Transport:
+    """An API client that retries temporary failures for `retry_s` seconds."""
+
+    def __init__(
+        self, client: api_client.Client, retry_s: float, response_s: float = api_client.ANSWER_S
+    ) -> None:
+        self._client = client
+        self._retry_s = retry_s
+        self._response_s = response_s
+
+    @property
+    def place(self) -> str:
+        return self._client.place
+
+    def once(self, response_s: float = api_client.ANSWER_S) -> "Transport":
+        """Return a transport that makes a single attempt and waits `response_s` seconds for its response."""
+        return Transport(self._client, 0.0, response_s)
+
+    def call(self, ask: api_client.Ask) -> api_client.Answer:
+        """Send a request. Raises `TiercastError`; after an attempt with an unknown outcome, always that error."""
+        ask = msgspec.structs.replace(ask, patient=False, timeout_s=self._response_s)
+        deadline = time.monotonic() + self._retry_s
+        doubt: errors.TiercastError | None = None
+        while True:
+            try:
+                return _current(self._client.call(ask))
+            except errors.TiercastError as cause:
+                error = _typed(cause)
+            if isinstance(error, errors.UnknownOutcomeError):
+                doubt = error
+            if not is_temporary(error) or time.monotonic() + PAUSE_S > deadline:
+                raise doubt or error
+            time.sleep(PAUSE_S)
+
+    def follow(self, ask: api_client.Ask) -> Iterator[bytes]:
+        return self._client.follow(ask)
+
+    def post(self, path: str, body: Mapping[str, object] | msgspec.Struct | None = None) -> api_client.Answer:
+        """Send a change. Raises the same errors as `call`."""
+        data = b"" if body is None else msgspec.json.encode(body)
+        return self.call(api_client.post(path, data, secrets.token_hex(16)))
