@@ -84,6 +84,8 @@ class Chain:
         self.world = mic_world.World()
         self.agents = {}
         self.documents = {}
+        self.role_outcome = messages.Outcome.FAILED
+        """How a failing role is reported."""
         self._acks = 0
 
     async def open(self, first=None):
@@ -196,7 +198,7 @@ class Chain:
             *agent.failing_roles,
             *([shop] if agent.shop[0] == BROKEN and self.now >= agent.ready_at else []),
         )
-        roles = [messages.RoleAck(role, messages.Level.APPLIED, messages.Outcome.FAILED) for role in failing]
+        roles = [messages.RoleAck(role, messages.Level.APPLIED, self.role_outcome) for role in failing]
         if failing and level is not messages.Level.READY:
             roles.append(messages.RoleAck(shop, level, messages.Outcome.OK))
         ack = messages.AckState(

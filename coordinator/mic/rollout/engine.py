@@ -128,7 +128,7 @@ def supersede(
 async def revert(txn: transaction.Transaction, record: Record, reason: str, outcome: str) -> Record:
     """Return to the document that the rollout started from. `outcome` is how the history lists the revision.
 
-    A freeze never prevents this. Raises `RefusedError` if the rules of change forbid the way back.
+    A freeze does not hold up a rollout in progress here. Raises `RefusedError` if the rules of change forbid the way back.
     """
     ctx, unconfirmed = txn.ctx, txn.target.unconfirmed
     issued = 0 if record.migration is None else record.migration.done
@@ -140,6 +140,8 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         change_plan = await plan.plan(ctx, document)
         if change_plan.refusals and unconfirmed is None:  # servers revert an unconfirmed revision in any case
             raise request.RuledOutError(change_plan.refusals)
+        if ctx.state.latest_rollout.in_progress is None:  # undoing a completed rollout is a rollback
+            freezes.check(ctx, change_plan, document.document)
         txn.record_outcome(record, outcome)
         await txn.activate(transaction.Revision(document, change_plan.difference, reason))
         issued -= 1

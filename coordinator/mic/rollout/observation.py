@@ -185,7 +185,7 @@ def _health(
         return _Health.MAINTENANCE
     if facts.sync is _Sync.FAILED and (down := replicas.down(facts)) and facts.ack is not None:
         others = [role for role in facts.ack.roles if role.role in down - ignored]
-        if not any(role.outcome is facts.ack.outcome for role in others):
+        if all(role.outcome is messages.Outcome.OK for role in others):
             return _Health.UPDATING if others else _Health.HEALTHY
     return _HEALTH.get(facts.sync, _Health.UPDATING if facts.reachable else _Health.OFFLINE)
 

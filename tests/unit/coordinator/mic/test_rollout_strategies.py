@@ -5,10 +5,11 @@ import datetime as dt
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, stages
+from coordinator.apitypes import base, holds, stages
 from coordinator.config import document_keys
 from coordinator.mic.rollout import decide
 from coordinator.mic.state import keys, records, rollout_summaries
+from coordinator.propagation.protocol import messages
 from coordinator.store import commands
 from tests.support import branches, mic_world
 from tests.support.branches import BROKEN, UNROUTABLE, document
@@ -53,6 +54,18 @@ async def test_auto_revert_restores_the_previous_document(chain, options, outcom
     outcomes, back = await chain.outcomes()
     assert (outcomes[3], outcomes[back]) == (outcome, "converged")
     assert BROKEN in (await chain.ask(Verb.SHOW, base.Show(revision=3, document=True)))[1]["files"][0]["text"]
+
+
+async def test_a_role_that_rejects_its_parameters_fails_the_stage(chain):
+    chain.role_outcome = messages.Outcome.REFUSED
+    await started(chain, document(BROKEN), 20, **PILOT)
+    assert chain.record.state == "stopped"
+
+
+async def test_a_freeze_prevents_the_abort_of_a_completed_rollout(chain):
+    await started(chain, document(BROKEN), 10)
+    await chain.ask(Verb.FREEZE, holds.Freeze(seconds=1e5, message="Christmas"))
+    assert (await chain.steer("abort"))[0] == "refused"
 
 
 async def test_an_aborted_revision_can_be_applied_again(chain):
