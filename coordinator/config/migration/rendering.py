@@ -23,7 +23,7 @@ def page(way: steps.Way, *, full: bool, room: int = rendering.UNBOUNDED) -> rend
 
 def text(step: steps.Step) -> str:
     """What a step does."""
-    return "; ".join(step.notes) or "all changes without preconditions"
+    return wording.listing(step.notes, 10, separator="; ") or "all changes without preconditions"
 
 
 def waits(step: steps.Step) -> tuple[str, ...]:
