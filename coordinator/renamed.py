@@ -156,6 +156,7 @@ MODULES = {
     "coordinator.mic.migration.older_changes": "coordinator.mic.migration.merging",
     "coordinator.mic.migration.requests": "coordinator.mic.rollout.submit",
     "coordinator.mic.migration.views": "coordinator.mic.migration.plan_pages",
+    "coordinator.mic.programs.succession": "coordinator.propagation.failover.succession",
     "coordinator.mic.rollout.announcement": "coordinator.mic.rollout.transaction",
     "coordinator.mic.rollout.judge": "coordinator.mic.rollout.decide",
     "coordinator.mic.rollout.staging": "coordinator.mic.rollout.strategy",
@@ -382,6 +383,8 @@ its present place. Such a module is one of its own, since the present one may us
 """
 
 ATTRIBUTES: dict[str, str] = {
+    "coordinator.propagation.failover.succession:lease_end": "coordinator.propagation.failover.voting:lease_end",
+    "coordinator.mic.request.context:Switchover": "coordinator.mic.state.failover:Pending",
     "coordinator.cli.catalogue:loaded": "coordinator.cli.session:_installed",
     "coordinator.cli.passwords:asked": "coordinator.cli.password_prompt:prompt",
     "coordinator.cli.usage:told": "coordinator.cli.usage_errors:explained",

@@ -341,6 +341,8 @@ class StatusView(msgspec.Struct, frozen=True):
     """How that revision stands."""
     compatibility: str = ""
     """`0.1` while the compatibility mode is on."""
+    dependent_groups: Mapping[str, str] = {}
+    """The groups whose active instance stops if it loses the coordinator, each with the reason."""
 
 
 class Describe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

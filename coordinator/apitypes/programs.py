@@ -76,6 +76,13 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     waits: str = ""
     """Why another one of them is not active yet."""
 
+    failure: str = ""
+    """Why the last switchover or move was abandoned."""
+    fence: int = 0
+    """The fencing number of the active instance."""
+    voters: tuple[str, ...] = ()
+    """The servers that vote on the active instance. The coordinator also votes if their number is even."""
+
 
 class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A page of what its program printed. `after` is the `next` of the page before; the rest says where the first begins."""
@@ -133,17 +140,19 @@ class Restarted(msgspec.Struct, frozen=True):
 
 
 class Switchover(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Make another instance of a group the active one; with `rehearse` only say which."""
+    """Make another instance of a group the active one. With `rehearse`, only report which instance that would be."""
 
     group: str = ""
-    """Over HTTP, the path contains it."""
+    """The group, or a role with `standby_on`. Over HTTP, it is part of the path."""
     to: str = ""
-    """The role that becomes active; empty for the first one by `order` that has everything."""
+    """The role or the server of the instance that becomes active. Default: the first synced standby by `order`."""
     rehearse: bool = False
+    force: bool = False
+    """Switch even if data may be lost, and treat an unreachable active instance as dead."""
 
 
 class Switching(msgspec.Struct, frozen=True):
-    """The active instance is being stopped, and the other one becomes active once it has ended."""
+    """An accepted switchover: the active instance stops, and then the other instance becomes active."""
 
     group: str
     active: str
@@ -151,3 +160,5 @@ class Switching(msgspec.Struct, frozen=True):
     active_server: str
     to: str
     to_server: str
+    warning: str | msgspec.UnsetType = msgspec.UNSET
+    """Only with `force`: what may be lost."""

@@ -9,7 +9,6 @@ which stay in place if the check fails; when the role stops or the program exits
 """
 
 import contextlib
-import math
 import pathlib
 
 import anyio
@@ -21,6 +20,7 @@ from nodeagent.roles import durations, process_params
 from nodeagent.roles.programs import (
     activity,
     captured,
+    duty,
     finished,
     judging,
     process_tree,
@@ -80,7 +80,7 @@ class ProcessRole:
         self._keeper = self._create_keeper(params, context)
         context.background(self._keeper.run)
         context.background(self._watch_drift)
-        if params.standby is not None and not self._take_part(activity.STOPPED).first():
+        if params.standby is not None and not self._take_part(duty.STOPPED).first():
             return  # the program starts once the coordinator has chosen the active instance
         self._run_program()
         if await self._keeper.until(*STARTED) is machine.State.BACKOFF:
@@ -114,9 +114,11 @@ class ProcessRole:
             return role.Refused(refusal.code, refusal.detail)
         self._program, self._drifted = wanted, ()
         if new.standby is not None and self._activity is None:
-            self._take_part(activity.ACTIVE)
+            instance = self._take_part(duty.ACTIVE)
+            if self._watch.machine.process is not None:
+                instance.spawned(self._watch.machine.process)
         elif new.standby is None and self._activity is not None:
-            self._activity.end()  # its lease is no longer renewed and would stop the program
+            self._activity.detach()  # its lease is no longer renewed and would stop the program
             self._activity = None
         self._watch.handle(readiness.Reconfigured(new))
         return role.AppliedHot()
@@ -167,9 +169,11 @@ class ProcessRole:
 
     # --- active or standby -----------------------------------------------------------------------------------------
 
-    def _take_part(self, present: activity.Part) -> activity.Activity:
+    def _take_part(self, present: duty.Part) -> activity.Activity:
         context = self._program.context
-        hands = activity.Hands(self._current, self._run_program, self._end_program, context.changed)
+        hands = activity.Hands(
+            self._current, self._run_program, self._end_program, self._kill_program, context.changed
+        )
         self._activity = activity.Activity(hands, present)
         context.background(self._activity.run)
         return self._activity
@@ -178,7 +182,7 @@ class ProcessRole:
         """Return whether the instance is not active and its `standby` command has changed."""
         return (
             self._activity is not None
-            and self._activity.present != activity.ACTIVE
+            and self._activity.present != duty.ACTIVE
             and old.standby != new.standby
         )
 
@@ -187,15 +191,25 @@ class ProcessRole:
         self._wanted = machine.Wanted.RUNNING
         self._keeper.want(self._wanted)
 
-    async def _end_program(self, within_s: float) -> None:
+    async def _end_program(self, timeout_s: float) -> None:
+        assert self._keeper is not None
+        self._set_stop_timeout(timeout_s)
+        try:
+            self._request_stop(exits.CHANGE)
+            await self._keeper.until(machine.State.STOPPED)
+        finally:
+            self._set_stop_timeout(durations.seconds(self._program.params.stop.timeout))
+
+    def _set_stop_timeout(self, timeout_s: float) -> None:
+        assert self._keeper is not None
+        self._keeper.set_stop_timeout(timeout_s)
+        self._tree.set_timeout(timeout_s)
+
+    def _kill_program(self) -> None:
         assert self._keeper is not None
         self._request_stop(exits.CHANGE)
-        with anyio.move_on_after(None if math.isinf(within_s) else within_s) as timer:
-            await self._keeper.until(machine.State.STOPPED)
-        if timer.cancelled_caught:
-            self._tree.expire()
-            self._keeper.signal(machine.SIGKILL)
-            await self._keeper.until(machine.State.STOPPED)
+        self._tree.expire()
+        self._keeper.signal(machine.SIGKILL)
 
     # --- files -----------------------------------------------------------------------------------------------------
 
@@ -282,8 +296,10 @@ class ProcessRole:
 
     def _command(self) -> effects.Command:
         params = self._program.params
-        return self._program.command(
-            params.command if self._activity is None else self._activity.command(params)
+        return (
+            self._program.command(params.command)
+            if self._activity is None
+            else self._activity.command(params)
         )
 
     async def _before_start(self) -> None:
@@ -313,6 +329,10 @@ class ProcessRole:
         self._watch.handle(readiness.Exited(ended.process))
         unrequested = run_record.unasked(self._program.params, ended.status)
         self._record.end(self._stop_reason if self._tree.stop_requested else unrequested, ended.status)
+        if self._activity is not None and self._activity.exited(
+            ended.status, requested=self._tree.stop_requested
+        ):
+            self._request_stop(exits.CRASH)  # a restart could give the standby an empty copy of the data
 
     async def _clean_up(self) -> None:
         """Stop the processes that remain after the program's exit, then run `post_stop`."""
@@ -344,12 +364,14 @@ class ProcessRole:
         context = self._program.context
         match notice:
             case machine.ReportUp(process=process):
+                if self._activity is not None:
+                    self._activity.spawned(process)
                 with contextlib.suppress(OSError):  # on a full disk, the process is found by its other traces
                     orphans.record(pathlib.Path(context.node_directory), context.role, process)
                 if self._wanted is machine.Wanted.STOPPED:
                     self._tree.begin_stop(process)
                     return
-                standby = self._activity is not None and self._activity.present != activity.ACTIVE
+                standby = self._activity is not None and self._activity.present != duty.ACTIVE
                 self._watch.handle(readiness.Spawned(process, standby))
             case machine.ReportDown(wanted=False, detail=detail, retry_in_s=retry_in_s):
                 self._record.end(exits.CRASH, None, detail)  # only has an effect if it could not be started

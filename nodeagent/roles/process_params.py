@@ -16,7 +16,7 @@ from nodeagent.roles import command_doubts, durations, placeholders, probe_param
 FILE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
 STOP_TIMEOUT_MAX_S = 40.0  # below limits.NODE_STOP_TIMEOUT_S, so that a node has time to end its programs
 LEASE_ABOVE_STOP_S = 10.0  # for a few lost renewals before an active program must begin to end
-WITH_ACTIVE = ("standby", "synced", "promote")
+WITH_ACTIVE = ("standby", "synced", "promote", "position")
 """Commands in which `{active}` is replaced."""
 START_TIMEOUT_MAX_S = 24 * 3600.0  # a day; a longer start is an error
 assert limits.NODE_STOP_TIMEOUT_S > STOP_TIMEOUT_MAX_S
@@ -70,7 +70,7 @@ SINCE: Final[Mapping[int, tuple[str, ...]]] = {
         "umask",
         "user",
     ),
-    4: ("ready.done",),
+    4: ("position", "ready.done"),
 }
 """The parameters that each protocol version introduced. Parameters that are not listed exist since version 1.
 Rule D13 uses this table to warn about older servers.
@@ -237,6 +237,13 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             "A command that makes a running standby active. Without it, the program is restarted with `command`."
         ),
     ] = None
+    position: Annotated[
+        Words | None,
+        _described(
+            "A command that prints the replication position of a running standby, or of an active instance after it has "
+            "stopped. A switchover or move completes only if the standby has reached the old instance's position."
+        ),
+    ] = None
     standby_on: Annotated[
         Text | None, _described("A second server, on which the role runs as a standby.")
     ] = None
@@ -311,7 +318,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         self._check_standby()
 
     def _check_standby(self) -> None:
-        for name in ("synced", "promote", "standby_on", "lease"):
+        for name in ("synced", "promote", "position", "standby_on", "lease"):
             if self.standby is None and getattr(self, name) is not None:
                 raise ValueError(
                     f"{name} requires standby, the command that an instance runs while it is not active"
@@ -325,7 +332,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 
 QUIET = (
     *("check", "applied", "health", "start_timeout", "post_stop", "start_after", "drift"),
-    *("standby", "synced", "promote", "standby_on", "lease"),
+    *("standby", "synced", "promote", "position", "standby_on", "lease"),
 )
 """Parameters that the program itself does not see."""
 
@@ -370,7 +377,7 @@ def commands(params: ProcessParams) -> Iterator[tuple[str, ...]]:
     """Yield every command that may be run for the program."""
     probes = [ready.exec for ready in (params.ready, params.health) if ready is not None]
     result = (params.command, *probes, params.check, params.applied, params.pre_start, params.post_stop)
-    result += (params.standby, params.synced, params.promote)
+    result += (params.standby, params.synced, params.promote, params.position)
     return (item for item in result if item)
 
 

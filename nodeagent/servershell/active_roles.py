@@ -1,18 +1,20 @@
-"""Write down MIC's decisions which instances are active, here and where programs of this server refer to them, and tell
-what those of this server do.
+"""Write the grants of this server's instances, and read what the instances do. Every function blocks for file access.
 
-Law: a decision is on disk before the states are read, so an instance that is told as `stopped` does not start by an older
-decision.
+A grant is always on disk before the states are read, so an instance that is reported as stopped cannot start because of an
+older grant.
 """
 
+import contextlib
+import math
+import os
 import pathlib
 from collections.abc import Iterable, Sequence
 
 import msgspec
 
 from coordinator import names
-from coordinator.config import standby
 from coordinator.host import logs, procfs, settings
+from coordinator.propagation.failover import voting
 from coordinator.propagation.protocol import activity
 from coordinator.support import redaction
 from nodeagent.servershell import node
@@ -23,76 +25,96 @@ _LOG = logs.Log("servershell.active")
 
 
 class Home(msgspec.Struct, frozen=True):
-    """A worker node of this server, as ServerShell knows it."""
+    """A worker process of this server, as the server agent knows it."""
 
     name: names.NodeName
     roles: tuple[names.RoleName, ...]
-    """Those of the accepted document; none where the node is not wanted any more."""
+    """Its roles in the accepted document; empty if the worker process is no longer wanted."""
     stopped: bool
 
 
 def homes(nodes: Iterable[node.Node]) -> tuple[Home, ...]:
-    """The present nodes."""
+    """Return the current worker processes."""
     return tuple(Home(one.name, one.roles, one.process.state is machine.State.STOPPED) for one in nodes)
 
 
 def carry_out(
     layout: settings.Layout, present: Sequence[Home], decisions: activity.Decisions
 ) -> activity.Answer:
-    """Blocks for a few writes to disk."""
-    at_s, nodes = active_state.now_s(), layout.nodes
-    written = [_write(nodes, present, decision, decisions.heard_s) for decision in decisions.roles]
-    told = [_told(nodes, present, decision.role) for decision in decisions.roles]
-    sure = (
-        one if kept else activity.Told(one.role, activity.UNKNOWN, detail="its disk takes no decision")
-        for one, kept in zip(told, written, strict=True)
+    """Carry out the plain decisions of a coordinator of release 0.2.0, and return the states of their instances."""
+    at_s, instances = active_state.now_s(), []
+    for decision in decisions.roles:
+        until_s = decisions.heard_s + decision.lease_s if decision.lease_s else 0.0
+        order = voting.Order(decision.role, decision.mode, decision.active, until_s)
+        applies = decision.mode and (decisions.heard_s or not decision.lease_s)
+        if applies and not write(layout, present, order):
+            instances.append(
+                activity.Told(decision.role, activity.UNKNOWN, detail="its grant cannot be written")
+            )
+        else:
+            instances.append(state(layout, present, decision.role))
+    return activity.Answer(at_s, tuple(instances))
+
+
+def follow(layout: settings.Layout, active: Iterable[activity.Active], *, complete: bool) -> bool:
+    """Store the active instances that programs on this server refer to. Return False if that fails."""
+    entries = {one.set: active_state.Followed(one.server, one.role, one.fence) for one in active}
+    try:
+        active_state.note_followed(layout.root, entries, complete=complete)
+    except OSError as error:
+        _LOG.warning("cannot store the active instances", reason=redaction.reason(error))
+        return False
+    return True
+
+
+def write(layout: settings.Layout, present: Sequence[Home], order: voting.Order) -> bool:
+    """Write an order as a grant. Return False if that fails, in which case an older grant may still apply."""
+    until_s = 0.0 if math.isinf(order.until_s) else order.until_s
+    grant = active_state.Grant(
+        Mode(order.mode), order.follows, until_s, procfs.boot_id(), order.fence, order.handover, order.spare
     )
-    return activity.Answer(at_s, tuple(sure), _follow(layout.root, decisions.followed))
-
-
-def _follow(server: pathlib.Path, followed: tuple[activity.Active, ...] | None) -> bool:
-    """The worker nodes read it from there."""
-    if followed is None:
-        return False
-    active = {one.set: standby.Instance(one.server, one.role) for one in followed}
     try:
-        if active_state.read_followed(server) != active:
-            active_state.write_followed(server, active)
-    except OSError as wrong:
-        _LOG.warning("active instances not written", reason=redaction.reason(wrong))
+        for folder in _folders(layout, present, order.role):
+            folder.mkdir(mode=0o700, exist_ok=True)
+            old = active_state.read_grant(folder, order.role)
+            if old != grant:
+                # A renewal need not survive a power cut, which ends every finite lease.
+                renews = old is not None and old.until_s > 0 and until_s > 0 and old.fence == grant.fence
+                active_state.write_grant(folder, order.role, grant, durable=not renews)
+    except OSError as error:
+        _LOG.warning("cannot write a grant", role=order.role, reason=redaction.reason(error))
         return False
     return True
 
 
-def _write(nodes: pathlib.Path, present: Sequence[Home], decision: activity.Decision, heard_s: float) -> bool:
-    """False where an older decision may still hold."""
-    if not decision.mode or (decision.lease_s and not heard_s):
-        return True
-    until_s = heard_s + decision.lease_s if decision.lease_s else 0.0
-    grant = active_state.Grant(Mode(decision.mode), decision.active, until_s, procfs.boot_id())
-    try:
-        for home in present:
-            if decision.role in home.roles:
-                (nodes / home.name).mkdir(mode=0o700, exist_ok=True)
-                if active_state.read_grant(nodes / home.name, decision.role) != grant:
-                    active_state.write_grant(nodes / home.name, decision.role, grant)
-    except OSError as wrong:
-        _LOG.warning("decision not written", role=decision.role, reason=redaction.reason(wrong))
-        return False
-    return True
+def withdraw(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> None:
+    """Remove the grant of a role that no longer belongs to a set, so that the role runs on its own."""
+    for folder in _folders(layout, present, role):
+        with contextlib.suppress(OSError):
+            (folder / active_state.FOLDER / f"{role}.grant").unlink()
 
 
-def _told(nodes: pathlib.Path, present: Sequence[Home], role: names.RoleName) -> activity.Told:
-    states = {state.mode: state for state in active_state.states(nodes, role)}
+def state(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> activity.Told:
+    """Return what an instance does. If several worker processes report the role, the most active one counts."""
+    states = {state.mode: state for state in active_state.states(layout.nodes, role)}
+    was_active = os.path.lexists(layout.state / role / active_state.FENCE)
     for mode, word in (
         (Mode.ACTIVE, activity.ACTIVE),
         (Mode.CHANGING, activity.UNKNOWN),
         (Mode.STANDBY, activity.STANDBY),
         (Mode.STOPPED, activity.STOPPED),
     ):
-        if mode in states:
-            state = states[mode]
-            ago_s = active_state.now_s() - state.synced_s if state.synced_s else -1.0
-            return activity.Told(role, word, ago_s, state.detail)
+        if (found := states.get(mode)) is not None:
+            ago_s = active_state.now_s() - found.synced_s if found.synced_s else -1.0
+            return activity.Told(
+                role, word, ago_s, found.detail, found.crashed, found.stop_problem, found.position,
+                was_active, found.follows,
+            )  # fmt: skip
     may_run = any(not home.stopped and (role in home.roles or not home.roles) for home in present)
-    return activity.Told(role, activity.UNKNOWN if may_run else activity.STOPPED)
+    problem = active_state.INTERRUPTED if os.path.lexists(layout.state / role / active_state.RUNNING) else ""
+    word = activity.UNKNOWN if may_run else activity.STOPPED
+    return activity.Told(role, word, stop_problem=problem, was_active=was_active)
+
+
+def _folders(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> list[pathlib.Path]:
+    return [layout.nodes / home.name for home in present if role in home.roles]

@@ -20,7 +20,7 @@ import msgspec
 
 from coordinator.host import logs
 from coordinator.support import redaction
-from nodeagent.supervision import control_group, orphans, ready_marks, shared_data, spec
+from nodeagent.supervision import active_state, control_group, orphans, ready_marks, shared_data, spec
 
 OWN = (
     spec.FILE,
@@ -91,7 +91,11 @@ def _delete_own_files(directory: pathlib.Path) -> None:
         else:
             with contextlib.suppress(OSError):
                 path.unlink(missing_ok=True)
-    for path in (directory / FILES, directory):
+    for pattern in ("*.grant", "*.state"):  # an old grant must not apply to a later role of the same name
+        for path in (directory / active_state.FOLDER).glob(pattern):
+            with contextlib.suppress(OSError):
+                path.unlink()
+    for path in (directory / active_state.FOLDER, directory / FILES, directory):
         with contextlib.suppress(OSError):
             path.rmdir()
 

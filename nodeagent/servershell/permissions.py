@@ -40,6 +40,7 @@ class Fate(enum.Enum):
 
 DOWNWARD = frozenset({"status"})
 """Requests that a parent may send too: read-only."""
+PROMOTE = "promote"
 MEASURED = frozenset({requests.METRICS, requests.COUNTS})
 LOCAL: dict[str, events.NodeInput] = {
     "stop": events.StopNodes(),
@@ -69,6 +70,7 @@ _TABLE: dict[Asker, dict[str, Fate]] = {
         **dict.fromkeys(requests.UPWARD_VERBS, Fate.UPWARDS),
         **dict.fromkeys(DOWNWARD, Fate.STATUS),
         requests.METRICS: Fate.LOOK,
+        PROMOTE: Fate.LOOK,
     },
 }
 

@@ -18,7 +18,15 @@ import msgspec
 
 from coordinator import effects, errors, limits, names, role
 from coordinator.config import topology
-from coordinator.hop import credentials, driver, enrollment, former_addresses, ledger, parent_requests
+from coordinator.hop import (
+    credentials,
+    driver,
+    enrollment,
+    former_addresses,
+    ledger,
+    parent_requests,
+    voter_links,
+)
 from coordinator.host import disk, logs, procfs, role_types, settings
 from coordinator.propagation import mirror
 from coordinator.propagation.child import subscriber
@@ -29,11 +37,11 @@ from coordinator.propagation.transfer import encoding
 from coordinator.support import redaction
 from coordinator.trust import authority, signing
 from nodeagent.servershell import (
-    active_roles,
     certificate_renewal,
     compatibility_mode,
     core,
     events,
+    failover,
     listeners,
     local_view,
     node_folder,
@@ -42,12 +50,13 @@ from nodeagent.servershell import (
     port_check,
     prepare_check,
     programs,
+    promotion,
     rehearsal,
     store_orders,
     timed,
     view_socket,
 )
-from nodeagent.supervision import machine, orphans, reaping, spec
+from nodeagent.supervision import active_state, machine, orphans, reaping, spec
 
 _LOG = logs.Log("servershell")
 PROCESS_FILE = "process.json"
@@ -123,6 +132,7 @@ class ServerShell:
             requests.CHECK: self._check,
             requests.TRACE: self._trace,
             requests.PORTS: self._ports,
+            permissions.PROMOTE: self._promote,
             **dict.fromkeys(permissions.MEASURED, self._measure),
         }
         """What answers a request that needs the machine, by its verb."""
@@ -133,7 +143,10 @@ class ServerShell:
         papers = (place.layout, place.ground, self.machine, self.driver)
         self._renewing = certificate_renewal.Renewing(*papers, self._upward.ask)
         join = functools.partial(self._upward.ask, join_messages.JOIN)
-        self._door = enrollment.Door(self._shown, join, place.ground.clock)
+        self._failover = failover.Failover(place.layout, self.machine, place.ground, boot)
+        assert place.ground.own is not None
+        door = enrollment.Door(self._shown, join, place.ground.clock)
+        self._door = voter_links.Listener(place.ground.own, self._failover.respond_to_server, door)
         self._tasks: anyio.abc.TaskGroup
         self._stopped = anyio.Event()
         self._listeners = listeners.Listeners(self._listen_at, self._addresses)
@@ -159,12 +172,14 @@ class ServerShell:
                 tasks.start_soon(self._renewing.run)
                 tasks.start_soon(self._store_orders.keep)
                 tasks.start_soon(self._watch_driver)
+                tasks.start_soon(self._failover.run)
                 tasks.start_soon(reaping.run)
                 ready()
                 await self._stopped.wait()
                 tasks.cancel_scope.cancel()
         finally:
             with anyio.CancelScope(shield=True):
+                self._door.close()
                 await self.driver.close("ServerShell stops")
                 await anyio.to_thread.run_sync(
                     node_folder.leave_links, self._layout.nodes, self._layout.state
@@ -243,13 +258,26 @@ class ServerShell:
             await self._looks.get(request.verb, self._report_programs)(request)
 
     async def _decide(self, decided: events.Decided) -> None:
-        """Answer MIC's decisions which instances are active."""
-        present = active_roles.homes(self.machine.nodes.values())
-        answer = await anyio.to_thread.run_sync(
-            active_roles.carry_out, self._layout, present, decided.decisions
-        )
+        """Respond to the coordinator's message about active instances."""
+        answer = await self._failover.respond_to_coordinator(decided.decisions)
         data, now_s = msgspec.msgpack.encode(answer), self._place.ground.clock.monotonic()
         self.driver.act(self.machine.answer(decided.link, decided.id, "", data, now_s))
+
+    async def _promote(self, request: requests.Asked) -> None:
+        """Handle `tiercast server promote`."""
+        try:
+            asked = msgspec.json.decode(request.data, type=promotion.Request)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            code, data = "usage", b""
+        else:
+            code, data = (
+                "",
+                msgspec.json.encode(promotion.respond(self._failover.votes, asked, active_state.now_s())),
+            )
+            self._failover.notify()
+        self.driver.act(
+            self.machine.answer(request.link, request.id, code, data, self._place.ground.clock.monotonic())
+        )
 
     @functools.cached_property
     def _catalogue(self) -> role.Catalogue:
@@ -316,6 +344,7 @@ class ServerShell:
             case events.ContentChanged():
                 self._window.notify()
                 self._listeners.notify()
+                self._failover.notify()
                 self._follow_mode()
             case events.Decided() | requests.Asked():
                 self._tasks.start_soon(self._respond, output)

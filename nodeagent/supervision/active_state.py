@@ -1,26 +1,32 @@
-"""Which instance of a program is active, as files of a worker node: `nodes/<node>/active/<role>.grant` says what MIC
-has decided for this server, `<role>.state` what the program does. `active.json` of the server names the active instances to
-which its other programs refer.
+"""The files through which the server agent and a role host agree on the part of a program instance.
 
-ServerShell writes the first and reads the second, the role does the reverse, so neither needs the other to run. Times
-are those of CLOCK_BOOTTIME, which goes on while the machine sleeps. Laws: a state counts only as long as the node that
-wrote it runs; a grant with an end counts only in the boot in which it was written.
+The agent writes `nodes/<node>/active/<role>.grant`, which says what the instance must do, and the role host writes
+`<role>.state`, which says what the instance does. Neither needs the other to be running. The server's `active.json` names
+the active instances that its other programs refer to.
+
+Times are those of CLOCK_BOOTTIME, which advances while the machine is suspended. A state is valid only while the process
+that wrote it is running, and a grant with a finite lease is valid only until the machine restarts.
 """
 
 import enum
 import os
 import pathlib
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from coordinator import effects
+from coordinator import effects, names
 from coordinator.config import active_references, standby
 from coordinator.host import procfs
 
 FOLDER = "active"
 FOLLOWED = "active.json"
+FENCE = "files/.fence"
+"""In a role's state directory: the fencing number, for as long as the data is that of an active instance."""
+RUNNING = "files/.active"
+"""Next to it: the fencing number of a run as the active instance that has not stopped cleanly."""
+INTERRUPTED = "its last run was interrupted"
 
 
 class Mode(enum.StrEnum):
@@ -30,18 +36,23 @@ class Mode(enum.StrEnum):
     STANDBY = "standby"
     STOPPED = "stopped"
     CHANGING = "changing"
-    """Between two of them; it may still be active."""
+    """The instance is changing its mode, and may be active."""
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """MIC's decision for one role of this server."""
+    """What one instance on this server must do."""
 
     mode: Mode
     active: str = ""
     """Address of the active instance, which a standby follows."""
     until_s: float = 0.0
-    """End of an active one's lease; 0 where it has none."""
+    """The end of the lease, or 0 if the lease is indefinite."""
     boot_id: str = ""
+    fence: int = 0
+    handover: bool = False
+    """Whether the instance takes part in a planned handover."""
+    spare: bool = False
+    """Whether a synced standby could take over if the active instance crashed."""
 
 
 class State(msgspec.Struct, frozen=True):
@@ -50,8 +61,22 @@ class State(msgspec.Struct, frozen=True):
     mode: Mode
     node: effects.ProcessId
     synced_s: float = 0.0
-    """When a standby had everything for the last time; 0 for never."""
+    """When a standby was last synced, or 0 if it never was."""
     detail: str = ""
+    follows: str = ""
+    """The address that a standby follows."""
+    crashed: bool = False
+    stop_problem: str = ""
+    position: int | None = None
+    """This field and the two before it are passed on as those of `activity.Told`."""
+
+
+class Followed(msgspec.Struct, frozen=True):
+    """An entry of `active.json`. Role hosts read only the instance."""
+
+    server: names.ServerName
+    role: names.RoleName
+    fence: int = 0
 
 
 def now_s() -> float:
@@ -66,19 +91,19 @@ def own_process() -> effects.ProcessId:
     return effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id())
 
 
-def write_grant(node: pathlib.Path, role: str, grant: Grant) -> None:
-    """Durable, because a server that starts again without MIC acts on it. Raises `OSError`."""
-    _write(node, f"{role}.grant", msgspec.json.encode(grant), durable=True)
+def write_grant(node: pathlib.Path, role: str, grant: Grant, *, durable: bool = True) -> None:
+    """Write a grant, on which the instance also acts after a restart of the machine. Raises `OSError`."""
+    _write(node, f"{role}.grant", msgspec.json.encode(grant), durable=durable)
 
 
 def read_grant(node: pathlib.Path, role: str) -> Grant | None:
-    """None where MIC has not decided anything for this node. Raises `OSError`."""
+    """Return the grant, or None if none was written for this worker process. Raises `OSError`."""
     try:
         return msgspec.json.decode((node / FOLDER / f"{role}.grant").read_bytes(), type=Grant)
     except FileNotFoundError:
         return None
     except msgspec.DecodeError:
-        return Grant(Mode.STOPPED)  # whatever it said, it may have been that
+        return Grant(Mode.STOPPED)  # the only mode that is always safe
 
 
 def write_state(node: pathlib.Path, role: str, state: State) -> None:
@@ -87,7 +112,7 @@ def write_state(node: pathlib.Path, role: str, state: State) -> None:
 
 
 def states(nodes: pathlib.Path, role: str) -> Iterator[State]:
-    """What the running nodes below `nodes` say of the role."""
+    """Yield the states that running worker processes have written for the role."""
     for path in nodes.glob(f"*/{FOLDER}/{role}.state"):
         try:
             state = msgspec.json.decode(path.read_bytes(), type=State)
@@ -97,17 +122,32 @@ def states(nodes: pathlib.Path, role: str) -> Iterator[State]:
             yield state
 
 
-def write_followed(server: pathlib.Path, active: active_references.Active) -> None:
-    """Durable, because a server that starts again without MIC goes on with it. Raises `OSError`."""
-    _replace(server, FOLLOWED, msgspec.json.encode(active), durable=True)
+def write_followed(server: pathlib.Path, active: Mapping[str, standby.Instance | Followed]) -> None:
+    """Replace `active.json` durably, because a server that restarts while offline relies on it. Raises `OSError`."""
+    replace_file(server, FOLLOWED, msgspec.json.encode(active), durable=True)
+
+
+def note_followed(server: pathlib.Path, active: Mapping[str, Followed], *, complete: bool) -> None:
+    """Update `active.json` durably. Raises `OSError`.
+
+    An entry is not replaced by one with a lower fencing number, except by 0, which is what older coordinators send. If
+    `complete` is set, the entries of all other sets are removed.
+    """
+    try:
+        old = msgspec.json.decode((server / FOLLOWED).read_bytes(), type=dict[str, Followed])
+    except (FileNotFoundError, msgspec.DecodeError):
+        old = {}
+    new = {} if complete else dict(old)
+    for name, entry in active.items():
+        new[name] = old[name] if name in old and 0 < entry.fence < old[name].fence else entry
+    if new != old:
+        write_followed(server, new)
 
 
 def read_followed(
     server: pathlib.Path, known: active_references.Active = active_references.NOT_KNOWN
 ) -> active_references.Active:
-    """What is `known` where MIC has not said anything, and where the file is damaged or was removed: without anything known the
-    document counts.
-    """
+    """Return the active instances from `active.json`, or `known` if the file is missing or damaged."""
     try:
         return msgspec.json.decode((server / FOLLOWED).read_bytes(), type=dict[str, standby.Instance])
     except (OSError, msgspec.DecodeError):
@@ -122,12 +162,15 @@ def _runs(process: effects.ProcessId) -> bool:
 def _write(node: pathlib.Path, name: str, data: bytes, *, durable: bool) -> None:
     folder = node / FOLDER
     folder.mkdir(mode=0o700, exist_ok=True)
-    _replace(folder, name, data, durable=durable)
+    replace_file(folder, name, data, durable=durable)
 
 
-def _replace(folder: pathlib.Path, name: str, data: bytes, *, durable: bool) -> None:
+def replace_file(folder: pathlib.Path, name: str, data: bytes, *, durable: bool, mode: int = 0o600) -> None:
+    """Replace a file atomically, without following a link that another user has placed. Raises `OSError`."""
     fresh = folder / f"{name}.new"
-    with fresh.open("wb") as file:
+    fresh.unlink(missing_ok=True)
+    with fresh.open("xb") as file:
+        os.fchmod(file.fileno(), mode)
         file.write(data)
         if durable:
             file.flush()

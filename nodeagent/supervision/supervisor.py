@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 
 import anyio
 import anyio.abc
+import msgspec
 
 from coordinator import effects
 from coordinator.support import redaction
@@ -77,6 +78,10 @@ class Keeper:
     def want(self, wanted: machine.Wanted) -> None:
         """Set the wanted state without waiting for it."""
         self._put(machine.Want(wanted))
+
+    def set_stop_timeout(self, timeout_s: float) -> None:
+        """Change how long the process has to exit after the next stop signal."""
+        self._machine.policy = msgspec.structs.replace(self._machine.policy, stop_timeout_s=timeout_s)
 
     def adopt(self, process: effects.ProcessId) -> None:
         """Adopt a process that an earlier instance started."""

@@ -15,6 +15,7 @@ import pytest
 
 from bench import ports
 from coordinator import names, role
+from coordinator.host import procfs
 from nodeagent import testing
 from nodeagent.roles import greeter_params, process_type
 from nodeagent.roles.programs import activity
@@ -200,7 +201,9 @@ def test_a_program_that_has_no_standby_any_more_follows_no_decision(tmp_path: pa
     plain = {"command": ["sleep", "1000"], "ready": {"after": "20ms"}}
     with testing.Node(process_type.TYPE, tmp_path) as node:
         active_state.write_grant(
-            node.layout.nodes, testing.ROLE, active_state.Grant(active_state.Mode.ACTIVE)
+            node.layout.nodes,
+            testing.ROLE,
+            active_state.Grant(active_state.Mode.ACTIVE, boot_id=procfs.boot_id()),
         )
         node.start({**plain, "standby": ["sleep", "2000"], "lease": "20s"})
         assert node.change(plain) == "hot"

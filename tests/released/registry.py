@@ -40,6 +40,7 @@ from coordinator.mic.state import (
 )
 from coordinator.mic.views import status as views_status
 from coordinator.propagation import stopwatch
+from coordinator.propagation.failover import records as failover_records
 from coordinator.propagation.protocol import (
     activity,
     effective,
@@ -62,7 +63,7 @@ from coordinator.support import format_number, measurements
 from coordinator.trust import authority, certificate_renewal, passphrases, sealing, signing
 from nodeagent.basedrole import events as node_events
 from nodeagent.main import clean, leave_system
-from nodeagent.servershell import local_view, node_folder, status, view_socket
+from nodeagent.servershell import failover, local_view, node_folder, promotion, status, view_socket, votes
 from nodeagent.servershell import programs as servershell_programs
 from nodeagent.supervision import active_state, exits, ready_marks, spec
 
@@ -118,6 +119,10 @@ _MSGPACK: dict[str, Any] = {
     "order": orders.Order,
     "decisions of active instances": activity.Decisions,
     "answer to decisions": activity.Answer,
+    "reports of voters": tuple[failover_records.Report, ...],
+    "request of a voter": failover.Request,
+    "votes of a server": votes.Stored,
+    "value vote": failover_records.Vote,
     "store order": orders.StoreOrder,
     "store copy said": copies.Said,
     "call of ws": base.Call,
@@ -205,6 +210,9 @@ _JSON: dict[str, Any] = {
     "exits request": servershell_programs.AskedExits,
     "log page": programs.LogPage,
     "active instances of a server": dict[str, standby.Instance],
+    "active instances with fencing numbers": dict[str, active_state.Followed],
+    "promotion request": promotion.Request,
+    "promotion response": promotion.Response,
     "grant of a role": active_state.Grant,
     "state of a role": active_state.State,
 }

@@ -56,6 +56,8 @@ def _line(console: session.Session, one: views.Event) -> str:
             return f"{moment}  revision {one.version.revision} {console.coloured(clean(one.now))}{reason}"
         case "hold":
             return f"{moment}  {clean(one.reason)}"
+        case "failover":
+            return f"{moment}  {clean(one.reason)}"
         case "site":
             return f"{moment}  site {clean(one.site)}{reason}"
         case _:

@@ -16,80 +16,103 @@ LOOK_S = 0.5
 
 
 @click.command(
-    epilog=options.examples("tiercast switchover cache", "tiercast switchover cache --to redis2 --yes")
+    epilog=options.examples(
+        "tiercast switchover cache",
+        "tiercast switchover cache --to redis2 --yes",
+        "tiercast switchover cache --to redis2 --force",
+    )
 )
 @click.argument("group", metavar="GROUP")
 @click.option(
     "--to",
     default="",
     metavar="ROLE",
-    help="The role that becomes active; otherwise the first one by `order` that is synced.",
+    help="The role, or the server, of the instance that becomes active. Default: the first synced standby by `order`.",
     shell_complete=completion.roles,
 )
+@click.option("--force", is_flag=True,
+              help="Switch even if data may be lost, and treat an unreachable active instance as dead.")  # fmt: skip
 @click.option("--timeout", type=options.Duration(), default="2m", show_default=True,
               help="Stop waiting after this time.")  # fmt: skip
 @options.yes
 @options.system
 @printing.output("table", "json", "yaml")
-def switchover(group: str, to: str, timeout: float, form: str, *, yes: bool) -> int:
-    """Make a standby the active instance of its group, and the active one a standby.
+def switchover(group: str, to: str, timeout: float, form: str, *, force: bool, yes: bool) -> int:
+    """Make a standby the active instance of its group.
 
-    The active one is stopped first, so no instance is active for a moment. Refused where no standby is synced within 10s.
+    The active instance stops first and then becomes a standby, so no instance is active for a moment. Without --force,
+    the command is rejected if no standby is synced within 10s, and the old instance is restarted if the standby does
+    not have its last writes. GROUP may also be a role with `standby_on`.
     """
-    shown = session.current()
-    asked = shown.client()
-    planned = _ask(shown, asked, programs.Switchover(group, to, rehearse=True))
-    shown.message(
-        f"{planned.active} on {planned.active_server} stops, then {planned.to} on {planned.to_server} becomes active"
-    )
-    if not yes and not shown.confirmed("switch over?"):
-        shown.message("nothing was changed")
+    console = session.current()
+    client = console.client()
+    plan = _ask(console, client, programs.Switchover(group, to, rehearse=True, force=force))
+    if plan.warning:
+        console.message(f"{plan.to} on {plan.to_server} becomes active by force")
+        console.message(f"warning: {plan.warning}")
+    else:
+        console.message(
+            f"{plan.active} on {plan.active_server} stops, then {plan.to} on {plan.to_server} becomes active"
+        )
+    if not yes and not console.confirmed("switch over?"):
+        console.message("nothing was changed")
         return exits.Exit.OK
-    done = _ask(shown, asked, programs.Switchover(group, planned.to))
-    return _wait(shown, asked, done, timeout, form)
+    accepted = _ask(console, client, programs.Switchover(group, to or plan.to, force=force))
+    return _wait(console, client, accepted, timeout, form)
 
 
 def _ask(
-    shown: session.Session, asked: api_client.Client, request: programs.Switchover
+    console: session.Session, client: api_client.Client, request: programs.Switchover
 ) -> programs.Switching:
     path = f"{api_client.CFG}/groups/{urllib.parse.quote(request.group, safe='')}/switchover"
-    body = msgspec.json.encode({"to": request.to, "rehearse": request.rehearse})
-    return asked.call(api_client.post(path, body, shown.random.token(16))).as_(programs.Switching)
+    force = {"force": True} if request.force else {}  # a coordinator of release 0.2.0 rejects the field
+    body = msgspec.json.encode({"to": request.to, "rehearse": request.rehearse, **force})
+    return client.call(api_client.post(path, body, console.random.token(16))).as_(programs.Switching)
 
 
 def _wait(
-    shown: session.Session, asked: api_client.Client, done: programs.Switching, timeout_s: float, form: str
+    console: session.Session,
+    client: api_client.Client,
+    accepted: programs.Switching,
+    timeout_s: float,
+    form: str,
 ) -> int:
-    """Until the other instance is active."""
-    began, said = shown.clock.monotonic(), ""
-    place = f"{done.to} on {done.to_server}"
+    """Wait until the other instance is active, or the switchover has been abandoned."""
+    began, last_state = console.clock.monotonic(), ""
+    place = f"{accepted.to} on {accepted.to_server}"
     while True:
-        passed_s = shown.clock.monotonic() - began
-        does, waits = _look(asked, done)
-        if does == "active":
-            structured = printing.structured(form, msgspec.json.encode(done))
-            shown.say(structured or f"{place} is active after {durations.written(passed_s)}")
+        passed_s = console.clock.monotonic() - began
+        mode, waits = _look(client, accepted)
+        if mode == "active":
+            structured = printing.structured(form, msgspec.json.encode(accepted))
+            console.say(structured or f"{place} is active after {durations.written(passed_s)}")
             return exits.Exit.OK
         if passed_s >= timeout_s:
-            shown.message(
-                f"error: {place} is not active after {durations.written(passed_s)}: {waits or does}"
+            console.message(
+                f"error: {place} is not active after {durations.written(passed_s)}: {waits or mode}"
             )
-            shown.message(f"  hint: tiercast describe {done.to}")
+            console.message(f"  hint: tiercast describe {accepted.to}")
             return exits.Exit.TIMED_OUT
         state = waits or f"{place} becomes active"
-        if shown.terminal or state != said:
-            shown.progress(state)
-        said = state
-        shown.sleep(LOOK_S)
+        if console.terminal or state != last_state:
+            console.progress(state)
+        last_state = state
+        console.sleep(LOOK_S)
 
 
-def _look(asked: api_client.Client, done: programs.Switching) -> tuple[str, str]:
-    """What the instance does, and what it waits for; MIC may be away for a moment."""
+def _look(client: api_client.Client, accepted: programs.Switching) -> tuple[str, str]:
+    """Return the state of the instance and what it waits for. Raises `RefusedError` if the switchover was abandoned."""
     try:
-        view = fleet.describe_role(asked, done.to)
+        view = fleet.describe_role(client, accepted.to)
     except errors.TiercastError as error:
         if api_client.code_of(error) not in rollout_wait.PASSING:
             raise
         return "unknown", error.message
-    found = (one.does for one in view.instances if (one.role, one.server) == (done.to, done.to_server))
+    if view.failure:
+        raise errors.RefusedError(
+            view.failure, hint="repair the replication between the two servers, and try again"
+        )
+    found = (
+        one.does for one in view.instances if (one.role, one.server) == (accepted.to, accepted.to_server)
+    )
     return next(found, "gone"), view.waits

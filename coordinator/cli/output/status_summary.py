@@ -104,6 +104,7 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
         yield f"revision {number} by {view.trial.author} will be reverted at {until} unless you run `tiercast confirm`"
     yield from hold_lines(view.holds)
     yield from _compatibility(view)
+    yield from _dependent_groups(view)
     if view.left_out:
         yield f"{wording.and_more(view.left_out, 'server')}; see `tiercast servers`"
     if view.parked:
@@ -118,6 +119,12 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
 def _stages(following: base.NextRevision | None) -> str:
     """Format a staged rollout's progress. Older coordinators do not report it."""
     return "" if following is None else f": {following.state}, {rollouts.numbers(following)}"
+
+
+def _dependent_groups(view: base.StatusView) -> Iterator[str]:
+    if view.dependent_groups:
+        groups = (f"{name} ({reason})" for name, reason in view.dependent_groups.items())
+        yield f"groups that stop without the coordinator: {wording.listing(groups, separator='; ')}"
 
 
 def _compatibility(view: base.StatusView) -> Iterator[str]:

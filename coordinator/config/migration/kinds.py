@@ -60,6 +60,8 @@ class Gate(msgspec.Struct, frozen=True):
     """Why it does not hold, where no server is to blame; a gate without servers and without this is open."""
     asks: tuple[str, ...] = ()
     """Addresses of the administration API; a request of an administrator to one of them opens it."""
+    halts: bool = False
+    """Whether waiting cannot open the gate, so that the migration stops until an administrator resumes it."""
 
     @property
     def is_open(self) -> bool:

@@ -25,6 +25,11 @@ def reason(contest: str) -> str:
     return f"stateful.{contest}"
 
 
+def failure(contest: str) -> str:
+    """Return the name of the fact that explains why the last handover of a set was abandoned."""
+    return f"stateful.{contest}!"
+
+
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     """Move each role with a standby in three steps."""
     notes: list[str] = []
@@ -113,6 +118,8 @@ def _gate(
         return kinds.Gate(text)
     problem = f"its state is {state}" if state else "not yet"
     contest = standby.name_of(placed) if placed.lease else placed.name
+    if SYNCED not in states and (abandoned := turn.observed.facts.get(failure(contest), "")):
+        return kinds.Gate(text, closed=abandoned, halts=True)
     if why := turn.observed.facts.get(reason(contest), ""):
         problem += f"; {why}"
     others = {placed.server, placed.params.get("standby_on")} - {server}

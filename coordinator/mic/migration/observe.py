@@ -13,7 +13,7 @@ from coordinator.mic.config import plan
 from coordinator.mic.members import prepare
 from coordinator.mic.migration import free_ports, ways_in
 from coordinator.mic.request import context
-from coordinator.mic.state import membership
+from coordinator.mic.state import failover, membership
 from coordinator.mic.views import status
 from coordinator.propagation import convergence
 
@@ -24,7 +24,9 @@ Fact = Callable[[context.RequestContext, model.Document], Awaitable[Mapping[str,
 async def _instances(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
     """`stateful.redis1@n2` is `synced`, and `stateful.redis1` says why another one is not active yet."""
     modes = {stateful.fact(role, server): mode for (server, role), mode in ctx.instances.items()}
-    return modes | {stateful.reason(names.RoleName(name)): why for name, why in ctx.instance_waits.items()}
+    board = ctx.component(failover.Board)
+    failures = {stateful.failure(name): reason for name in board.sets if (reason := board.failure(name))}
+    return modes | failures | {stateful.reason(name): why for name, why in ctx.instance_waits.items()}
 
 
 FACTS: tuple[Fact, ...] = (_instances, prepare.fact, ways_in.fact, free_ports.fact)

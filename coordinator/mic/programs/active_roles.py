@@ -1,263 +1,263 @@
-"""Keep one instance of each program with standbys active: ask the servers concerned, decide, store, tell them.
+"""The coordinator's I/O for programs with standbys: poll the servers, store the votes, and publish the state.
 
-`succession` decides. Law: a server is told only what is in the store, and by a MIC that is in office.
+`failover.coordinating` decides. A server is sent only what is in the store, and only by the current leader.
 """
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Mapping
 
 import anyio
+import anyio.abc
 import msgspec
 
 from coordinator import errors, names
-from coordinator.config import expansion, standby
+from coordinator.config import expansion, standby, topology
 from coordinator.host import logs
-from coordinator.mic.programs import succession
-from coordinator.mic.request import context
-from coordinator.mic.state import keys, leadership, membership, records
+from coordinator.mic.request import change_events, context
+from coordinator.mic.state import failover, keys, leadership, membership
+from coordinator.mic.state import records as stored
+from coordinator.propagation.failover import coordinating, electorate, older, records, succession
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import activity, orders
 from coordinator.store import commands
 from coordinator.support import redaction
 
-EVERY_S = 2.0
-"""Renews leases; several times in the shortest one."""
-CHANGING_S = 0.3
+EVERY_S = 1.5
+"""Between two polls of a server. The shortest lease outlasts several of them."""
+TURN_S = 0.25
 ANSWER_S = 3.0
-SYNCED_S = 5.0
-SYNCED = "synced"
+SETS_PER_COMMIT = 30
+"""Keeps a transaction below the store's limit on operations."""
+EVENT = "failover"
 _LOG = logs.Log("mic.active")
 
 
-class _Heard(msgspec.Struct, frozen=True):
-    """The moment of a server's last answer, by its clock and by ours."""
-
-    boot: int
-    at_s: float
-    received: float
-
-
 class ActiveRoles:
-    """The sets of instances of the active document, and what their servers say."""
+    """Runs `coordinating.Coordinator` while this coordinator is the leader."""
 
     def __init__(self, ctx: context.RequestContext) -> None:
-        self.holders: dict[str, records.Holder] = {}
-        """What is stored, by name of the set."""
-        self.waits: dict[str, str] = {}
-        """Why another instance is not active yet."""
-        self.answers: dict[standby.Instance, succession.Seen] = {}
-        """What the instances said when they were last asked."""
         self.recalled = False
-        """Whether `holders` has what the store has."""
+        """Whether the stored votes have been read."""
         self._ctx = ctx
-        self._since = ctx.clock.monotonic()
-        self._known: tuple[expansion.Expanded, Mapping[str, standby.Contest]] | None = None
-        self._modes: dict[str, Mapping[standby.Instance, str]] = {}
-        self._heard: dict[names.ServerName, _Heard] = {}
-        self._active_at: dict[standby.Instance, float] = {}
-        self._ends: dict[standby.Instance, float] = {}
+        self._machine = coordinating.Coordinator(0, {}, 0.0)
+        self._stored: dict[str, records.Vote] = {}
+        self._contests: tuple[expansion.Expanded, Mapping[str, standby.Contest]] | None = None
+        self._fleet: tuple[object, object, electorate.Fleet] | None = None
+        self._boots: dict[names.ServerName, int] = {}
+        self._polled_at: dict[names.ServerName, float] = {}
+        self._polling: set[names.ServerName] = set()
         self._count = 0
 
+    @property
+    def stored_records(self) -> dict[str, records.Record]:
+        """The stored record of each set."""
+        return {name: vote.record for name, vote in self._stored.items()}
+
     async def run(self) -> None:
-        """Run while this MIC is in office."""
+        """Run until this coordinator steps down."""
         ctx = self._ctx
         if ctx.office is None or ctx.recovery:
             return
-        await self._recall()
-        while ctx.step_down_reason is None:
-            try:
-                changing = await self.turn()
-            except errors.TiercastError as problem:
-                _LOG.warning("active instances not decided", reason=problem.message)
-                changing = False
-            await self._pause(CHANGING_S if changing else EVERY_S)
+        await self._recall(ctx.office)
+        async with anyio.create_task_group() as tasks:
+            while ctx.step_down_reason is None:
+                try:
+                    await self.turn(tasks)
+                except errors.TiercastError as problem:
+                    _LOG.warning("cannot store the votes about standbys", reason=problem.message)
+                    await anyio.sleep(EVERY_S)
+                await self._pause()
+            tasks.cancel_scope.cancel()
 
-    def number(self, held: leadership.Office) -> orders.Number:
-        """Of the next message to a server."""
+    def number(self, office: leadership.Office) -> orders.Number:
+        """Return the number of the next message to a server."""
         self._count += 1
-        return orders.Number(self._ctx.state.version.generation, held.term, self._count)
+        return orders.Number(self._ctx.state.version.generation, office.term, self._count)
 
-    async def _pause(self, longest_s: float) -> None:
-        """Shorter where another document becomes active."""
-        with anyio.move_on_after(longest_s):
-            while self._known is None or self._known[0] is self._ctx.state.expanded:
+    async def _pause(self) -> None:
+        with anyio.move_on_after(TURN_S if self._machine.sets_of else EVERY_S):
+            while self._contests is None or self._contests[0] is self._ctx.state.expanded:
                 await self._ctx.notifier.changed()
 
-    async def turn(self) -> bool:
-        """Ask and decide once; returns whether something is changing."""
-        contests = self._contests()
-        if not contests and not self.holders:
-            return False
-        self.answers = await self._ask(contests)
-        outcomes = {
-            name: succession.decide(one, self.holders.get(name), self._view())
-            for name, one in contests.items()
-        }
-        await self._store(contests, outcomes)
-        before = self._modes
-        self._modes = {name: outcome.modes for name, outcome in outcomes.items()}
-        self.waits = {name: outcome.waits for name, outcome in outcomes.items() if outcome.waits}
-        self._show()
-        return self._modes != before
-
-    def _show(self) -> None:
-        """What the instances do, for migrations and those who ask."""
-        seen = {(one.server, one.role): _word(seen.told) for one, seen in self.answers.items()}
-        if (seen, self.waits) != (self._ctx.instances, self._ctx.instance_waits):
-            self._ctx.instances, self._ctx.instance_waits = seen, self.waits
-            self._ctx.master.convergence.index += 1
-            self._ctx.notifier.notify()
-
-    # --- what there is ----------------------------------------------------------------------------------------------
-
-    async def _recall(self) -> None:
-        found = await self._ctx.store.scan(keys.ACTIVE)
-        for item in found.items:
-            try:
-                self.holders[item.key[len(keys.ACTIVE) :].decode()] = records.HOLDER.decode(item.value)
-            except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-                _LOG.warning("active instance not recalled", reason=redaction.reason(wrong))
-        self.recalled = True
-
-    def _contests(self) -> Mapping[str, standby.Contest]:
-        """Those of the document, and those that a former document has left."""
-        expanded = self._ctx.state.expanded
-        if self._known is None or self._known[0] is not expanded:
-            self._known = expanded, standby.contests(expanded)
-        result = dict(self._known[1])
-        for name in self.holders.keys() - result.keys():
-            left = standby.remaining(expanded, name, self.holders[name].role)
-            if left is not None:
-                result[name] = left
-        return result
-
-    def _view(self) -> succession.View:
-        now = self._ctx.clock.monotonic()
-        requests = self._ctx.switchovers
-        for name in [name for name, one in requests.items() if one.until <= now]:
-            del requests[name]
-        requested = frozenset(one.to for one in requests.values())
-        return succession.View(
-            self.answers, self._active_at, self._ends, now, self._since, self._lost(), requested
+    async def turn(self, tasks: anyio.abc.TaskGroup) -> None:
+        """Decide, store, and start the polls that are due. Raises what a commit raises."""
+        machine, board, now = self._machine, self._ctx.component(failover.Board), self._ctx.clock.monotonic()
+        contests = self._current_contests()
+        if not contests and not machine.participants:
+            return
+        fleet = self._current_fleet()
+        board.requests = {name: one for name, one in board.requests.items() if one.until > now}
+        machine.tick(
+            contests, fleet, {name: one.request for name, one in board.requests.items()}, board.retries, now
         )
+        changed = {name for name, vote in machine.votes.items() if vote != self._stored.get(name)}
+        messages = {}
+        for server, sets in machine.sets_of.items():
+            is_urgent = any(name in changed or machine.participants[name].is_changing for name in sets)
+            is_due = is_urgent or now >= self._polled_at.get(server, 0.0) + EVERY_S
+            if is_due and server not in self._polling and (boot := self._boot(server, fleet)) is not None:
+                messages[server] = (boot, machine.message(server, boot, now))
+        await self._store()
+        self._publish(contests, fleet)
+        for server, (boot, message) in messages.items():
+            self._polling.add(server)
+            self._polled_at[server] = now
+            tasks.start_soon(self._poll, fleet.contacts[server], boot, message)
 
-    def _lost(self) -> frozenset[names.ServerName]:
-        """Servers that are expelled, or that the migration under way may leave behind."""
-        migration = self._ctx.state.latest_rollout.migration
-        stranded = () if migration is None else migration.stranded
-        known = membership.by_name(self._ctx.state.content)
-        holders = {one.server for one in self.holders.values()}
-        return frozenset((*stranded, *(holders - known.keys())))
+    def _publish(self, contests: Mapping[str, standby.Contest], fleet: electorate.Fleet) -> None:
+        """Make the state of the sets available to migrations and to requests."""
+        ctx, board, now = self._ctx, self._ctx.component(failover.Board), self._ctx.clock.monotonic()
+        sets = {name: (one.record, one.view(now)) for name, one in self._machine.participants.items()}
+        board.sets = {name: pair for name, pair in sets.items() if pair[0].instances}
+        board.retries &= {name for name, (record, _view) in board.sets.items() if record.failure}
+        instances: dict[tuple[names.ServerName, names.RoleName], str] = {}
+        waits, limitations = {}, {}
+        for name, (record, view) in board.sets.items():
+            instances |= {
+                (one.server, one.role): state for one, state in succession.states(record, view).items()
+            }
+            pending = board.requests.get(name)
+            intent = succession.Intent(request=None if pending is None else pending.request)
+            if reason := succession.waits(record, view, intent):
+                waits[name] = reason
+            if name in contests and (reason := electorate.limitation(contests[name], record, fleet)):
+                limitations[name] = (contests[name].site, reason)
+        if (instances, waits, limitations) != (ctx.instances, ctx.instance_waits, board.limitations):
+            ctx.instances, ctx.instance_waits, board.limitations = instances, waits, limitations
+            ctx.master.convergence.index += 1
+            ctx.notifier.notify()
 
-    # --- the servers ------------------------------------------------------------------------------------------------
+    # --- the document and the servers -------------------------------------------------------------------------------
 
-    async def _ask(self, contests: Mapping[str, standby.Contest]) -> dict[standby.Instance, succession.Seen]:
-        """Tell every server concerned what was decided, and return what their instances do."""
-        told: dict[names.ServerName, list[activity.Decision]] = {}
-        leases: dict[standby.Instance, float] = {}
-        for name, contest in contests.items():
-            holder, modes = self.holders.get(name), self._modes.get(name, {})
-            address = "" if holder is None else contest.addresses.get(holder.instance, "")
-            for one in dict.fromkeys((*contest.instances, *modes)):
-                mode = modes.get(one, "")
-                lease_s = contest.lease_s if mode == activity.ACTIVE else 0.0
-                followed = address if mode == activity.STANDBY else ""
-                told.setdefault(one.server, []).append(activity.Decision(one.role, mode, followed, lease_s))
-                leases[one] = lease_s
-        result: dict[standby.Instance, succession.Seen] = {}
+    def _current_contests(self) -> Mapping[str, standby.Contest]:
+        """Return the sets of the active document, and what is left of the sets of earlier documents."""
+        expanded = self._ctx.state.expanded
+        if self._contests is None or self._contests[0] is not expanded:
+            self._contests = expanded, standby.contests(expanded)
+        contests = dict(self._contests[1])
+        for name, participant in self._machine.participants.items():
+            record = participant.record
+            holder = record.holder or next(iter(record.synced), None)
+            if (
+                name not in contests
+                and holder is not None
+                and (left := standby.remaining(expanded, name, holder.role))
+            ):
+                contests[name] = left
+        return contests
 
-        async def ask(server: names.ServerName, decisions: Sequence[activity.Decision]) -> None:
+    def _current_fleet(self) -> electorate.Fleet:
+        content, expanded = self._ctx.state.content, self._ctx.state.expanded
+        if self._fleet is None or self._fleet[0] is not content or self._fleet[1] is not expanded:
+            admissions, document = membership.by_name(content), expanded.document
+            contacts = {}
+            for name, admission in admissions.items():
+                entry = document.servers.get(name)
+                address = (
+                    "" if entry is None else entry.interfaces.get(expansion.control_interface(entry), "")
+                )
+                contacts[name] = records.Contact(name, admission.server_id, address)
+            by_site: dict[names.SiteName, list[names.ServerName]] = {}
+            for name, site in sorted(topology.places(document).items()):
+                by_site.setdefault(site, []).append(name)
+            self._fleet = content, expanded, electorate.Fleet(contacts, by_site, self._machine.can_vote)
+        for server in [server for server, can_vote in self._machine.can_vote.items() if not can_vote]:
+            if self._boot(server, self._fleet[2]) not in {None, self._boots.get(server)}:
+                del self._machine.can_vote[server]  # its agent has restarted, possibly with a newer release
+        return self._fleet[2]
+
+    def _boot(self, server: names.ServerName, fleet: electorate.Fleet) -> int | None:
+        """Return the boot counter of a server's agent, or None if the server has not reported."""
+        contact = fleet.contacts.get(server)
+        facts = None if contact is None else self._ctx.master.convergence.facts.get(contact.server_id)
+        return None if facts is None or facts.ack is None else facts.ack.epoch.boot
+
+    async def _poll(self, contact: records.Contact, boot: int, message: coordinating.Message) -> None:
+        ctx, office, server = self._ctx, self._ctx.office, contact.server
+        code, data = requests.TIMED_OUT, b""
+        if office is not None and office.left_s:
+            decisions = tuple(decision for some in message.decisions for decision in some)
+            request = activity.Decisions(
+                contact.server_id, boot, self.number(office), message.heard_s, decisions,
+                reports=records.encode(message.reports),
+            )  # fmt: skip
             with anyio.move_on_after(ANSWER_S):
-                result.update(await self._ask_server(server, decisions, leases))
-
-        async with anyio.create_task_group() as tasks:
-            for server, decisions in told.items():
-                tasks.start_soon(ask, server, decisions)
-        return result
-
-    async def _ask_server(
-        self,
-        server: names.ServerName,
-        decisions: Sequence[activity.Decision],
-        leases: Mapping[standby.Instance, float],
-    ) -> Mapping[standby.Instance, succession.Seen]:
-        ctx, held, reached = self._ctx, self._ctx.office, self._reached(server)
-        if reached is None or held is None or not held.left_s:
-            return {}
-        (server_id, boot), heard = reached, self._heard.get(server)
-        if heard is not None and heard.boot != boot:
-            heard = None  # its clock may have begun anew
-        number = self.number(held)
-        at_s = 0.0 if heard is None else heard.at_s
-        for decision in decisions:
-            one = standby.Instance(server, decision.role)
-            if heard is not None and leases[one]:
-                self._ends[one] = succession.lease_end(heard.received, leases[one])
-        request = activity.Decisions(server_id, boot, number, at_s, tuple(decisions))
-        code, data = await ctx.ask(server_id, requests.ACTIVITY, activity.signed(ctx.signer, request))
+                code, data = await ctx.ask(
+                    contact.server_id, requests.ACTIVITY, activity.signed(ctx.signer, request)
+                )
+        self._polling.discard(server)
+        if code == "not_allowed":  # release 0.1.0 does not know the request
+            self._machine.can_vote[server], self._boots[server] = False, boot
         if code:
-            return {}
+            return
         try:
             answer = msgspec.msgpack.decode(data, type=activity.Answer)
         except (msgspec.DecodeError, UnicodeDecodeError):
-            return {}
-        now = ctx.clock.monotonic()
-        self._heard[server] = _Heard(boot, answer.at_s, now)
-        modes = {decision.role: decision.mode for decision in decisions}
-        result = {
-            standby.Instance(server, told.role): succession.Seen(told, now, modes[told.role])
-            for told in answer.roles
-            if told.role in modes
-        }
-        self._active_at |= {one: now for one, seen in result.items() if seen.told.mode == activity.ACTIVE}
-        return result
-
-    def _reached(self, server: names.ServerName) -> tuple[names.ServerId, int] | None:
-        """The id of a server and the run of its ServerShell; None where it has not said anything."""
-        admission = membership.by_name(self._ctx.state.content).get(server)
-        facts = None if admission is None else self._ctx.master.convergence.facts.get(admission.server_id)
-        if admission is None or facts is None or facts.ack is None:
-            return None
-        return admission.server_id, facts.ack.epoch.boot
+            return
+        self._boots[server] = boot
+        self._machine.receive(server, boot, message, answer, ctx.clock.monotonic())
 
     # --- the store --------------------------------------------------------------------------------------------------
 
-    async def _store(
-        self, contests: Mapping[str, standby.Contest], outcomes: Mapping[str, succession.Outcome]
-    ) -> None:
-        """Raises what a commit raises; nothing is told then."""
-        wanted: dict[str, Any] = {name: outcome.holder for name, outcome in outcomes.items()}
-        for name in self.holders.keys() | wanted.keys():
-            if name not in contests or self._is_over(contests[name], wanted[name]):
-                wanted[name] = None
-        changed = {name: holder for name, holder in wanted.items() if self.holders.get(name) != holder}
-        if not changed:
-            return
-        operations = tuple(
-            commands.delete(keys.active(name))
-            if holder is None
-            else commands.put(keys.active(name), records.encode(holder))
-            for name, holder in sorted(changed.items())
-        )
-        async with self._ctx.write_lock:
-            await self._ctx.commit(context.Change(operations, self._ctx.state))
-        for name, holder in changed.items():
-            _LOG.info(
-                "active instance",
-                set=name,
-                holder="" if holder is None else f"{holder.role} on {holder.server}",
+    async def _recall(self, office: leadership.Office) -> None:
+        ctx, holders = self._ctx, {}
+        try:
+            for item in (await ctx.store.scan(keys.VOTES)).items:
+                self._stored[item.key.removeprefix(keys.VOTES).decode()] = records.VOTE.decode(item.value)
+            for item in (await ctx.store.scan(keys.ACTIVE)).items:
+                holders[item.key.removeprefix(keys.ACTIVE).decode()] = stored.HOLDER.decode(
+                    item.value
+                ).instance
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            _LOG.warning("cannot read the stored votes about standbys", reason=redaction.reason(error))
+        votes = {
+            name: older.resumed(name, self._stored.get(name), holders.get(name))
+            for name in {*self._stored, *holders}
+        }
+        run = ctx.state.version.generation << 32 | office.term
+        self._machine = coordinating.Coordinator(run, votes, ctx.clock.monotonic())
+        self.recalled = True
+
+    async def _store(self) -> None:
+        ctx = self._ctx
+        changed = [
+            (name, vote) for name, vote in self._machine.votes.items() if vote != self._stored.get(name)
+        ]
+        for start in range(0, len(changed), SETS_PER_COMMIT):
+            batch = dict(changed[start : start + SETS_PER_COMMIT])
+            operations = tuple(operation for vote in batch.values() for operation in _operations(vote))
+            events = tuple(
+                event for vote in batch.values() if (event := self._event(vote.record)) is not None
             )
-        self.holders = {name: one for name, one in {**self.holders, **changed}.items() if one is not None}
+            async with ctx.write_lock:
+                await change_events.commit(ctx, context.Change(operations, ctx.state), events)
+            self._stored |= batch
+            for event in events:
+                _LOG.info("active instance changed", server=event.server, reason=event.reason)
 
-    def _is_over(self, contest: standby.Contest, holder: records.Holder | None) -> bool:
-        """Whether a single instance is left, and active: nothing is to be decided any more."""
-        if len(contest.instances) > 1 or holder is None or holder.instance != contest.instances[0]:
-            return False
-        seen = self.answers.get(holder.instance)
-        return seen is not None and seen.told.mode == activity.ACTIVE
+    def _event(self, record: records.Record) -> stored.Event | None:
+        """Return the event for a new holder, including one that a site has chosen while it was offline."""
+        previous = self._stored.get(record.name)
+        before = None if previous is None else previous.record
+        if record.holder is None or before is None or before.holder is None or before.fence == record.fence:
+            return None
+        reason = (
+            f"{record.holder} replaces {before.holder} as the active instance of {standby.title(record.name)}"
+            if record.holder != before.holder
+            else f"{record.holder} is the active instance of {standby.title(record.name)} again"
+        )
+        reason += f" ({record.failure or record.cause}; fencing number {record.fence})"
+        state, server = self._ctx.state, record.holder.server
+        site = topology.places(state.document).get(server, "")
+        return stored.Event(
+            self._ctx.clock.wall(), EVENT, state.version, site, server, now=activity.ACTIVE, reason=reason
+        )
 
 
-def _word(told: activity.Told) -> str:
-    """`synced` for a standby that has everything."""
-    synced = told.mode == activity.STANDBY and 0 <= told.synced_ago_s < SYNCED_S
-    return SYNCED if synced else told.mode
+def _operations(vote: records.Vote) -> tuple[commands.Operation, ...]:
+    """The holder is also stored in the format of release 0.2.0, in case such a coordinator becomes the leader."""
+    record = vote.record
+    put = commands.put(keys.VOTES + record.name.encode(), msgspec.msgpack.encode(vote))
+    if record.holder is not None:
+        holder = stored.Holder(record.holder.server, record.holder.role)
+        return put, commands.put(keys.active(record.name), stored.encode(holder))
+    return (put,) if record.synced else (put, commands.delete(keys.active(record.name)))

@@ -9,7 +9,9 @@ from coordinator.apitypes import base, programs
 from coordinator.config import expansion, standby
 from coordinator.mic.programs import places
 from coordinator.mic.request import context
+from coordinator.mic.state import failover
 from coordinator.mic.views import histories
+from coordinator.propagation.failover import records
 
 
 class _Status(msgspec.Struct, frozen=True):
@@ -57,6 +59,8 @@ def _described(
 ) -> programs.RoleDescribed:
     node, state, reason = said
     instances = tuple(_instances(ctx, found))
+    known = ctx.component(failover.Board).sets.get(standby.name_of(found)) if instances else None
+    record = records.Record("") if known is None else known[0]
     return programs.RoleDescribed(
         role=found.name,
         type=found.type,
@@ -71,6 +75,9 @@ def _described(
         restarts=history.restarts,
         exits=history.exits[::-1],
         instances=instances,
+        failure=ctx.component(failover.Board).failure(record.name),
+        fence=record.fence,
+        voters=tuple(voter for voter in record.settings.voters if voter != records.COORDINATOR),
         waits=ctx.instance_waits.get(standby.name_of(found), "") if instances else "",
     )
 

@@ -11,7 +11,7 @@ import anyio
 import msgspec
 
 from coordinator import names
-from coordinator.config import active_references, standby
+from coordinator.config import active_references
 from coordinator.mic.programs import active_roles
 from coordinator.mic.request import context
 from coordinator.mic.state import membership
@@ -39,7 +39,7 @@ class Followers:
     """Tracks the servers that refer to standby groups, and what each of them has been told."""
 
     def __init__(self, ctx: context.RequestContext, deciding: active_roles.ActiveRoles) -> None:
-        self.active: dict[str, standby.Instance] = {}
+        self.active: dict[str, activity.Active] = {}
         """The instance that programs should use, by group."""
         self._ctx = ctx
         self._deciding = deciding
@@ -90,17 +90,15 @@ class Followers:
         """Update the active instances and return whether any changed. An instance stays in use until its
         successor is active.
         """
-        holders, before = self._deciding.holders, self.active
-        self.active = {name: one for name, one in self.active.items() if name in holders}
-        for name, holder in holders.items():
-            is_active = self._ctx.instances.get((holder.server, holder.role)) == activity.ACTIVE
-            if is_active or name not in self.active:
-                self.active[name] = holder.instance
+        before, self.active = self.active, {}
+        for name, record in self._deciding.stored_records.items():
+            if record.holder is not None:
+                current = activity.Active(name, record.holder.server, record.holder.role, record.fence)
+                self.active[name] = current if record.started else before.get(name, current)
         return self.active != before
 
     def _followed(self, sets: frozenset[str]) -> Followed:
-        known = ((name, self.active[name]) for name in sorted(sets) if name in self.active)
-        return tuple(activity.Active(name, one.server, one.role) for name, one in known)
+        return tuple(self.active[name] for name in sorted(sets) if name in self.active)
 
     def _boot(self, server: names.ServerId) -> int | None:
         """Return the boot number of a server's agent, or None if the server is not connected."""

@@ -1,73 +1,86 @@
-"""Make a standby the active instance of its group on request. `active_roles` carries it out: it stops the present one first."""
+"""Handle a request to make a standby the active instance. `active_roles` carries the request out."""
 
 import anyio
+import msgspec
 
 from coordinator import errors, names
 from coordinator.apitypes import programs
 from coordinator.config import findings, standby
-from coordinator.mic.programs import active_roles, places
+from coordinator.mic.programs import places
 from coordinator.mic.request import context, visibility
+from coordinator.mic.state import failover
+from coordinator.propagation.failover import succession
 from coordinator.propagation.protocol import activity
 
-PENDING_S = 90.0  # the longest end of a program takes 40 s, and the standby must be looked at before
+PENDING_S = 90.0  # longer than `succession.FORCED_STOP_S`
 SYNCED_WITHIN_S = 10.0
-"""A standby that has just begun needs a moment until it has everything."""
+"""How long a request waits for a standby that has only just started."""
 _SHOWN = places.SHOWN
 
 
 async def switch(
     ctx: context.RequestContext, caller: context.Caller, asked: programs.Switchover
 ) -> programs.Switching:
-    """Returns once it is decided. Raises `NotFoundError`, `RefusedError`, `ConflictError`."""
+    """Accept a switchover, without waiting for it. Raises `NotFoundError`, `RefusedError` or `ConflictError`."""
     contest = _contest(ctx, caller, asked.group)
     with anyio.move_on_after(SYNCED_WITHIN_S):
-        while not _some_synced(ctx, contest, asked.to):
+        while not _is_settled(ctx, contest, asked):
             await ctx.notifier.wait()
-    does = {one: ctx.instances.get((one.server, one.role), activity.UNKNOWN) for one in contest.instances}
-    if not any((one.server, one.role) in ctx.instances for one in contest.instances):
+    if contest.name not in ctx.component(failover.Board).sets:
         raise errors.ConflictError(
-            f"MIC does not know yet which of {asked.group} is active", hint="try again"
+            f"the coordinator does not know yet which instance of {asked.group} is active", hint="try again"
         )
-    active = next((one for one in contest.instances if does[one] == activity.ACTIVE), None)
-    if active is None:
-        waits = ctx.instance_waits.get(contest.name, "")
-        raise errors.RefusedError(
-            f"no instance of {asked.group} is known to be active" + (f": {waits}" if waits else ""),
-            hint="MIC decides by itself which one takes over",
-        )
-    to = _to(contest, active, does, asked)
-    result = programs.Switching(asked.group, active.role, active.server, to.role, to.server)
+    record, view = ctx.component(failover.Board).sets[contest.name]
+    states = {one: ctx.instances.get((one.server, one.role), activity.UNKNOWN) for one in contest.instances}
+    active = next((one for one in contest.instances if states[one] == activity.ACTIVE), None)
+    others = _targets(contest, active, asked)
+    to = _forced_target(ctx, others) if asked.force else _synced_target(ctx, contest, active, others, states)
+    old = active or record.holder
+    result = programs.Switching(
+        asked.group, "" if old is None else old.role, "" if old is None else old.server, to.role, to.server,
+        succession.loss_warning(record, to, view) if asked.force else msgspec.UNSET,
+    )  # fmt: skip
     if asked.rehearse:
         return result
     async with ctx.write_lock:
         ctx.may_change()
-        detail = (
-            f"switchover of {asked.group} from {active.role} on {active.server} to {to.role} on {to.server}"
-        )
+        detail = f"{'forced ' if asked.force else ''}switchover of {asked.group} from {old or 'no instance'} to {to}"
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
-    ctx.switchovers[contest.name] = context.Switchover(to, ctx.clock.monotonic() + PENDING_S)
+    request = succession.Request(to, record.fence, asked.force)
+    ctx.component(failover.Board).requests[contest.name] = failover.Pending(
+        request, ctx.clock.monotonic() + PENDING_S
+    )
     ctx.notifier.notify()
     return result
 
 
-def _some_synced(ctx: context.RequestContext, contest: standby.Contest, role: str) -> bool:
-    """Whether waiting is of no use: a standby that may take over has everything, or none is on its way to that."""
-    others = [one for one in contest.instances if role in {"", one.role}]
-    does = {ctx.instances.get((one.server, one.role), "") for one in others}
-    return active_roles.SYNCED in does or not does & {activity.STANDBY, activity.STOPPED}
+def _is_settled(ctx: context.RequestContext, contest: standby.Contest, asked: programs.Switchover) -> bool:
+    """Whether waiting is pointless, because a suitable standby is ready or none is about to be."""
+    named = [one for one in contest.instances if asked.to in {"", one.role, one.server}]
+    states = {ctx.instances.get((one.server, one.role), "") for one in named}
+    if asked.force:
+        return states != {""}
+    return succession.SYNCED in states or not states & {activity.STANDBY, activity.STOPPED}
 
 
 def _contest(ctx: context.RequestContext, caller: context.Caller, group: str) -> standby.Contest:
-    """The instances of a group that the caller sees."""
-    seen, expanded = visibility.sites(ctx, caller.person), ctx.state.expanded
-    roles = [one for one in expanded.roles.values() if seen is None or one.site in seen]
-    contest = standby.contests(expanded).get(f"{standby.GROUP}{group}")
+    """Return the set with this name, if the caller may see all its instances."""
+    sites, expanded = visibility.sites(ctx, caller.person), ctx.state.expanded
+    roles = [one for one in expanded.roles.values() if sites is None or one.site in sites]
+    contests = standby.contests(expanded)
+    contest = contests.get(f"{standby.GROUP}{group}") or contests.get(group)
+    for name, (record, _view) in ctx.component(
+        failover.Board
+    ).sets.items():  # a set that has lost all but one instance
+        if contest is None and standby.title(name) == group and record.holder is not None:
+            left = standby.remaining(expanded, name, record.holder.role)
+            contest = left if left is not None and record.holder not in left.instances else None
     if contest is not None and {one.role for one in contest.instances} <= {one.name for one in roles}:
         return contest
     if any(one.group == group for one in roles):
         raise errors.RefusedError(
             f"the group {group} has no second instance to switch to",
-            hint="two of its roles need a `standby` command and a server, see docs/reference/programs.md",
+            hint="give two of its roles a `standby` command and a server; see docs/how-to/standbys.md",
         )
     named = next((one for one in roles if one.name == group), None)
     if named is None:
@@ -76,48 +89,68 @@ def _contest(ctx: context.RequestContext, caller: context.Caller, group: str) ->
             f"there is no group {group[:_SHOWN]}",
             hint=findings.near(group[:_SHOWN], groups, "tiercast roles"),
         )
-    raise _of_role(named.name, named.group if named.lease else None, named.params.get("standby_on"))
+    if not named.lease:
+        raise errors.RefusedError(f"{group} has no standby", hint=f"tiercast describe {group}")
+    raise errors.NotFoundError(f"{group} is a role, not a group", hint=f"tiercast switchover {named.group}")
 
 
-def _of_role(role: names.RoleName, group: str | None, standby_on: object) -> errors.TiercastError:
-    """Where a role was named instead of a group."""
-    if standby_on:
-        return errors.RefusedError(
-            f"{role} is active where the document places it",
-            hint=f"place {role} on {standby_on}, with its present server as `standby_on`, and apply that",
-        )
-    if group is None:
-        return errors.RefusedError(f"{role} has no standby", hint=f"tiercast describe {role}")
-    return errors.NotFoundError(f"{role} is a role, not a group", hint=f"tiercast switchover {group}")
+def _targets(
+    contest: standby.Contest, active: standby.Instance | None, asked: programs.Switchover
+) -> list[standby.Instance]:
+    """Return the instances that the request may mean, best first. `to` names a role or a server."""
+    named = [one for one in contest.instances if asked.to in {"", one.role}]
+    named = named or [one for one in contest.instances if one.server == asked.to]
+    if not named:
+        known = [one.role if contest.grouped else one.server for one in contest.instances]
+        hint = findings.near(asked.to[:_SHOWN], known, f"tiercast describe {contest.instances[0].role}")
+        raise errors.NotFoundError(f"{asked.group} has no instance {asked.to[:_SHOWN]}", hint=hint)
+    others = [one for one in named if one != active]
+    if not others:
+        raise errors.RefusedError(f"{active} is already active", hint=f"tiercast describe {named[0].role}")
+    return others
 
 
-def _to(
+def _forced_target(ctx: context.RequestContext, others: list[standby.Instance]) -> standby.Instance:
+    reachable = [one for one in others if (one.server, one.role) in ctx.instances]
+    if reachable:
+        return min(reachable, key=lambda one: ctx.instances[one.server, one.role] != succession.SYNCED)
+    raise errors.RefusedError(
+        f"the coordinator cannot reach {others[0]}",
+        hint=f"on {others[0].server}, run `tiercast server promote {others[0].role}`",
+    )
+
+
+def _synced_target(
+    ctx: context.RequestContext,
     contest: standby.Contest,
-    active: standby.Instance,
-    does: dict[standby.Instance, str],
-    asked: programs.Switchover,
+    active: standby.Instance | None,
+    others: list[standby.Instance],
+    states: dict[standby.Instance, str],
 ) -> standby.Instance:
-    """The instance that becomes active."""
-    others = [one for one in contest.instances if one != active]
-    if asked.to:
-        others = [one for one in others if one.role == asked.to]
-        if asked.to == active.role:
-            raise errors.RefusedError(
-                f"{active.role} on {active.server} is active already", hint=f"tiercast describe {active.role}"
-            )
-        if not others:
-            known = [one.role for one in contest.instances]
-            hint = findings.near(asked.to[:_SHOWN], known, f"tiercast describe {active.role}")
-            raise errors.NotFoundError(f"{asked.group} has no instance {asked.to[:_SHOWN]}", hint=hint)
-    synced = next((one for one in others if does[one] == active_roles.SYNCED), None)
-    if synced is None:
-        states = ", ".join(f"{one.role} on {one.server} is {_word(does[one])}" for one in others)
+    name = standby.title(contest.name)
+    if active is None:
+        reason = ctx.instance_waits.get(contest.name, "")
+        to = next((one for one in others if states[one] != activity.UNKNOWN), others[0])
         raise errors.RefusedError(
-            f"no standby has everything that {active.role} on {active.server} has: {states}",
-            hint=f"tiercast describe {others[0].role}",
+            f"no instance of {name} is known to be active" + (f": {reason}" if reason else ""),
+            hint=f"to accept a loss of data, run `tiercast switchover {name} --to {_word(contest, to)} --force`",
+        )
+    homes = [one for one in others if contest.homes.get(one.role) == one.server]
+    if not homes:
+        role, server = others[0].role, others[0].server
+        raise errors.RefusedError(
+            f"{role} is active on the server on which the document places it",
+            hint=f"place {role} on {server}, with its current server as `standby_on`, and apply the document",
+        )
+    synced = next((one for one in homes if states[one] == succession.SYNCED), None)
+    if synced is None:
+        words = {activity.STANDBY: "not synced", activity.UNKNOWN: "offline"}
+        listed = ", ".join(f"{one} is {words.get(states[one], states[one])}" for one in homes)
+        raise errors.RefusedError(
+            f"no standby is synced with {active}: {listed}", hint=f"tiercast describe {homes[0].role}"
         )
     return synced
 
 
-def _word(does: str) -> str:
-    return {activity.STANDBY: "not synced", activity.UNKNOWN: "away"}.get(does, does)
+def _word(contest: standby.Contest, instance: standby.Instance) -> names.RoleName | names.ServerName:
+    return instance.role if contest.grouped else instance.server

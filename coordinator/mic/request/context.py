@@ -17,7 +17,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import effects, errors, limits, names, role
-from coordinator.config import document_pair, expansion, model, standby
+from coordinator.config import document_pair, expansion, model
 from coordinator.domains import accounts, password_workers
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.state import (
@@ -95,14 +95,6 @@ class Change(msgspec.Struct, frozen=True):
     detail: str = ""
     publish: bool = False
     """Whether children see a difference, or other servers are asked for acks."""
-
-
-class Switchover(msgspec.Struct, frozen=True):
-    """An administrator's request that another instance of a group becomes active."""
-
-    to: standby.Instance
-    until: float
-    """Monotonic second after which the present one stays active, if it still is."""
 
 
 class Notifier:
@@ -277,11 +269,6 @@ class RequestContext:
             return None
         shelved = self.bodies.get(record.digest)
         return shelved if shelved is not None else await state.body(self.store, record.digest)
-
-    @functools.cached_property
-    def switchovers(self) -> dict[str, Switchover]:
-        """By set of instances; forgotten when this MIC ends."""
-        return {}
 
     @functools.cached_property
     def _last_asked(self) -> membership.LastAsked:

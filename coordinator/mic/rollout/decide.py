@@ -186,6 +186,8 @@ def _after_steps(record: Record, observed: Observed) -> Decision:
     match observed.next_step:
         case steps.Step() as step:
             return observed.blocked or Migrate(step)
+        case steps.Wait(gates) if halting := [gate.closed for gate in gates if gate.halts]:
+            return Stop(halting[0])
         case steps.Wait(gates):
             blocking = sorted({server for gate in gates for server in gate.servers})
             cause = wording.listing(blocking) or gates[0].closed

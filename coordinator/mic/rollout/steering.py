@@ -6,7 +6,7 @@ from coordinator import errors, names
 from coordinator.apitypes import migration, prepare, stages
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import controller, decide, engine, guards, observation, transaction, views
-from coordinator.mic.state import rollout_record, rollout_summaries
+from coordinator.mic.state import failover, rollout_record, rollout_summaries
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.mic.views import status
 
@@ -86,6 +86,7 @@ async def _act(
         record = msgspec.structs.replace(record, state=result, reason=reason, retried=action == "retry")
         if record.migration is not None and result is State.RUNNING:
             record = rollout_record.with_migration(record, pause_after=0)
+            ctx.component(failover.Board).retry_failed_moves()
         if ignore_window:
             record = msgspec.structs.replace(record, policy=msgspec.structs.replace(record.policy, window=""))
         txn.announce(record, result, reason)

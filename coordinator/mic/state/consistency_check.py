@@ -15,6 +15,7 @@ from coordinator.mic.state import chunks, join_tokens, rollout_store
 from coordinator.mic.state import keys as state_keys
 from coordinator.mic.state import records as state_records
 from coordinator.propagation import mirror
+from coordinator.propagation.failover import records as failover_records
 from coordinator.store import port
 from coordinator.support import redaction
 from coordinator.trust import signing
@@ -28,6 +29,7 @@ _VALUES: tuple[tuple[bytes, Callable[[bytes], object]], ...] = (
     (state_keys.ROLLOUT, rollout_store.STORED.decode),
     (state_keys.TRIES, state_records.TRIED.decode),
     (state_keys.ACTIVE, state_records.HOLDER.decode),
+    (state_keys.VOTES, failover_records.VOTE.decode),
     (state_keys.SEEN, state_records.SITE_SEEN.decode),
     (state_keys.AUDIT, state_records.AUDIT_ENTRY.decode),
     (state_keys.TERM, state_records.TERM.decode),

@@ -50,6 +50,8 @@ KV_REQUESTS = b"/private/kv-requests/"
 
 ACTIVE = b"/private/active/"
 """By set of instances, the one that is active. Programs of 0.1.0 neither read nor write them."""
+VOTES = b"/private/votes/"
+"""The coordinator's vote for each set of instances. Releases up to 0.2.0 neither read nor write these keys."""
 
 NOWHERE = "-"
 """In place of a site, for servers without one."""

@@ -19,7 +19,7 @@ from coordinator.mic.holds import verbs
 from coordinator.mic.request import context, long_poll, other_names
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.servers import unplaced
-from coordinator.mic.state import holds, membership, records, rollout_record
+from coordinator.mic.state import failover, holds, membership, records, rollout_record
 from coordinator.mic.views import histories
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages, objects
@@ -239,6 +239,9 @@ async def status(
         programs=_programs(ctx, wanted, sites),
         trial=confirmation(ctx, record) if record is not None and record.awaits_confirmation else None,
         holds=verbs.views(ctx)[:NAMED],
+        dependent_groups=ctx.component(failover.Board).dependent_groups(
+            wanted if only is not None or request.site else None
+        ),
         compatibility=compatibility.MODE if ctx.compatible else "",
         staged=0 if following is None else following.version.revision,
         next_revision=following,

@@ -1,7 +1,8 @@
-"""MIC's decisions which instance of a program is active, signed, for one server; and what that server answers.
+"""The coordinator's signed message to one server about active instances, and the server's response. Pure.
 
-Pure. Laws: a decision is for one run of a ServerShell and counts once, in the order of its number; a lease counts from a
-moment that the server itself has named, so a message that a relay holds back makes it shorter, never longer.
+A message is valid for one run of a server agent, and is accepted once and in the order of its number. It carries both the
+reports of `failover.voting` and, for agents of release 0.2.0, plain decisions. The lease in such a decision counts from a
+moment that the server itself has named, so a delayed message shortens the lease and never extends it.
 """
 
 import msgspec
@@ -12,10 +13,10 @@ from coordinator.support import redaction
 from coordinator.trust import signing
 
 KIND = "activity"
-"""Under the signature; no signed object of `objects.Kind` is called so."""
+"""The kind that is signed with the message. It differs from every `objects.Kind`."""
 ACTIVE, STANDBY, STOPPED = "active", "standby", "stopped"
 UNKNOWN = "unknown"
-"""Of an instance that may be active."""
+"""The state of an instance that may be active."""
 
 
 class Decision(msgspec.Struct, frozen=True, array_like=True):
@@ -36,6 +37,7 @@ class Active(msgspec.Struct, frozen=True, array_like=True):
     set: str
     server: names.ServerName
     role: names.RoleName
+    fence: int = 0
 
 
 class Decisions(msgspec.Struct, frozen=True, array_like=True):
@@ -43,13 +45,15 @@ class Decisions(msgspec.Struct, frozen=True, array_like=True):
 
     server_id: names.ServerId
     boot: int
-    """Of its ServerShell, as MIC knows it."""
+    """The boot counter of the server agent, as the coordinator knows it."""
     number: orders.Number
     heard_s: float
     """`Answer.at_s` of the last answer; 0 before the first."""
     roles: tuple[Decision, ...]
     followed: tuple[Active, ...] | None = None
     """All sets to which its programs refer; None: as before."""
+    reports: bytes | None = None
+    """The coordinator's `failover.records.Report` for each set. An agent that reads them ignores `roles`."""
 
 
 class Told(msgspec.Struct, frozen=True, array_like=True):
@@ -61,16 +65,28 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     synced_ago_s: float = -1.0
     """How long ago a standby had everything; negative for never."""
     detail: str = ""
+    crashed: bool = False
+    """Whether the holder has crashed and has not been restarted yet."""
+    stop_problem: str = ""
+    """What was wrong with the last stop of an active instance."""
+    position: int | None = None
+    """The output of the `position` command during a handover: negative if unknown, None without such a command."""
+    was_active: bool = False
+    """Whether the program's data was last used by an active instance."""
+    follows: str = ""
+    """The address that a standby follows, if its release reports that."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
     """The state of the roles in `Decisions`, after they were written down."""
 
     at_s: float
-    """By the server's own clock, before it looked."""
+    """The time by the server's own clock, before it read the states."""
     roles: tuple[Told, ...]
     follows: bool = False
     """Whether `Decisions.followed` is on its disk."""
+    reports: bytes | None = None
+    """The server's `failover.records.Report` for each set; None from an agent of release 0.2.0."""
 
 
 def signed(signer: signing.Signer, decisions: Decisions) -> bytes:
@@ -78,13 +94,13 @@ def signed(signer: signing.Signer, decisions: Decisions) -> bytes:
 
 
 class Sequence:
-    """The decisions that one run of a ServerShell has taken."""
+    """Checks that one run of a server agent accepts each message once and in order."""
 
     def __init__(self) -> None:
         self._last = orders.Number()
 
     def taken(self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int) -> Decisions:
-        """Raises `SignatureError`, `ConflictError`."""
+        """Verify and decode a message. Raises `SignatureError` or `ConflictError`."""
         payload = keyring.verify(raw, KIND)
         try:
             decisions = msgspec.msgpack.decode(payload, type=Decisions)
@@ -92,6 +108,6 @@ class Sequence:
             raise errors.SignatureError(f"decisions cannot be read: {redaction.reason(wrong)}") from wrong
         mine = (decisions.server_id, decisions.boot) == (server_id, boot)
         if not mine or decisions.number <= self._last:
-            raise errors.ConflictError("the decisions are for another server, or have come too late")
+            raise errors.ConflictError("the decisions are meant for another server or have arrived too late")
         self._last = decisions.number
         return decisions

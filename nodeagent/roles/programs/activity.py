@@ -1,8 +1,7 @@
-"""Run a program as the active instance, or as a standby of another one, as MIC has decided.
+"""Run a program as the active instance or as a standby, as its grant says. `duty` decides, and this module acts.
 
-`decide` is pure; `Activity` carries it out. Laws: without a decision of MIC an instance that has rivals does not start;
-an active one has ended before its lease does, whether MIC can be reached or not, and is killed where this process was held up
-for longer; the state on disk never says less than the program may still do.
+An instance that has rivals does not start without a grant. An active instance has exited before its lease expires, and the
+kernel kills it if this process is not scheduled in time. The state file never reports less than the program may be doing.
 """
 
 import contextlib
@@ -13,184 +12,300 @@ from collections.abc import Awaitable, Callable
 import anyio
 import msgspec
 
-from coordinator import role
+from coordinator import effects, role
 from coordinator.host import logs, procfs
-from coordinator.support import redaction
-from nodeagent.roles import durations, process_params
-from nodeagent.roles.programs import captured, program, watching
-from nodeagent.supervision import active_state
-from nodeagent.supervision.active_state import Grant, Mode
+from coordinator.support import redaction, units
+from nodeagent.roles import process_params
+from nodeagent.roles.programs import captured, duty, program, watching
+from nodeagent.roles.programs.duty import ACTIVE, STOPPED, Part
+from nodeagent.supervision import active_state, lease_timer, machine
+from nodeagent.supervision.active_state import Mode
 
 LOOK_S = 0.2
 SYNCED_EVERY_S = 1.0
 COMMAND_S = 10.0
-MARGIN_S = 1.0
-"""Between the latest end of an active program and that of its lease."""
+FIRST_SYNC_S = 15.0
+"""A standby that has never been synced is reported as degraded after this time."""
 PROMOTE_TRIES = 5
-"""After so many failures the program starts anew as the active one."""
+"""After this many failures of `promote`, the program is restarted with `command`."""
 _LOG = logs.Log("process.activity")
 
 
-class Part(msgspec.Struct, frozen=True):
-    """What an instance is to do."""
-
-    mode: Mode
-    active: str = ""
-    """Address of the active instance, for a standby."""
-
-
-ACTIVE, STOPPED = Part(Mode.ACTIVE), Part(Mode.STOPPED)
-
-
-def decide(grant: Grant | None, params: process_params.ProcessParams, present: Part, now_s: float) -> Part:
-    """The part of an instance with this grant at this moment."""
-    if grant is None:
-        return ACTIVE if params.lease is None or present == ACTIVE else STOPPED
-    match grant.mode:
-        case Mode.ACTIVE:
-            ends_s = grant.until_s - durations.seconds(params.stop.timeout) - MARGIN_S
-            over = grant.until_s > 0 and (grant.boot_id != procfs.boot_id() or now_s >= ends_s)
-            return STOPPED if over else ACTIVE
-        case Mode.STANDBY:
-            return Part(Mode.STANDBY, grant.active)
-        case _:
-            return STOPPED
-
-
 class Hands(msgspec.Struct, frozen=True):
-    """What the role does for its activity."""
+    """What the role does on behalf of `Activity`."""
 
     now: Callable[[], program.Program]
     start: Callable[[], None]
     stop: Callable[[float], Awaitable[None]]
-    """Returns once nothing of the program runs; what is left after so many seconds is killed."""
+    """Stops the program, kills it after the given number of seconds, and returns once all its processes have exited."""
+    kill: Callable[[], None]
     changed: Callable[[], None]
 
 
 class Activity:
-    """The part that one instance plays."""
+    """Keeps one instance in the part that its grant assigns to it."""
 
-    def __init__(self, hands: Hands, present: Part) -> None:
-        """`present`: the part that the program plays already."""
-        self.present = present
+    def __init__(self, hands: Hands, present: Part, timer: lease_timer.LeaseTimer | None = None) -> None:
+        """`present` is the part that the program already plays."""
         self.problem = ""
-        """Why the program does not play the part that it was given."""
+        """Why the program could not be promoted."""
         self._hands = hands
-        self._synced_s = 0.0
-        self._grant: Grant | None = Grant(Mode.STOPPED)
-        """The last decision that could be read."""
-        self._lease_s = math.inf
-        """End of the last lease, by `active_state.now_s`."""
+        self._directory = pathlib.Path(hands.now().context.state_directory)
+        interrupted = None if present == ACTIVE else self._interrupted()
+        self._duty = duty.Duty(present, procfs.boot_id(), interrupted)
+        self._timer = timer or lease_timer.LeaseTimer()
+        self._may_be_active = present == ACTIVE
+        self._group = 0
+        """The process group of the running program."""
+        self._marked: int | None = None
+        self._entered_s = self._synced_s = 0.0
+        self._detail = ""
+        self._stop_problem = "" if interrupted is None else active_state.INTERRUPTED
+        self._position = duty.UNKNOWN_POSITION
         self._failed = 0
-        """How often `promote` has failed in a row."""
+        self._reported: role.Report | None = None
         self._written: active_state.State | None = None
         self._process = active_state.own_process()
         self._scope = anyio.CancelScope()
 
     @property
+    def present(self) -> Part:
+        return self._duty.present
+
+    @property
     def synced(self) -> bool:
-        """Whether the last look found a standby with everything that the active one has."""
+        """Whether the last check found the standby synced."""
         return bool(self._synced_s) and active_state.now_s() - self._synced_s < 3 * SYNCED_EVERY_S
 
-    def command(self, params: process_params.ProcessParams) -> tuple[str, ...]:
-        """The command for the present part."""
+    def command(self, params: process_params.ProcessParams) -> effects.Command:
+        """Return the command that starts the program in its current part."""
         if self.present.mode is Mode.STANDBY and params.standby is not None:
-            return self._words(params.standby)
-        return params.command
+            return self._command(params.standby)
+        return self._with_fence(self._hands.now().command(params.command))
 
     def report(self, report: role.Report) -> role.Report:
-        """The health of the program with its part. A standby that has everything need not answer its probe."""
+        """Combine the program's health with its part. A synced standby need not respond to its probe."""
         if self.problem:
             return role.Report(role.Health.DEGRADED, "not_promoted", self.problem)
-        synced = self._hands.now().params.synced is not None and self.synced
-        unanswered = synced and report.code in watching.UNANSWERED
-        if self.present.mode is Mode.STANDBY and (report.health is role.Health.HEALTHY or unanswered):
-            state = (
-                "" if self._hands.now().params.synced is None else ", synced" if synced else ", not synced"
+        if self.present.mode is not Mode.STANDBY:
+            waiting = role.Report(
+                role.Health.PROGRESSING, "waits_for_mic", "waiting for the choice of the active instance"
             )
-            return role.Report(role.Health.HEALTHY, "standby", f"follows {self.present.active}{state}")
-        if self.present.mode in {Mode.STOPPED, Mode.CHANGING}:
+            return report if self.present == ACTIVE else waiting
+        has_check, follows = self._hands.now().params.synced is not None, f"follows {self.present.active}"
+        unanswered = has_check and self.synced and report.code in watching.UNANSWERED
+        if report.health is not role.Health.HEALTHY and not unanswered:
+            return report
+        if has_check and not self._synced_s:
+            is_late = active_state.now_s() - self._entered_s >= FIRST_SYNC_S
+            detail = f"{follows}, but has never been synced" + (f": {self._detail}" if self._detail else "")
             return role.Report(
-                role.Health.PROGRESSING, "waits_for_mic", "mic decides which instance is active"
+                role.Health.DEGRADED if is_late else role.Health.PROGRESSING, "not_synced", detail
             )
-        return report
+        state = "" if not has_check else ", synced" if self.synced else ", not synced"
+        return role.Report(role.Health.HEALTHY, "standby", follows + state)
+
+    # --- calls from the role ----------------------------------------------------------------------------------------
 
     def first(self) -> bool:
-        """Take the part with which the role begins, and return whether its program runs."""
-        self.present = self._wanted() if self._tell(Mode.CHANGING) else STOPPED
+        """Take the part with which the role starts, and return whether the program is to run."""
+        wanted = self._wanted() if self._tell(Mode.CHANGING) else STOPPED
+        self._enter(wanted if self._prepare(wanted) else STOPPED)
         return self.present != STOPPED
 
     async def run(self) -> None:
-        """Follow the decisions until cancelled, or until `end`."""
+        """Follow the grants until cancelled, or until `end` is called."""
         with self._scope:
-            self._tell(self.present.mode)
-            looked_s = 0.0
-            while True:
-                wanted = self._wanted()
-                if wanted != self.present:
-                    await self._change(wanted)
-                elif wanted.mode is Mode.STANDBY and active_state.now_s() >= looked_s + SYNCED_EVERY_S:
-                    looked_s = active_state.now_s()
-                    await self._look()
-                await anyio.sleep(SYNCED_EVERY_S if self.problem else LOOK_S)
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(self._enforce_lease)
+                await self._follow()
+
+    def spawned(self, process: effects.ProcessId) -> None:
+        """Note the process of the program, which leads its process group."""
+        self._group = process.pid
+        self._set_timer()
+
+    def exited(self, status: int | None, *, requested: bool) -> bool:
+        """Note an exit of the program. Return whether it must not be restarted, because a standby may take over."""
+        self._group, self._synced_s, self._position = 0, 0.0, duty.UNKNOWN_POSITION
+        if self.present != ACTIVE:
+            return False
+        number = process_params.signal_number(self._hands.now().params.stop.signal)
+        is_clean = requested and status in {0, -number, 128 + number}
+        self._stop_problem = "" if is_clean else f"it {machine.describe(status)}"
+        return not is_clean and self._duty.crash()
 
     def end(self) -> None:
-        """Follow no further decision."""
+        """Follow no further grant. The kernel still enforces the last lease."""
         self._scope.cancel()
 
+    def detach(self) -> None:
+        """Follow no further grant, and let the program run without a lease."""
+        self.end()
+        self._timer.cancel()
+
     def ended(self) -> None:
-        """The role has stopped, and nothing of its program runs."""
+        """Note that the role has stopped and that no process of its program is left."""
+        self._stopped()
         self._tell(Mode.STOPPED)
 
-    def _wanted(self) -> Part:
-        now = self._hands.now()
+    # --- following the grant ----------------------------------------------------------------------------------------
+
+    async def _follow(self) -> None:
+        checked_s = 0.0
+        while True:
+            wanted = self._wanted()
+            if wanted != self.present:
+                await self._change(wanted)
+            else:
+                self.problem, self._failed = "", 0
+                if wanted == ACTIVE:
+                    self._prepare(wanted)  # a program that was already running gets its fencing number here
+                elif self._duty.in_handover or active_state.now_s() >= checked_s + SYNCED_EVERY_S:
+                    checked_s = active_state.now_s()
+                    await self._check_unless_changed()
+                self._tell(wanted.mode)
+            await anyio.sleep(SYNCED_EVERY_S if self.problem else LOOK_S)
+
+    async def _enforce_lease(self) -> None:
+        """Move the kernel's deadline with every renewal, and kill a program that has not stopped shortly before it."""
+        while True:
+            self._read_grant()
+            self._set_timer()
+            if self._may_be_active and active_state.now_s() >= self._duty.lease_s - duty.MARGIN_S:
+                self._hands.kill()
+            await anyio.sleep(LOOK_S)
+
+    def _set_timer(self) -> None:
+        try:
+            self._timer.set(self._duty.lease_s if self._may_be_active else math.inf, self._group)
+        except OSError as error:
+            name = self._hands.now().context.role
+            _LOG.warning("the kernel cannot enforce the lease", role=name, reason=redaction.reason(error))
+
+    def _read_grant(self) -> None:
+        context = self._hands.now().context
         with contextlib.suppress(
             OSError
-        ):  # such as too many open files: the last one counts, as long as it does
-            self._grant = active_state.read_grant(pathlib.Path(now.context.node_directory), now.context.role)
-        if self._grant is not None and self._grant.mode is Mode.ACTIVE:
-            self._lease_s = self._grant.until_s or math.inf
-        return decide(self._grant, now.params, self.present, active_state.now_s())
+        ):  # such as too many open files: the last grant applies until it expires
+            self._duty.take(active_state.read_grant(pathlib.Path(context.node_directory), context.role))
+
+    def _wanted(self) -> Part:
+        self._read_grant()
+        params = self._hands.now().params
+        stop_s = units.seconds(params.stop.timeout)
+        return self._duty.wanted(active_state.now_s(), stop_s, has_rivals=params.lease is not None)
 
     async def _change(self, wanted: Part) -> None:
-        now, promote = self._hands.now(), self._hands.now().params.promote
+        current = self._hands.now()
         if not self._tell(Mode.CHANGING) and wanted != STOPPED:
-            return  # MIC would believe what stands on disk
+            return  # the voters would believe the outdated state file
         if self._wanted() != wanted:
-            return  # a newer decision was written before our state, and MIC may have read that before
-        _LOG.info("part of a program changes", role=now.context.role, part=wanted.mode.value)
-        promotes = self.present.mode is Mode.STANDBY and wanted == ACTIVE and promote is not None
-        if promotes and self._failed < PROMOTE_TRIES:
-            assert promote is not None
-            self.problem = await self._ask(promote)
-            self._failed = self._failed + 1 if self.problem else 0
-            if not self.problem:
-                self.present = wanted
-        else:
-            left_s = self._lease_s - MARGIN_S - active_state.now_s()
-            await self._hands.stop(max(0.0, left_s) if self.present == ACTIVE else math.inf)
-            self.present, self.problem, self._synced_s, self._failed = wanted, "", 0.0, 0
-            if wanted != STOPPED:
+            return  # a newer grant was written before the state file, which may already have been read
+        _LOG.info("instance changes its part", role=current.context.role, part=wanted.mode.value)
+        promote = current.params.promote if self.present.mode is Mode.STANDBY and wanted == ACTIVE else None
+        if self.present == STOPPED:
+            if self._prepare(wanted):
+                self._enter(wanted)
                 self._hands.start()
-        self._tell(Mode.CHANGING if self.problem else wanted.mode, self.problem)
+        elif promote is not None and self._failed < PROMOTE_TRIES:
+            await self._promote(promote)
+        else:
+            await self._stop()
+        if not self.problem and self.present == wanted:
+            self._tell(wanted.mode)
         self._hands.changed()
 
-    async def _look(self) -> None:
-        """Whether a standby has everything."""
-        params, before = self._hands.now().params, self.synced
-        problem = "" if params.synced is None else await self._ask_meanwhile(params.synced)
-        if problem is None:
+    async def _promote(self, words: tuple[str, ...]) -> None:
+        """A failed `promote` may have had an effect. From the first attempt on, the instance counts as active."""
+        if not self._prepare(ACTIVE):
             return
-        self.problem = ""
-        if not problem:
-            self._synced_s = active_state.now_s()
-        self._tell(Mode.STANDBY, problem)
-        if self.synced != before:
+        while self._failed < PROMOTE_TRIES and self._wanted() == ACTIVE:
+            self.problem = (await self._run(words))[0]
+            if not self.problem:
+                self._enter(ACTIVE)
+                return
+            self._failed += 1
+            self._tell(Mode.CHANGING)
             self._hands.changed()
+            await anyio.sleep(SYNCED_EVERY_S)
+        await self._stop()
 
-    async def _ask_meanwhile(self, words: tuple[str, ...]) -> str | None:
-        """As `_ask`; None where another decision came before the command had ended."""
-        problem: str | None = None
+    async def _stop(self) -> None:
+        params, began_s = self._hands.now().params, active_state.now_s()
+        timeout_s, is_handover = (
+            units.seconds(params.stop.timeout),
+            self.present == ACTIVE and self._duty.in_handover,
+        )
+        await self._hands.stop(timeout_s + duty.HANDOVER_GRACE_S if is_handover else timeout_s)
+        # Without a position, a slow stop is the only sign that the program could not send its last writes.
+        if is_handover and params.position is None and active_state.now_s() - began_s > timeout_s:
+            self._stop_problem = (
+                self._stop_problem or f"it needed longer than its stop.timeout of {params.stop.timeout}"
+            )
+        self._stopped()
+
+    def _stopped(self) -> None:
+        if self.present == ACTIVE and not self._stop_problem:
+            with contextlib.suppress(OSError):
+                (self._directory / active_state.RUNNING).unlink()
+        self._may_be_active, self._marked = False, None
+        self._timer.cancel()
+        self._enter(STOPPED)
+
+    def _enter(self, part: Part) -> None:
+        self._duty.enter(part)
+        self.problem, self._detail, self._failed = "", "", 0
+        self._entered_s, self._synced_s, self._position = active_state.now_s(), 0.0, duty.UNKNOWN_POSITION
+        if part != STOPPED:
+            self._stop_problem = ""
+
+    # --- the fencing number -----------------------------------------------------------------------------------------
+
+    def _prepare(self, part: Part) -> bool:
+        """Write the fencing number and set the kernel's deadline before the program plays a part. Return False on failure."""
+        fence = self._fence()
+        try:
+            if part == ACTIVE and self._marked != fence:
+                for path in (self._directory / active_state.FENCE, self._directory / active_state.RUNNING):
+                    path.parent.mkdir(mode=0o700, exist_ok=True)
+                    active_state.replace_file(
+                        path.parent, path.name, b"%d\n" % fence, durable=True, mode=0o644
+                    )
+                self._marked = fence
+            elif part.mode is Mode.STANDBY:
+                for name in (active_state.FENCE, active_state.RUNNING):
+                    (self._directory / name).unlink(missing_ok=True)
+        except OSError as error:
+            self.problem = f"cannot write the fencing number: {redaction.reason(error)}"
+            return False
+        self._may_be_active = part == ACTIVE
+        self._set_timer()
+        return True
+
+    def _fence(self) -> int:
+        return 0 if self._duty.grant is None else self._duty.grant.fence
+
+    def _interrupted(self) -> int | None:
+        try:
+            with (self._directory / active_state.RUNNING).open("rb") as file:
+                return int(file.read(32))
+        except (OSError, ValueError):
+            return None
+
+    def _with_fence(self, command: effects.Command) -> effects.Command:
+        environment = {
+            **command.environment,
+            "TIERCAST_FENCE_FILE": str(self._directory / active_state.FENCE),
+        }
+        if self._may_be_active:
+            environment["TIERCAST_FENCE"] = str(self._fence())
+        return msgspec.structs.replace(command, environment=environment)
+
+    # --- the commands `synced` and `position` -----------------------------------------------------------------------
+
+    async def _check_unless_changed(self) -> None:
+        """Run the checks, but abandon them if the grant changes, so that a hanging command delays no takeover."""
         async with anyio.create_task_group() as tasks:
 
             async def watch() -> None:
@@ -199,32 +314,59 @@ class Activity:
                 tasks.cancel_scope.cancel()
 
             tasks.start_soon(watch)
-            problem = await self._ask(words)
+            await self._check()
             tasks.cancel_scope.cancel()
-        return problem
 
-    async def _ask(self, words: tuple[str, ...]) -> str:
-        """Run a command; returns its problem, or nothing."""
-        now = self._hands.now()
+    async def _check(self) -> None:
+        params, is_standby = self._hands.now().params, self.present.mode is Mode.STANDBY
+        if is_standby:
+            self._detail = "" if params.synced is None else (await self._run(params.synced))[0]
+            if not self._detail and self._group:
+                self._synced_s = active_state.now_s()
+        if not self._duty.in_handover:
+            self._position = duty.UNKNOWN_POSITION
+        elif params.position is not None and (is_standby or self._position < 0):
+            problem, output = await self._run(params.position)
+            self._position = duty.UNKNOWN_POSITION if problem else duty.parse_position(output)
+            if self._position < 0:
+                self._detail = problem or f"`position` printed no number and exited with status 0: {output}"
+        report = self.report(role.Report(role.Health.HEALTHY))
+        if report != self._reported:
+            self._reported = report
+            self._hands.changed()
+
+    async def _run(self, words: tuple[str, ...]) -> tuple[str, str]:
+        """Run a command. Return its problem, which is empty on success, and its output."""
         try:
-            outcome = await captured.run(now.context.launcher, now.command(self._words(words)), COMMAND_S)
-        except OSError as wrong:
-            return redaction.reason(wrong)
-        return "" if outcome.good else outcome.describe(words[0], COMMAND_S)
+            outcome = await captured.run(self._hands.now().context.launcher, self._command(words), COMMAND_S)
+        except OSError as error:
+            return redaction.reason(error), ""
+        return "" if outcome.good else outcome.describe(words[0], COMMAND_S), outcome.output
 
-    def _words(self, words: tuple[str, ...]) -> tuple[str, ...]:
-        return tuple(word.replace("{active}", self.present.active) for word in words)
+    def _command(self, words: tuple[str, ...]) -> effects.Command:
+        filled = tuple(word.replace("{active}", self.present.active) for word in words)
+        return self._with_fence(self._hands.now().command(filled))
 
-    def _tell(self, mode: Mode, detail: str = "") -> bool:
-        """For ServerShell, which tells MIC. False where the disk does not take it."""
-        state = active_state.State(mode, self._process, self._synced_s, detail[:200])
+    def _tell(self, mode: Mode) -> bool:
+        """Write the state file for the server agent. Return False if it cannot be written."""
+        current = self._hands.now()
+        state = active_state.State(
+            mode, self._process, self._synced_s, (self.problem or self._detail)[:200], self.present.active,
+            self._duty.has_crashed and self.present == STOPPED, self._stop_problem,
+            None if current.params.position is None else self._position,
+        )  # fmt: skip
         if state == self._written:
             return True
-        context = self._hands.now().context
         try:
-            active_state.write_state(pathlib.Path(context.node_directory), context.role, state)
-            self._written = state
-        except OSError as wrong:
-            _LOG.warning("part of a program not noted", role=context.role, reason=redaction.reason(wrong))
+            active_state.write_state(
+                pathlib.Path(current.context.node_directory), current.context.role, state
+            )
+        except OSError as error:
+            _LOG.warning(
+                "cannot write the state of an instance",
+                role=current.context.role,
+                reason=redaction.reason(error),
+            )
             return False
+        self._written = state
         return True

@@ -50,6 +50,10 @@ class ProcessTree:
 
         self._context.background(signal_children)
 
+    def set_timeout(self, timeout_s: float) -> None:
+        """Change how long the processes have to exit after the stop signal."""
+        self._timeout_s = timeout_s
+
     def expire(self) -> None:
         """Treat the stop timeout as over, so that the next `clean_up` kills without waiting."""
         self._stop_began_at = -math.inf

@@ -58,3 +58,11 @@ def test_a_script_gets_both_instances(driven: terminal.Terminal) -> None:
     assert msgspec.json.decode(done.out) == {
         "group": "cache", "active": "redis1", "active_server": "n1", "to": "redis2", "to_server": "n2",
     }  # fmt: skip
+
+
+def test_an_abandoned_switchover_fails_with_its_reason(driven: terminal.Terminal) -> None:
+    driven.system.answers[Verb.ROLE] = msgspec.structs.replace(seen("synced"), failure="redis2 is behind")
+    done = driven.run("switchover", "cache", "--force", "-y")
+    assert done.exit != 0
+    assert "redis2 is behind" in done.talk
+    assert [request.force for verb, request in driven.system.asked if verb == Verb.SWITCHOVER] == [True, True]

@@ -8,7 +8,7 @@ import pytest
 from coordinator import names
 from coordinator.config import expansion, model, standby, topology, validation
 from coordinator.config.changes import transition
-from coordinator.config.migration import kinds, steps
+from coordinator.config.migration import kinds, stateful, steps
 from coordinator.host import role_types
 from tests.support import builders
 from tests.unit.coordinator.config import test_config_dynamic_rules as world
@@ -229,3 +229,12 @@ def test_a_standby_that_cannot_be_is_refused(params: dict[str, Any], rule: str, 
     (fault,) = (one for one in found if one.severity == "error")
     assert fault.rule == rule
     assert message in fault.message
+
+
+def test_an_abandoned_handover_halts_the_move() -> None:
+    old, goal = document("n1"), document("n2")
+    second = steps.way(old, goal, seen(old)).steps[1].document
+    facts = {"stateful.redis1@n2": "synced", stateful.failure("redis1"): "it is behind"}
+    waits = steps.next_step(second, goal, seen(second, facts=facts))
+    assert isinstance(waits, steps.Wait)
+    assert [(gate.halts, gate.closed) for gate in waits.gates] == [(True, "it is behind")]

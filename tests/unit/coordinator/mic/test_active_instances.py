@@ -11,7 +11,7 @@ from coordinator.host import procfs, settings
 from coordinator.propagation.protocol import activity as protocol
 from coordinator.propagation.protocol import orders
 from nodeagent.roles import process_params
-from nodeagent.roles.programs import activity
+from nodeagent.roles.programs import duty
 from nodeagent.servershell import active_roles
 from nodeagent.supervision import active_state
 from nodeagent.supervision.active_state import Grant, Mode, State
@@ -27,6 +27,14 @@ def nodes(tmp_path: pathlib.Path) -> pathlib.Path:
     made = settings.Layout(tmp_path).nodes
     made.mkdir()
     return made
+
+
+def wanted(
+    grant: Grant | None, params: process_params.ProcessParams, present: duty.Part, now_s: float
+) -> duty.Part:
+    machine = duty.Duty(present, procfs.boot_id())
+    machine.take(grant)
+    return machine.wanted(now_s, 10.0, has_rivals=params.lease is not None)
 
 
 def told(
@@ -68,12 +76,10 @@ def test_a_lease_counts_from_what_the_server_has_said_itself(nodes: pathlib.Path
     grant = active_state.read_grant(nodes / NODE, REDIS)
     assert grant is not None
     assert grant.until_s == 130.0
-    assert activity.decide(grant, CONTENDS, activity.ACTIVE, 118.9) == activity.ACTIVE
-    assert activity.decide(grant, CONTENDS, activity.ACTIVE, 119.0) == activity.STOPPED, (
-        "it takes 10 s to end"
-    )
+    assert wanted(grant, CONTENDS, duty.ACTIVE, 118.9) == duty.ACTIVE
+    assert wanted(grant, CONTENDS, duty.ACTIVE, 119.0) == duty.STOPPED, "it takes 10 s to end"
     earlier = msgspec.structs.replace(grant, boot_id="before")
-    assert activity.decide(earlier, CONTENDS, activity.ACTIVE, 101.0) == activity.STOPPED
+    assert wanted(earlier, CONTENDS, duty.ACTIVE, 101.0) == duty.STOPPED
 
 
 def test_a_decision_that_cannot_be_written_leaves_the_state_unknown(nodes: pathlib.Path) -> None:
@@ -84,16 +90,16 @@ def test_a_decision_that_cannot_be_written_leaves_the_state_unknown(nodes: pathl
 @pytest.mark.parametrize(
     ("lease", "present", "part"),
     [
-        ("30s", activity.STOPPED, activity.STOPPED),
-        ("30s", activity.ACTIVE, activity.ACTIVE),
-        (None, activity.STOPPED, activity.ACTIVE),
+        ("30s", duty.STOPPED, duty.STOPPED),
+        ("30s", duty.ACTIVE, duty.ACTIVE),
+        (None, duty.STOPPED, duty.ACTIVE),
     ],
 )
 def test_without_a_decision_one_with_rivals_does_not_start(
-    lease: str | None, present: activity.Part, part: activity.Part
+    lease: str | None, present: duty.Part, part: duty.Part
 ) -> None:
     params = msgspec.structs.replace(CONTENDS, lease=lease)
-    assert activity.decide(None, params, present, 5.0) == part
+    assert wanted(None, params, present, 5.0) == part
 
 
 def test_a_damaged_decision_stops_the_program(nodes: pathlib.Path) -> None:

@@ -6,9 +6,11 @@ import msgspec
 import pytest
 
 from coordinator.apitypes import base, programs
-from coordinator.config import expansion
+from coordinator.config import expansion, standby
 from coordinator.mic import service
-from coordinator.mic.programs import active_roles, switchover
+from coordinator.mic.programs import switchover
+from coordinator.mic.state import failover
+from coordinator.propagation.failover import records, succession
 from tests.support import builders, mic_world
 
 pytestmark = pytest.mark.anyio
@@ -40,17 +42,39 @@ async def served() -> tuple[mic_world.World, service.Mic]:
 
 
 def do(mic: service.Mic, redis1: str, redis2: str) -> None:
-    mic.ctx.instances = {("n1", "redis1"): redis1, ("n2", "redis2"): redis2}  # type: ignore[dict-item]
+    mic.ctx.instances = {
+        ("n1", "redis1"): redis1, ("n2", "redis2"): redis2, ("n1", "moved1"): "active", ("n2", "moved1"): "synced",
+    }  # fmt: skip
+    for name, role in (("group:cache", "redis1"), ("moved1", "moved1")):
+        record = records.Record(name, holder=standby.Instance("n1", role), fence=4)
+        mic.ctx.component(failover.Board).sets[name] = (record, succession.View({}))
+
+
+@pytest.mark.parametrize(
+    ("asked", "to"),
+    [(("cache", "redis2"), "redis2"), (("cache", "n2"), "redis2"), (("moved1", "n2"), "moved1")],
+)
+async def test_a_forced_switchover_needs_only_its_target_and_says_what_may_be_lost(
+    asked: Any, to: str
+) -> None:
+    world, mic = await served()
+    do(mic, "unknown", "stopped")
+    code, answer = await world.ask(mic, Verb.SWITCHOVER, programs.Switchover(*asked, force=True))
+    assert (code, answer["to"], answer["to_server"]) == ("", to, "n2")
+    assert "may be lost" in answer["warning"]
+    assert [one.request for one in mic.ctx.component(failover.Board).requests.values()] == [
+        succession.Request(standby.Instance("n2", to), 4, force=True)
+    ]
 
 
 async def test_the_standby_that_has_everything_takes_over_and_that_is_audited() -> None:
     world, mic = await served()
-    do(mic, "active", active_roles.SYNCED)
+    do(mic, "active", succession.SYNCED)
     planned = {"group": "cache", "active": "redis1", "active_server": "n1", "to": "redis2", "to_server": "n2"}
     assert await world.ask(mic, Verb.SWITCHOVER, programs.Switchover("cache", rehearse=True)) == ("", planned)
-    assert not mic.ctx.switchovers
+    assert not mic.ctx.component(failover.Board).requests
     assert await world.ask(mic, Verb.SWITCHOVER, programs.Switchover("cache")) == ("", planned)
-    assert mic.ctx.switchovers["group:cache"].to.role == "redis2"
+    assert mic.ctx.component(failover.Board).requests["group:cache"].request.to.role == "redis2"
     _code, found = await world.ask(mic, Verb.AUDIT)
     assert found["entries"][0]["detail"] == "switchover of cache from redis1 on n1 to redis2 on n2"
 
@@ -58,10 +82,10 @@ async def test_the_standby_that_has_everything_takes_over_and_that_is_audited() 
 @pytest.mark.parametrize(
     ("states", "asked", "code", "words"),
     [
-        (("active", "standby"), ("cache",), "refused", "no standby has everything that redis1 on n1 has: redis2 on n2 is not synced"),
-        (("active", "unknown"), ("cache",), "refused", "redis2 on n2 is away"),
+        (("active", "standby"), ("cache",), "refused", "no standby is synced with redis1 on n1: redis2 on n2 is not synced"),
+        (("active", "unknown"), ("cache",), "refused", "redis2 on n2 is offline"),
         (("unknown", "synced"), ("cache",), "refused", "no instance of cache is known to be active"),
-        (("active", "synced"), ("cache", "redis1"), "refused", "redis1 on n1 is active already"),
+        (("active", "synced"), ("cache", "redis1"), "refused", "redis1 on n1 is already active"),
         (("active", "synced"), ("cache", "redis3"), "not_found", "cache has no instance redis3"),
         (("active", "synced"), ("cach",), "not_found", "did you mean 'cache'?"),
         (("active", "synced"), ("redis2",), "not_found", "tiercast switchover cache"),
@@ -81,4 +105,4 @@ async def test_each_refusal_has_its_reason(
     got, problem = await world.ask(mic, Verb.SWITCHOVER, programs.Switchover(*asked))
     assert got == code
     assert words in f"{problem['detail']} {problem['hint']}"
-    assert not mic.ctx.switchovers
+    assert not mic.ctx.component(failover.Board).requests

@@ -1,8 +1,7 @@
-"""How one instance follows MIC's decisions while its commands fail, hang or print rubbish, and its process is held up."""
+"""How one instance follows its grants while its program crashes, its commands fail or hang, and its process is held up."""
 
 import errno
 import functools
-import math
 import pathlib
 import types
 from typing import Any
@@ -10,18 +9,23 @@ from typing import Any
 import anyio
 import pytest
 
-from coordinator import role
+from coordinator import effects, role
 from coordinator.host import procfs
 from nodeagent.roles import process_params
-from nodeagent.roles.programs import activity, captured
+from nodeagent.roles.programs import activity, captured, duty
 from nodeagent.supervision import active_state
 from nodeagent.supervision.active_state import Grant, Mode
 
 pytestmark = pytest.mark.anyio
 PARAMS = process_params.ProcessParams(
-    command=("run",), standby=("follow",), synced=("synced",), promote=("promote",), lease="30s"
+    command=("run",),
+    standby=("follow",),
+    synced=("synced",),
+    promote=("promote",),
+    position=("position",),
+    lease="30s",
 )
-ACTIVE = Grant(Mode.ACTIVE)
+ACTIVE = Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7)
 STANDBY = Grant(Mode.STANDBY, "10.2.0.12")
 
 
@@ -31,6 +35,9 @@ class World:
     def __init__(self, node: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.node = node
         self.acts: list[Any] = []
+        self.deadlines: list[float] = []
+        self.exit_status = 0
+        (node / "files").mkdir()
         self.outcomes: dict[str, list[captured.Outcome | None]] = {"synced": [], "promote": []}
         """Of each command, in turn; the last one stays. None: it hangs."""
         monkeypatch.setattr(captured, "run", self._run)
@@ -39,25 +46,44 @@ class World:
 
     @functools.cached_property
     def activity(self) -> activity.Activity:
-        """Made in the event loop."""
-        context = types.SimpleNamespace(node_directory=str(self.node), role="redis1", launcher=None)
-        now: Any = types.SimpleNamespace(params=PARAMS, context=context, command=lambda words: words)
-        hands = activity.Hands(lambda: now, self._start, self._stop, lambda: None)
-        return activity.Activity(hands, activity.STOPPED)
+        """Created in the event loop."""
+        return self.create()
+
+    def create(self) -> Any:
+        folder = str(self.node)
+        context = types.SimpleNamespace(
+            node_directory=folder, state_directory=folder, role="redis1", launcher=None
+        )
+        now: Any = types.SimpleNamespace(
+            params=PARAMS, context=context, command=lambda words: effects.Command(words, {}, folder, "")
+        )
+        timer: Any = types.SimpleNamespace(
+            set=lambda until_s, _group: self.deadlines.append(until_s), cancel=lambda: None
+        )
+        hands = activity.Hands(
+            lambda: now, self._start, self._stop, lambda: self.acts.append("kill"), lambda: None
+        )
+        return activity.Activity(hands, duty.STOPPED, timer)
 
     def _start(self) -> None:
-        self.acts.append(" ".join(self.activity.command(PARAMS)))
+        self.acts.append(" ".join(self.activity.command(PARAMS).argv))
+        self.activity.spawned(effects.ProcessId(4711, 1, ""))
 
-    async def _stop(self, within_s: float) -> None:
-        self.acts.append(("stop", within_s))
+    async def _stop(self, timeout_s: float) -> None:
+        self.acts.append(("stop", timeout_s))
+        await anyio.sleep(0.01)
+        self.activity.exited(self.exit_status, requested=True)
 
-    async def _run(self, _launcher: Any, words: tuple[str, ...], _within_s: float) -> captured.Outcome:
-        answers = self.outcomes[words[0]]
+    async def _run(self, _launcher: Any, command: effects.Command, _within_s: float) -> captured.Outcome:
+        answers = self.outcomes[command.argv[0]]
         answer = answers.pop(0) if len(answers) > 1 else answers[0]
         if answer is None:
             await anyio.sleep_forever()
         assert answer is not None
-        self.acts.append(words[0]) if words[0] == "promote" else None
+        if command.argv[0] == "promote":
+            assert command.environment["TIERCAST_FENCE"] == "7"
+            assert pathlib.Path(command.environment["TIERCAST_FENCE_FILE"]).read_bytes() == b"7\n"  # noqa: ASYNC240 a tiny file
+            self.acts.append("promote")
         return answer
 
     def decide(self, grant: Grant) -> None:
@@ -124,7 +150,7 @@ async def test_a_synced_command_that_hangs_delays_no_decision(world: World) -> N
     ("answers", "acts"),
     [
         ([BAD, GOOD], ["promote", "promote"]),
-        ([BAD], ["promote"] * activity.PROMOTE_TRIES + [("stop", math.inf), "run"]),
+        ([BAD], ["promote"] * activity.PROMOTE_TRIES + [("stop", 10.0), "run"]),
     ],
     ids=["once", "always"],
 )
@@ -144,21 +170,63 @@ async def test_promote_is_tried_again_and_in_the_end_the_program_starts_as_the_a
     assert world.activity.problem == ""
 
 
-@pytest.mark.parametrize(("late_s", "left_s"), [(0.0, 10.0), (4.0, 6.0), (60.0, 0.0)])
+@pytest.mark.parametrize(("late_s", "is_killed"), [(0.0, False), (4.0, False), (10.0, True), (60.0, True)])
 async def test_an_active_program_has_no_more_time_to_end_than_its_lease_has_left(
-    world: World, monkeypatch: pytest.MonkeyPatch, late_s: float, left_s: float
+    world: World, monkeypatch: pytest.MonkeyPatch, late_s: float, is_killed: bool
 ) -> None:
-    """As after a pause of the machine: the lease counts on meanwhile."""
+    """As after a pause of the machine, during which the lease keeps running."""
     began = active_state.now_s()
     world.decide(Grant(Mode.ACTIVE, "", began + 30.0, procfs.boot_id()))
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(world.activity.run)
         await world.until(Mode.ACTIVE)
+        assert world.deadlines[-1] == began + 30.0
         monkeypatch.setattr(active_state, "now_s", lambda: began + 19.0 + late_s)
         await world.until(Mode.STOPPED)
         tasks.cancel_scope.cancel()
-    _started, (_stop, within_s) = world.acts[-2:]
-    assert within_s == pytest.approx(left_s)
+    assert ("kill" in world.acts) == is_killed
+
+
+@pytest.mark.parametrize(
+    ("status", "output", "problem", "position"),
+    [(0, "42", "", 42), (-15, "1/A", "", 2**32 + 10), (-9, "42", "it ", 42), (0, "(error)", "", -1)],
+)
+async def test_a_handover_reports_how_the_program_stopped_and_its_position(
+    world: World, status: int, output: str, problem: str, position: int
+) -> None:
+    world.exit_status, world.outcomes["position"] = status, [captured.Outcome(0, output)]
+    world.decide(ACTIVE)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(world.activity.run)
+        await world.until(Mode.ACTIVE)
+        world.decide(Grant(Mode.STOPPED, fence=7, handover=True))
+        with anyio.fail_after(20):
+            while (state := await world.until(Mode.STOPPED)).position == -1 and not state.detail:  # noqa: ASYNC110 a file sends no event
+                await anyio.sleep(0.001)
+        tasks.cancel_scope.cancel()
+    assert (state.stop_problem[:3], state.position) == (problem, position)
+    assert ("stop", 10.0 + duty.HANDOVER_GRACE_S) in world.acts
+
+
+@pytest.mark.parametrize("has_spare", [True, False])
+async def test_a_crashed_program_waits_for_a_synced_standby_even_after_its_host_has_restarted(
+    world: World, has_spare: bool
+) -> None:
+    world.decide(Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, spare=has_spare))
+    assert world.activity.first()
+    assert world.activity.exited(-9, requested=False) == has_spare
+    assert world.create().first() != has_spare
+
+
+async def test_a_standby_that_never_gets_synced_is_degraded(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world.decide(STANDBY)
+    assert world.activity.first()
+    assert world.activity.report(role.Report(role.Health.HEALTHY)).health is role.Health.PROGRESSING
+    monkeypatch.setattr(activity, "FIRST_SYNC_S", 0.0)
+    report = world.activity.report(role.Report(role.Health.HEALTHY))
+    assert (report.health, report.code) == (role.Health.DEGRADED, "not_synced")
 
 
 async def test_a_decision_that_cannot_be_read_for_a_moment_ends_nothing(
@@ -179,7 +247,7 @@ async def test_a_decision_that_cannot_be_read_for_a_moment_ends_nothing(
             while len(tries) < 5:  # noqa: ASYNC110 a list sends no event
                 await anyio.sleep(0.001)
         tasks.cancel_scope.cancel()
-    assert world.activity.present == activity.ACTIVE
+    assert world.activity.present == duty.ACTIVE
     assert world.acts[-1] == "run"
 
 
@@ -196,7 +264,7 @@ async def test_a_standby_that_has_everything_is_ready_though_it_serves_no_one(
     world: World, monkeypatch: pytest.MonkeyPatch, mode: Mode, synced: bool, health: role.Health
 ) -> None:
     monkeypatch.setattr(activity, "SYNCED_EVERY_S", 60.0)
-    world.activity.present = activity.Part(mode, "10.2.0.12")
+    world.activity._duty.present = duty.ACTIVE if mode is Mode.ACTIVE else duty.Part(mode, "10.2.0.12")
     world.activity._synced_s = active_state.now_s() if synced else 0.0
     silent = role.Report(role.Health.PROGRESSING, "not_ready", "connection refused")
     assert world.activity.report(silent).health is health

@@ -1,0 +1,129 @@
+"""Connections between the servers of a site, over which they exchange their reports about standbys.
+
+They use the port of the server agent. A connection starts with `PREFACE` and continues with mutual TLS. The server that has
+connected then sends requests, and receives one response to each.
+"""
+
+import asyncio
+import contextlib
+import socket
+import ssl
+from collections.abc import Awaitable, Callable
+
+from coordinator import errors, limits, names
+from coordinator.hop import link, serve
+from coordinator.host import logs
+from coordinator.propagation.failover import records
+from coordinator.support import redaction, tcp
+
+PREFACE = b"V"
+"""Differs from the first byte of a TLS handshake and from that of a join request."""
+MESSAGE_BYTES = 1024 * 1024  # about 1,500 sets that two servers share
+RESPONSE_S = 3.0
+IDLE_S = 15.0
+PROBLEMS = (OSError, EOFError, errors.TiercastError)
+"""What a failed connection raises."""
+_HEADER_BYTES = 4
+_LOG = logs.Log("servershell.failover")
+
+Respond = Callable[[names.ServerId, bytes], Awaitable[bytes]]
+
+
+class Connection:
+    """One authenticated connection."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, own: link.Own) -> None:
+        """Raises `IdentityError`."""
+        self._reader, self._writer, self._own = reader, writer, own
+        try:
+            self.peer = own.peer(writer.transport)
+        except errors.IdentityError:
+            self.close()
+            raise
+
+    async def exchange(self, request: bytes) -> bytes:
+        """Send a request and return the response."""
+        async with asyncio.timeout(RESPONSE_S):
+            await self.send(request)
+            return await self.receive()
+
+    async def send(self, data: bytes) -> None:
+        self._writer.write(len(data).to_bytes(_HEADER_BYTES, "big") + data)
+        await self._writer.drain()
+
+    async def receive(self) -> bytes:
+        size = int.from_bytes(await self._reader.readexactly(_HEADER_BYTES), "big")
+        if size > MESSAGE_BYTES:
+            raise errors.ProtocolError(f"the message is too large: {size} bytes (limit {MESSAGE_BYTES})")
+        if not self._own.counts(self.peer):
+            raise errors.IdentityError("the peer's certificate was issued by a retired CA")
+        return await self._reader.readexactly(size)
+
+    def close(self) -> None:
+        self._writer.transport.abort()
+
+
+async def connect(contact: records.Contact, own: link.Own, local_address: str | None) -> Connection:
+    """Connect to another server. Raises one of `PROBLEMS`."""
+    async with asyncio.timeout(RESPONSE_S):
+        connected = await tcp.connect(contact.address, limits.PORT_SHELL, local_address)
+        try:
+            await asyncio.get_running_loop().sock_sendall(connected, PREFACE)
+            reader, writer = await asyncio.open_connection(sock=connected, ssl=own.client, server_hostname="")
+        except BaseException:
+            connected.close()
+            raise
+    connection = Connection(reader, writer, own)
+    if contact.server_id not in {"", connection.peer.server_id}:
+        connection.close()
+        raise errors.IdentityError(f"another server than {contact.server} responds at {contact.address}")
+    return connection
+
+
+class Listener:
+    """Accepts these connections on the agent's port, and passes every other connection without TLS to `others`."""
+
+    def __init__(self, own: link.Own, respond: Respond, others: serve.Strangers) -> None:
+        self._own = own
+        self._respond = respond
+        self._others = others
+        self._open: set[Connection] = set()
+        self._closed = False
+
+    async def attend(self, connected: socket.socket, until: float) -> None:
+        """Serve one connection until it ends. The handshake must be complete by `until` of the loop's clock."""
+        if connected.recv(1, socket.MSG_PEEK) != PREFACE:
+            await self._others.attend(connected, until)
+            return
+        connected.recv(1)
+        try:
+            async with asyncio.timeout_at(until):
+                connection = Connection(*await _accept(connected, self._own.server), self._own)
+        except PROBLEMS as problem:
+            _LOG.debug("connection of a voter rejected", reason=redaction.reason(problem))
+            return
+        self._open.add(connection)
+        try:
+            with contextlib.suppress(*PROBLEMS):
+                while not self._closed:
+                    async with asyncio.timeout(IDLE_S):
+                        request = await connection.receive()
+                        await connection.send(await self._respond(connection.peer.server_id, request))
+        finally:
+            self._open.discard(connection)
+            connection.close()
+
+    def close(self) -> None:
+        """End all connections, so that the agent does not wait for them when it stops."""
+        self._closed = True
+        for connection in tuple(self._open):
+            connection.close()
+
+
+async def _accept(
+    connected: socket.socket, context: ssl.SSLContext
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    loop, reader = asyncio.get_running_loop(), asyncio.StreamReader()
+    protocol = asyncio.StreamReaderProtocol(reader)
+    transport, _ = await loop.connect_accepted_socket(lambda: protocol, connected, ssl=context)
+    return reader, asyncio.StreamWriter(transport, protocol, reader, loop)

@@ -1,0 +1,152 @@
+"""The coordinator's part in one set: derive the settings from the document, and choose the voters. Pure.
+
+The servers of a site vote if all instances are on that site, the lease is finite, and the servers have shown that they
+reach each other. The coordinator is added to make the number odd. In all other cases the coordinator decides alone.
+"""
+
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import standby
+from coordinator.propagation.failover import records, succession, voting
+from coordinator.propagation.protocol import activity
+from coordinator.support import wording
+
+SERVERS = 5
+"""The largest number of voting servers. More voters add traffic and tolerate no failure that is likely."""
+
+
+class Fleet(msgspec.Struct, frozen=True):
+    """What the coordinator knows about the servers."""
+
+    contacts: Mapping[names.ServerName, records.Contact]
+    """The servers that are members of the system. A server that was revoked is missing."""
+    by_site: Mapping[names.SiteName, Sequence[names.ServerName]]
+    can_vote: Mapping[names.ServerName, bool]
+    """For each server that has responded, whether its release takes part in votes."""
+
+
+def candidates(
+    contest: standby.Contest, record: records.Record, fleet: Fleet
+) -> tuple[names.ServerName, ...]:
+    """Return the servers of the instances, followed by other servers of their site that are to vote."""
+    servers = dict.fromkeys(instance.server for instance in contest.instances)
+    if contest.site is not None and contest.lease_s:
+        on_site = fleet.by_site.get(contest.site, ())
+        known = [contact.server for contact in record.settings.contacts if contact.server in on_site]
+        for server in (*known, *on_site):
+            if len(servers) >= SERVERS:
+                break
+            if server in fleet.contacts and fleet.can_vote.get(server, True):
+                servers[server] = None
+    return tuple(servers)
+
+
+def settings(
+    contest: standby.Contest | None, coordinator: voting.Participant, fleet: Fleet, now: float
+) -> records.Settings:
+    """Return the settings that the set should have. `contest` is None, or has one instance, if the set is dissolved."""
+    record = coordinator.record
+    old = record.settings
+    if contest is None or len(contest.instances) == 1:
+        members = old.members if contest is None else _members(contest)
+        servers = tuple(member.instance.server for member in members)
+        alone = records.Settings(members, _contacts(servers, record, fleet))
+        return records.Settings((), old.contacts) if _is_over(contest, coordinator, fleet, now) else alone
+    servers = candidates(contest, record, fleet)
+    contacts = _contacts(servers, record, fleet)
+    voters = _voters(contest, servers, coordinator, fleet, now)
+    return records.Settings(_members(contest), contacts, voters, contest.lease_s or records.INDEFINITE)
+
+
+def tick(coordinator: voting.Participant, intent: succession.Intent, fleet: Fleet, now: float) -> None:
+    """Advance the coordinator's participant, and take over from voters that can no longer form a majority."""
+    if _is_majority_gone(coordinator, fleet, now):
+        coordinator.override(coordinator.record, records.COORDINATOR, now)
+    coordinator.tick(now, intent)
+
+
+def limitation(contest: standby.Contest, record: records.Record, fleet: Fleet) -> str:
+    """Explain why a group with a lease stops if it loses the coordinator. Return an empty string if it does not."""
+    if record.is_site_run or not contest.lease_s:
+        return ""
+    older = sorted({one.server for one in contest.instances if not fleet.can_vote.get(one.server, True)})
+    if older:
+        return f"an older release of Tiercast runs on {wording.listing(older)}"
+    if contest.site is None:
+        return "its instances are on several sites"
+    return "its servers have not yet reached each other"
+
+
+def _members(contest: standby.Contest) -> tuple[records.Member, ...]:
+    members = []
+    for instance in contest.instances:
+        home = contest.homes.get(instance.role, instance.server)
+        moves_to = None if home == instance.server else standby.Instance(home, instance.role)
+        members.append(records.Member(instance, contest.addresses[instance], moves_to))
+    return tuple(members)
+
+
+def _contacts(
+    servers: tuple[names.ServerName, ...], record: records.Record, fleet: Fleet
+) -> tuple[records.Contact, ...]:
+    """The current voters and the holder remain contacts until they have been replaced."""
+    old = {contact.server: contact for contact in record.settings.contacts}
+    holder = () if record.holder is None else (record.holder.server,)
+    contacts = []
+    for server in sorted({*servers, *record.settings.voters, *holder}):
+        contact = fleet.contacts.get(server)
+        if contact is not None and fleet.can_vote.get(server, server in old):
+            contacts.append(contact if contact.address else old.get(server, contact))
+    return tuple(contacts)
+
+
+def _voters(
+    contest: standby.Contest,
+    servers: tuple[names.ServerName, ...],
+    coordinator: voting.Participant,
+    fleet: Fleet,
+    now: float,
+) -> tuple[names.ServerName, ...]:
+    """A server becomes a voter only while the holder hears it, so that a change of voters never costs the lease."""
+    record, own = coordinator.record, {instance.server for instance in contest.instances}
+    old = record.settings.voters
+    holder = None if record.holder is None else coordinator.heard(record.holder.server, now)
+    if holder is None:
+        return old
+    if contest.site is None or not contest.lease_s or not all(fleet.can_vote.get(one, True) for one in own):
+        return (records.COORDINATOR,)
+    usable = [one for one in servers if one in fleet.contacts and (one in old or one in holder.hears)]
+    if not record.is_site_run and not own <= set(usable):
+        return old
+    chosen = sorted(usable[:SERVERS])
+    voters = tuple(chosen) if len(chosen) % 2 else (records.COORDINATOR, *chosen)
+    return voters if 2 * sum(voter in holder.hears for voter in voters) > len(voters) else old
+
+
+def _is_over(
+    contest: standby.Contest | None, coordinator: voting.Participant, fleet: Fleet, now: float
+) -> bool:
+    """Whether nothing is left to decide: the holder is gone, or it has an indefinite lease and, if it remains, is active."""
+    record, view = coordinator.record, coordinator.view(now)
+    if record.holder is None:
+        return True
+    seen = view.seen.get(record.holder)
+    if seen is None:
+        return contest is None and (view.lapsed or record.holder.server not in fleet.contacts)
+    if not seen.current or seen.lease_left_s != records.INDEFINITE:
+        return False
+    return contest is None or (record.holder in contest.instances and seen.told.mode == activity.ACTIVE)
+
+
+def _is_majority_gone(coordinator: voting.Participant, fleet: Fleet, now: float) -> bool:
+    """Whether so many voters were revoked or downgraded that the rest, all of them reachable, are a minority."""
+    voters = coordinator.record.settings.voters
+    left = [
+        voter
+        for voter in voters
+        if voter == records.COORDINATOR or (voter in fleet.contacts and fleet.can_vote.get(voter, True))
+    ]
+    return 2 * len(left) <= len(voters) and set(left) <= set(coordinator.reachable(now))

@@ -1,0 +1,70 @@
+"""Translate between records and the plain decisions that server agents and coordinators of release 0.2.0 use. Pure."""
+
+from collections.abc import Mapping
+
+from coordinator import names
+from coordinator.config import standby
+from coordinator.propagation.failover import records, succession
+from coordinator.propagation.protocol import activity
+
+
+def decisions(
+    own: records.Report,
+    server: names.ServerName,
+    states: Mapping[names.RoleName, str],
+    heard: records.Stamp | None,
+) -> tuple[activity.Decision, ...]:
+    """Return the decisions for one server. `own` is the coordinator's report, and `heard` the server's last response."""
+    record, result = own.vote.record, []
+    holder, lease_s = record.member(record.holder), record.settings.lease_s
+    for instance in record.instances:
+        if instance.server != server:
+            continue
+        mode = succession.mode(record, instance, states.get(instance.role, ""))
+        if mode == activity.STANDBY and holder is not None:
+            result.append(activity.Decision(instance.role, mode, holder.address))
+        elif mode != activity.ACTIVE:
+            result.append(activity.Decision(instance.role, mode))
+        elif heard is not None and own.backs == heard and not record.is_site_run:
+            result.append(
+                activity.Decision(instance.role, mode, "", 0.0 if lease_s == records.INDEFINITE else lease_s)
+            )
+        else:
+            result.append(activity.Decision(instance.role, ""))
+    return tuple(result)
+
+
+def report(
+    record: records.Record,
+    server: names.ServerName,
+    boot: int,
+    sent: tuple[activity.Decision, ...],
+    answer: activity.Answer,
+) -> records.Report:
+    """Return the report that a server's response to the decisions of `record` stands for."""
+    roles = {decision.role for decision in sent}
+    has_lease = any(decision.mode == activity.ACTIVE for decision in sent)
+    return records.Report(
+        records.Vote(record),
+        (boot, answer.at_s),
+        tuple(told for told in answer.roles if told.role in roles),
+        current=True,
+        hears=() if record.is_site_run else (server, records.COORDINATOR),
+        lease_left_s=record.settings.lease_s if has_lease else 0.0,
+    )
+
+
+def resumed(name: str, vote: records.Vote | None, holder: standby.Instance | None) -> records.Vote:
+    """Return the vote with which a coordinator starts. `holder` is the one stored in the format of release 0.2.0.
+
+    If an older coordinator has changed that holder, the set begins anew with the instance that is found active.
+    """
+    preferred = () if holder is None else (holder,)
+    if vote is None:
+        return records.Vote(records.Record(name, synced=preferred))
+    record = vote.record
+    if record.holder is None or record.holder == holder:
+        return vote
+    era, fence = (record.era[0] + 1, records.COORDINATOR), record.fence + succession.FENCE_LEAP
+    settings = records.Settings(record.settings.members, record.settings.contacts)
+    return records.Vote(records.Record(name, era, settings=settings, fence=fence, synced=preferred))

@@ -1,0 +1,157 @@
+"""The data on which the voters of one set of instances agree, and the report that they exchange. Pure."""
+
+import math
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import standby
+from coordinator.propagation.protocol import activity
+
+COORDINATOR = names.ServerName("")
+"""The name under which the coordinator votes. No server has this name."""
+INDEFINITE = math.inf
+"""A lease that never expires."""
+
+Era = tuple[int, str]
+Version = tuple[Era, int]
+Ballot = tuple[int, str]
+"""A round number, and the participant that started the round."""
+NO_BALLOT: Ballot = (0, "")
+Stamp = tuple[int, float]
+"""A run of a participant's process, and a moment by the clock of that run."""
+
+
+class Member(msgspec.Struct, frozen=True, array_like=True):
+    """One instance of the set."""
+
+    instance: standby.Instance
+    address: str
+    moves_to: standby.Instance | None = None
+    """The instance to which this one hands over as soon as that is safe."""
+
+
+class Contact(msgspec.Struct, frozen=True, array_like=True):
+    """A server that exchanges reports with the other servers."""
+
+    server: names.ServerName
+    server_id: names.ServerId
+    address: str
+
+
+class Settings(msgspec.Struct, frozen=True, array_like=True):
+    """The part of a record that the coordinator derives from the document."""
+
+    members: tuple[Member, ...] = ()
+    """The preferred instance comes first."""
+    contacts: tuple[Contact, ...] = ()
+    voters: tuple[names.ServerName, ...] = (COORDINATOR,)
+    lease_s: float = INDEFINITE
+
+
+class Record(msgspec.Struct, frozen=True, array_like=True):
+    """The agreed state of one set. The voters of one record decide the next record."""
+
+    name: str
+    era: Era = (0, "")
+    """Rises when an administrator overrides the voters. A record of a later era replaces all earlier ones."""
+    serial: int = 0
+    settings: Settings = Settings()
+    terms: int = 0
+    """Rises whenever the voters or the length of the lease change."""
+    former_lease_s: float = 0.0
+    """A longer lease that the holder may still have, until the holder confirms the current one."""
+    holder: standby.Instance | None = None
+    """The only instance that may be active."""
+    fence: int = 0
+    """The fencing number, which rises with every choice of a holder."""
+    cause: str = ""
+    """Why the holder was chosen."""
+    alone: bool = False
+    """Whether all earlier holders are known to have stopped, so that their leases need not be awaited."""
+    started: bool = False
+    """Whether the holder has been seen active."""
+    synced: tuple[standby.Instance, ...] = ()
+    """The standbys that may take over."""
+    successor: standby.Instance | None = None
+    """The instance that takes over once the holder has stopped."""
+    verify: bool = False
+    """Whether the successor must prove that it has the holder's last write."""
+    failure: str = ""
+    """Why the last handover was abandoned. A move is not retried while this is set."""
+
+    @property
+    def version(self) -> Version:
+        return self.era, self.serial
+
+    @property
+    def tenure(self) -> tuple[Era, int, int]:
+        """A lease is valid only for the holder, voters and duration that this value identifies."""
+        return self.era, self.fence, self.terms
+
+    @property
+    def is_site_run(self) -> bool:
+        """Whether servers vote, as opposed to the coordinator alone."""
+        return self.settings.voters != (COORDINATOR,)
+
+    @property
+    def instances(self) -> list[standby.Instance]:
+        """The members, and a holder that the document has removed."""
+        members = [member.instance for member in self.settings.members]
+        return members if self.holder is None or self.holder in members else [*members, self.holder]
+
+    def member(self, instance: standby.Instance | None) -> Member | None:
+        """Return the entry of an instance, or None if it does not belong to the set."""
+        for member in self.settings.members:
+            if member.instance == instance:
+                return member
+        return None
+
+
+class Vote(msgspec.Struct, frozen=True, array_like=True):
+    """What a participant stores durably: the last decided record, and its Paxos state for the next record."""
+
+    record: Record
+    promised: Ballot = NO_BALLOT
+    accepted: Ballot = NO_BALLOT
+    proposal: Record | None = None
+
+
+class Report(msgspec.Struct, frozen=True, array_like=True):
+    """The only message of the protocol: the complete state of one participant."""
+
+    vote: Vote
+    stamp: Stamp
+    instances: tuple[activity.Told, ...] = ()
+    """The state of the instances on the sender's server."""
+    current: bool = False
+    """Whether `instances` was read after the sender had passed `vote.record` on to its instances."""
+    hears: tuple[names.ServerName, ...] = ()
+    """The participants that the sender has heard from recently."""
+    in_sync: tuple[standby.Instance, ...] = ()
+    """The standbys that have recently told the sender that they are synced."""
+    cut_off: bool = False
+    """Whether the sender had a connection to the holder's server and has lost it."""
+    bound: bool = True
+    """Whether a lease that the sender has granted to the holder may still be running."""
+    backs: Stamp | None = None
+    """The moment, by the holder's clock, from which the sender has granted the lease."""
+    lease_left_s: float = 0.0
+    """How much is left of the lease that the sender has passed on to its own instance."""
+
+
+_REPORTS = msgspec.msgpack.Decoder(tuple[Report, ...])
+VOTE = msgspec.msgpack.Decoder(Vote)
+
+
+def encode(reports: tuple[Report, ...]) -> bytes:
+    """Encode reports for the network."""
+    return msgspec.msgpack.encode(reports)
+
+
+def decode(data: bytes) -> tuple[Report, ...]:
+    """Decode reports. Unreadable data counts as no report, like a lost message."""
+    try:
+        return _REPORTS.decode(data)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return ()

@@ -1,0 +1,403 @@
+"""Compute the next record of a set from the current record and from what the instances report. Pure.
+
+A record only names the holder. `voting` makes sure that a new holder gets no lease while an earlier lease may be running,
+unless the record is marked `alone`. This module sets that mark only if the earlier holder was seen stopped, or if an
+administrator has declared its server dead.
+"""
+
+from collections.abc import Mapping
+
+import msgspec
+from msgspec.structs import replace
+
+from coordinator import names
+from coordinator.config import standby
+from coordinator.propagation.failover import records
+from coordinator.propagation.protocol import activity
+from coordinator.support import wording
+
+SYNCED_S = 5.0
+"""A standby counts as synced for this long after its `synced` command last succeeded."""
+BEHIND_S = 10.0
+"""A standby may no longer take over once the holder has been active for this long without the standby being synced."""
+PROOF_S = 10.0
+"""How long the successor has to prove, after the holder has stopped, that it has the last write."""
+FORCED_STOP_S = 70.0
+"""How long a forced switchover waits for a reachable holder to stop."""
+FENCE_LEAP = 1000
+"""Added to the fencing number by an override, because unreachable voters may have issued higher numbers."""
+
+SYNCED = "synced"
+FIRST, FAILOVER, CRASH, HANDOVER = "first start", "failover", "crash", "switchover"
+FORCED, RESTART, EXPELLED = "forced switchover", "abandoned switchover", "revoked server"
+REMOVAL = "removal of the active instance"
+
+
+class Seen(msgspec.Struct, frozen=True):
+    """The recent report of one instance."""
+
+    told: activity.Told
+    current: bool
+    """Whether the instance was observed after it had been given the current record."""
+    electable: bool
+    """Whether its server reaches a majority of the voters."""
+    cut_off: bool
+    """Whether its server has lost the connection to the holder's server."""
+    lease_left_s: float
+
+
+class View(msgspec.Struct, frozen=True):
+    """What one participant knows at one moment."""
+
+    seen: Mapping[standby.Instance, Seen]
+    lapsed: bool = False
+    """Whether a majority of the voters report that the holder's lease has expired."""
+    behind: frozenset[standby.Instance] = frozenset()
+    """The standbys that have not been synced during the holder's last `BEHIND_S` seconds of activity."""
+    handover_s: float = 0.0
+    """How long ago the current handover began."""
+    stopped_s: float = 0.0
+    """For how long the holder has been seen stopped during the current handover."""
+
+
+class Request(msgspec.Struct, frozen=True):
+    """An administrator's request to make another instance active."""
+
+    to: standby.Instance
+    fence: int
+    """The fencing number at the time of the request. The request is void once another holder has been chosen."""
+    force: bool = False
+
+    def applies_to(self, record: records.Record) -> bool:
+        """Whether the request has yet to be carried out."""
+        return self.fence == record.fence and record.member(self.to) is not None
+
+
+class Intent(msgspec.Struct, frozen=True):
+    """What a participant wants besides keeping one instance active."""
+
+    settings: records.Settings | None = None
+    request: Request | None = None
+    dead: frozenset[names.ServerName] = frozenset()
+    """Servers that an administrator has revoked."""
+    retry: bool = False
+    """Whether a move that has failed is to be tried again."""
+
+
+NO_INTENT = Intent()
+
+
+def decide(record: records.Record, view: View, intent: Intent) -> records.Record:
+    """Return the next record, without a new serial, or `record` itself if nothing is to change."""
+    if intent.request is not None and not intent.request.applies_to(record):
+        intent = replace(intent, request=None)
+    if record.holder is None:
+        return _first(record, view, intent)
+    for step in (_force, _fail_over, _finish_handover, _note_start, _configure, _note_sync, _begin_handover):
+        changed = step(record, view, intent)
+        if changed is not None:
+            return changed
+    return record
+
+
+def forced(record: records.Record, to: standby.Instance) -> records.Record:
+    """Return the record in which `to` is the holder, whatever its data. An indefinite lease is not awaited."""
+    alone = records.INDEFINITE in {record.settings.lease_s, record.former_lease_s}
+    return replace(_chosen(record, to, FORCED, alone=alone), fence=record.fence + FENCE_LEAP)
+
+
+def mode(record: records.Record, instance: standby.Instance, state: str) -> str:
+    """Return what an instance in this state must do, or an empty string if it is to continue as it is.
+
+    `active` applies only while the instance also has a lease.
+    """
+    has_holder = record.member(record.holder) is not None
+    if instance == record.holder:
+        return activity.ACTIVE if has_holder and record.successor is None else activity.STOPPED
+    if record.holder is None:
+        return ""
+    if record.started and has_holder:
+        return activity.STANDBY
+    return "" if state in {activity.STANDBY, ""} else activity.STOPPED
+
+
+def is_synced(told: activity.Told) -> bool:
+    """Whether the instance is a standby whose `synced` command has succeeded recently."""
+    return told.mode == activity.STANDBY and 0 <= told.synced_ago_s < SYNCED_S
+
+
+def states(record: records.Record, view: View) -> dict[standby.Instance, str]:
+    """Return the state of each reachable instance as users see it. A holder is `active` once the voters have noted that."""
+    result = {}
+    for instance, seen in view.seen.items():
+        is_starting = seen.told.mode == activity.ACTIVE and instance == record.holder and not record.started
+        may_take_over = instance in record.synced and is_synced(seen.told)
+        result[instance] = SYNCED if may_take_over else activity.UNKNOWN if is_starting else seen.told.mode
+    return result
+
+
+def waits(record: records.Record, view: View, intent: Intent) -> str:
+    """Explain why no instance, or not the wanted instance, is active. Return an empty string if all is well."""
+    holder = record.holder
+    if holder is None:
+        unknown = [one.instance for one in record.settings.members if _state(one.instance, view) == "unknown"]
+        return f"{unknown[0]} has not reported whether it is active" if unknown else ""
+    if holder not in view.seen and not view.lapsed:
+        return f"{holder.server} is offline, and {holder.role} may still be active there"
+    if record.successor is not None:
+        return _unproven(record, view) if _has_stopped(holder, view) else f"{holder} is stopping"
+    if holder not in view.seen or record.member(holder) is None:
+        return f"{holder} is gone, and no reachable standby is known to be synced"
+    wanted = _wanted(record, intent)
+    if wanted is None:
+        return ""
+    return record.failure or _unready(record, wanted, view)
+
+
+def loss_warning(record: records.Record, to: standby.Instance, view: View) -> str:
+    """Say what may be lost if `to` is made active by force."""
+    holder = record.holder
+    others = [one for one in record.instances if one != to and one not in view.seen]
+    if holder is None or holder == to:
+        text = (
+            f"If another instance has been active since {to} was last synced or active, its writes are lost."
+        )
+    elif to in record.synced:
+        text = f"{to} was synced recently, but the last writes that {holder} acknowledged may be lost."
+    else:
+        text = f"{to} is not known to be synced. Any or all of the data of {holder} may be lost."
+    text += f" The other instances become standbys of {to}, which replaces their data."
+    if others:
+        servers = wording.listing(dict.fromkeys(one.server for one in others))
+        text += f" If {servers} is only cut off and not switched off, two instances can be active."
+    return text
+
+
+# --- choosing a holder ------------------------------------------------------------------------------------------------
+
+
+def _chosen(record: records.Record, holder: standby.Instance, cause: str, *, alone: bool) -> records.Record:
+    """Until the new holder has started, the old holder can take over again; after a handover, only the old holder can."""
+    previous = () if cause == CRASH or record.holder is None else (record.holder,)
+    candidates = previous if cause == HANDOVER else (*record.synced, *previous)
+    synced = tuple(one for one in dict.fromkeys(candidates) if one != holder)
+    return replace(
+        record, holder=holder, fence=record.fence + 1, cause=cause, alone=alone, started=False,
+        synced=synced, successor=None, verify=False, failure="",
+    )  # fmt: skip
+
+
+def _first(record: records.Record, view: View, intent: Intent) -> records.Record:
+    """Choose the instance that is active, or else the one that was active last, or else the preferred one."""
+    if intent.settings is not None:
+        settings = replace(intent.settings, voters=record.settings.voters)
+        if settings != record.settings:
+            return replace(record, settings=settings, terms=record.terms + 1)
+    instances = [member.instance for member in record.settings.members]
+    if intent.request is not None and intent.request.force:
+        return replace(forced(record, intent.request.to), alone=True)
+    active = [one for one in instances if _state(one, view) == activity.ACTIVE]
+    if active:
+        return replace(_chosen(record, active[0], FIRST, alone=True), former_lease_s=records.INDEFINITE)
+    if not instances or any(_state(one, view) == activity.UNKNOWN for one in instances):
+        return record
+    used = [one for one in instances if one in record.synced]  # chosen by a coordinator of release 0.2.0
+    used += [one for one in instances if view.seen[one].told.was_active]
+    return _chosen(record, (used or instances)[0], FIRST, alone=True)
+
+
+def _force(record: records.Record, view: View, intent: Intent) -> records.Record | None:
+    request = intent.request
+    if request is None or not request.force:
+        return None
+    if record.holder not in view.seen or view.handover_s > FORCED_STOP_S:
+        return forced(record, request.to)
+    if (record.successor, record.verify) != (request.to, False):
+        return replace(record, successor=request.to, verify=False)
+    return None
+
+
+def _fail_over(record: records.Record, view: View, intent: Intent) -> records.Record | None:
+    """Replace a holder that has lost its lease, or whose server was revoked."""
+    holder = record.holder
+    assert holder is not None
+    seen = view.seen.get(holder)
+    if record.member(holder) is None:  # an override of rule D4 has moved the role without its data
+        for member in record.settings.members:
+            if _state(member.instance, view) == activity.ACTIVE:
+                return _chosen(record, member.instance, FORCED, alone=True)
+    is_dead = seen is None and holder.server in intent.dead and record.settings.lease_s == records.INDEFINITE
+    if not is_dead and (not view.lapsed or (seen is not None and seen.electable)):
+        return None
+    candidates = _candidates(record, view)
+    if not candidates:
+        return None
+    return _chosen(record, candidates[0], EXPELLED if is_dead else FAILOVER, alone=is_dead)
+
+
+def _candidates(record: records.Record, view: View) -> list[standby.Instance]:
+    """Return the standbys that may take over. Those that have run without interruption come first."""
+    reachable = [
+        member.instance
+        for member in record.settings.members
+        if member.instance in record.synced and member.instance in view.seen
+    ]
+    electable = [one for one in reachable if view.seen[one].electable]
+    return sorted(electable, key=lambda one: view.seen[one].told.synced_ago_s < 0)
+
+
+def _note_start(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
+    """From the holder's first write on, only standbys that follow this holder count as synced."""
+    seen = None if record.holder is None else view.seen.get(record.holder)
+    if record.started or seen is None or not seen.current or seen.told.mode != activity.ACTIVE:
+        return None
+    return replace(record, started=True, alone=True, synced=())
+
+
+def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
+    """A program may call itself synced long after its connection has gone silent, so its server must hear the holder too."""
+    holder = record.member(record.holder)
+    if not record.started or record.successor is not None or holder is None:
+        return None
+    is_active, synced = _state(holder.instance, view) == activity.ACTIVE, []
+    for member in record.settings.members:
+        seen = view.seen.get(member.instance)
+        if member.instance in record.synced:
+            stays = member.instance not in view.behind
+        else:
+            follows = seen is not None and not seen.cut_off and seen.told.follows in {"", holder.address}
+            stays = is_active and seen is not None and follows and is_synced(seen.told)
+        synced += [member.instance] if stays else []
+    return None if tuple(synced) == record.synced else replace(record, synced=tuple(synced))
+
+
+def _configure(record: records.Record, view: View, intent: Intent) -> records.Record | None:
+    """Apply the coordinator's settings. The voters and the lease change only while no earlier holder can be active."""
+    old, new = record.settings, intent.settings
+    seen = None if record.holder is None else view.seen.get(record.holder)
+    has_lease = record.alone and seen is not None and seen.current and seen.lease_left_s > 0
+    if record.former_lease_s and has_lease:
+        return replace(record, former_lease_s=0.0, terms=record.terms + 1)
+    if record.failure and intent.retry:
+        return replace(record, failure="")
+    if new is None or new == old:
+        return None
+    if not new.members:
+        return records.Record(
+            record.name, record.era, record.serial, new, record.terms + 1, fence=record.fence
+        )
+    if (new.members, new.contacts) != (old.members, old.contacts):
+        failure = record.failure if new.members == old.members else ""
+        return replace(
+            record, settings=replace(old, members=new.members, contacts=new.contacts), failure=failure
+        )
+    if not has_lease:
+        return None
+    longest_s = max(old.lease_s, record.former_lease_s)
+    former_s = longest_s if longest_s > new.lease_s else 0.0
+    return replace(record, settings=new, terms=record.terms + 1, former_lease_s=former_s)
+
+
+# --- handing over -----------------------------------------------------------------------------------------------------
+
+
+def _wanted(record: records.Record, intent: Intent) -> standby.Instance | None:
+    """Return the instance that should replace a healthy holder."""
+    if intent.request is not None and intent.request.applies_to(record):
+        return intent.request.to
+    member = record.member(record.holder)
+    return None if member is None else member.moves_to
+
+
+def _begin_handover(record: records.Record, view: View, intent: Intent) -> records.Record | None:
+    seen = None if record.holder is None else view.seen.get(record.holder)
+    if record.successor is not None or seen is None or not seen.current:
+        return None
+    if record.member(record.holder) is None:
+        candidates = _candidates(record, view)
+        return replace(record, successor=candidates[0]) if candidates else None
+    if seen.told.crashed:
+        # A standby that has restarted too has no better data than the holder.
+        running = [one for one in _candidates(record, view) if view.seen[one].told.synced_ago_s >= 0]
+        return replace(record, successor=running[0]) if running else None
+    wanted = _wanted(record, intent)
+    if wanted is None or (record.failure and intent.request is None):
+        return None
+    if seen.told.mode != activity.ACTIVE or _unready(record, wanted, view):
+        return None
+    return replace(record, successor=wanted, verify=True, failure="")
+
+
+def _unready(record: records.Record, wanted: standby.Instance, view: View) -> str:
+    """Explain why a handover to this standby must not begin."""
+    seen = view.seen.get(wanted)
+    if seen is None or not seen.electable:
+        return f"{wanted.server} is offline"
+    if wanted not in record.synced or not is_synced(seen.told):
+        return f"{wanted} is not synced with {record.holder}" + (
+            f": {seen.told.detail}" if seen.told.detail else ""
+        )
+    if seen.cut_off:
+        return f"{wanted.server} has lost its connection to the server of {record.holder}"
+    return ""
+
+
+def _finish_handover(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
+    holder, successor = record.holder, record.successor
+    if holder is None or successor is None or not _has_stopped(holder, view):
+        return None
+    told, problem = view.seen[holder].told, _unproven(record, view)
+    if not problem:
+        cause = CRASH if told.crashed else REMOVAL if record.member(holder) is None else FORCED
+        cause = HANDOVER if record.verify else cause
+        return _chosen(record, successor, cause, alone=record.alone)
+    if view.stopped_s < PROOF_S and not (record.verify and (told.crashed or told.stop_problem)):
+        return None
+    failure = f"the switchover to {successor} was abandoned, and {holder} was restarted: {problem}"
+    return replace(
+        _chosen(record, holder, RESTART, alone=record.alone), failure=failure if record.verify else ""
+    )
+
+
+def _unproven(record: records.Record, view: View) -> str:
+    """Explain why the successor must not replace the stopped holder."""
+    holder, successor = record.holder, record.successor
+    assert holder is not None
+    assert successor is not None
+    old, new = view.seen[holder].told, view.seen.get(successor)
+    if new is None or record.member(successor) is None:
+        return f"{successor} is unreachable"
+    if not record.verify:
+        return ""
+    if old.crashed or old.stop_problem:
+        return f"{holder} did not stop cleanly ({old.stop_problem or 'it crashed'})"
+    if old.position is not None or new.told.position is not None:
+        return _position_problem(holder, old, successor, new.told)
+    if new.cut_off:
+        return f"{successor.server} has lost its connection to {holder.server}"
+    if not 0 <= new.told.synced_ago_s <= view.handover_s + SYNCED_S:
+        return f"{successor} was not synced when {holder} stopped"
+    return ""
+
+
+def _position_problem(
+    holder: standby.Instance, old: activity.Told, successor: standby.Instance, new: activity.Told
+) -> str:
+    for instance, told in ((holder, old), (successor, new)):
+        if told.position is None or told.position < 0:
+            return f"the position of {instance} is unknown" + (f": {told.detail}" if told.detail else "")
+    assert old.position is not None
+    assert new.position is not None
+    if new.position < old.position:
+        return f"{successor} is at position {new.position}, but {holder} stopped at {old.position}"
+    return ""
+
+
+def _has_stopped(instance: standby.Instance, view: View) -> bool:
+    seen = view.seen.get(instance)
+    return seen is not None and seen.current and seen.told.mode == activity.STOPPED
+
+
+def _state(instance: standby.Instance, view: View) -> str:
+    seen = view.seen.get(instance)
+    return activity.UNKNOWN if seen is None else seen.told.mode

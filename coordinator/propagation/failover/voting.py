@@ -1,0 +1,388 @@
+"""One participant of a set: agree with the others on the next record, and grant or hold the lease. Pure.
+
+Each record is decided by one instance of Paxos among the voters of the previous record. The participants only exchange
+reports of their complete state, so messages may be lost, repeated or reordered.
+
+The owner of a `Participant` must store `vote` durably before it sends a report or passes an order on. Two instances are
+never active together, because the holder needs the backing of a majority, and a voter backs no new holder while a lease
+that it has granted to an earlier holder may be running.
+"""
+
+import math
+from collections.abc import Container, Iterator
+
+import msgspec
+from msgspec.structs import replace
+
+from coordinator import names
+from coordinator.config import standby
+from coordinator.propagation.failover import records, succession
+from coordinator.propagation.protocol import activity
+
+FRESH_S = 5.0
+"""A participant counts as reachable for this long after its last report."""
+ROUND_S = 4.0
+"""How long a round of Paxos may take before another round is started."""
+SETTLE_S = 4.0
+"""After a majority has formed again, the holder has this long to reconnect before it is replaced."""
+
+
+class Order(msgspec.Struct, frozen=True):
+    """What one local instance must do."""
+
+    role: names.RoleName
+    mode: str
+    follows: str = ""
+    """For a standby, the address of the holder."""
+    until_s: float = 0.0
+    """For the holder, the end of its lease."""
+    fence: int = 0
+    handover: bool = False
+    """Whether the instance takes part in a planned handover."""
+    spare: bool = False
+    """For the holder, whether a standby could take over after a crash."""
+
+
+class Orders(msgspec.Struct, frozen=True):
+    """The orders that follow from one record. An instance without an order continues as it is."""
+
+    version: records.Version
+    items: tuple[Order, ...]
+
+
+class _Heard(msgspec.Struct, frozen=True):
+    report: records.Report
+    at: float
+
+
+def lease_end(granted: float, lease_s: float) -> float:
+    """Return when a lease has certainly expired, allowing for clocks that run at slightly different rates."""
+    return granted + lease_s * 1.01 + 1.0
+
+
+class Participant:
+    """The coordinator's or one server's part in one set."""
+
+    def __init__(self, me: names.ServerName, run: int, vote: records.Vote, now: float) -> None:
+        """`run` must rise with every start of the process."""
+        self.me = me
+        self.vote = vote
+        self._run = run
+        self._until_s = 0.0
+        """The end of this server's lease, if it has the holder."""
+        self._passed_on_s = 0.0
+        self._heard: dict[names.ServerName, _Heard] = {}
+        self._instances: tuple[activity.Told, ...] = ()
+        self._observed: records.Version | None = None
+        self._ballot = records.NO_BALLOT
+        """The round that this participant is leading."""
+        self._round_at = now
+        self._backs: records.Stamp | None = None
+        self._bound_s = self._earlier_s = self._longest_end(now)
+        """When the leases granted to this holder, and to earlier holders, have expired. A restart forgets them."""
+        self._majority_since = math.inf
+        self._active_since = math.inf
+        self._synced_at: dict[standby.Instance, float] = {}
+        self._handover_at = now
+        self._stopped_at = math.inf
+
+    @property
+    def record(self) -> records.Record:
+        return self.vote.record
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether a decision is in progress, so that reports should be exchanged without delay."""
+        record = self.record
+        is_starting = bool(record.settings.members) and not record.started
+        return self.vote.promised != records.NO_BALLOT or record.successor is not None or is_starting
+
+    # --- inputs -----------------------------------------------------------------------------------------------------
+
+    def receive(self, sender: names.ServerName, report: records.Report, now: float) -> None:
+        """Handle the report of another participant."""
+        previous = self._heard.get(sender)
+        if previous is not None and report.stamp < previous.report.stamp and now - previous.at < FRESH_S:
+            return
+        self._heard[sender] = _Heard(report, now)
+        theirs = report.vote
+        if theirs.record.version > self.record.version:
+            self._learn(theirs.record, now)
+        if theirs.record.version == self.record.version:
+            self._merge(theirs, now)
+        if theirs.record.tenure == self.record.tenure:
+            for instance in report.in_sync:
+                self._synced_at[instance] = now
+            self._back(sender, report.stamp, now)
+        self._count(now)
+
+    def observe(self, orders: Orders, instances: tuple[activity.Told, ...]) -> None:
+        """Take the state of the local instances, which must have been read after `orders` were passed on."""
+        self._observed, self._instances = orders.version, instances
+        self._passed_on_s = max((order.until_s for order in orders.items), default=0.0)
+
+    def tick(self, now: float, intent: succession.Intent = succession.NO_INTENT) -> None:
+        """Renew the lease, and start or continue a round if the record should change."""
+        reachable = self.reachable(now)
+        has_majority = self._is_majority(reachable)
+        self._majority_since = min(self._majority_since, now) if has_majority else math.inf
+        request, record = intent.request, self.record
+        if has_majority and self._may_lead():
+            self._lead(now, intent)
+        elif request is not None and request.force and request.applies_to(record):
+            server = request.to.server
+            if server in reachable:
+                can_vote = server == self.me or any(one.server == server for one in record.settings.contacts)
+                self.override(
+                    succession.forced(record, request.to), server if can_vote else records.COORDINATOR, now
+                )
+        self._back(self.me, (self._run, now), now)
+        self._extend_lease()
+
+    def override(self, record: records.Record, voter: names.ServerName, now: float) -> None:
+        """Begin a new era without a majority. In that era `voter` decides alone until the coordinator adds other voters."""
+        settings = replace(record.settings, voters=(voter,))
+        self._learn(
+            replace(record, era=(record.era[0] + 1, self.me), settings=settings, terms=record.terms + 1), now
+        )
+
+    # --- outputs ----------------------------------------------------------------------------------------------------
+
+    def report(self, now: float) -> records.Report:
+        """Return the report for the other participants."""
+        in_sync = tuple(
+            standby.Instance(server, told.role)
+            for server, report in self._fresh(now)
+            if report.vote.record.tenure == self.record.tenure and not report.cut_off
+            for told in report.instances
+            if succession.is_synced(told)
+        )
+        return records.Report(
+            self.vote, (self._run, now), self._instances, self._observed == self.record.version,
+            self.reachable(now), in_sync, self._is_cut_off(now), now < self._bound_s, self._backs,
+            max(0.0, self._passed_on_s - now),
+        )  # fmt: skip
+
+    def orders(self, now: float) -> Orders:
+        """Return the orders for the local instances."""
+        record, states = self.record, {told.role: told.mode for told in self._instances}
+        followed, orders = record.member(record.holder), []
+        for instance in self.local_instances():
+            mode = succession.mode(record, instance, states.get(instance.role, ""))
+            handover = record.verify and instance in {record.holder, record.successor}
+            if instance != record.holder:
+                follows = followed.address if followed is not None and mode == activity.STANDBY else ""
+                orders += [Order(instance.role, mode, follows, handover=handover)] if mode else []
+            elif mode == activity.STOPPED or self._until_s > now:
+                spare = self._has_spare(now)
+                orders.append(Order(instance.role, mode, "", self._until_s, record.fence, handover, spare))
+        return Orders(record.version, tuple(orders))
+
+    def local_instances(self) -> tuple[standby.Instance, ...]:
+        """Return the instances of the set on this server."""
+        return tuple(one for one in self.record.instances if one.server == self.me)
+
+    def reachable(self, now: float) -> tuple[names.ServerName, ...]:
+        """Return this participant and those that it has heard from recently."""
+        return (self.me, *(server for server, heard in self._heard.items() if now - heard.at < FRESH_S))
+
+    def has_majority(self, now: float) -> bool:
+        """Whether this participant reaches a majority of the voters."""
+        return self._is_majority(self.reachable(now))
+
+    def heard(self, server: names.ServerName, now: float) -> records.Report | None:
+        """Return the recent report of another participant, if there is one."""
+        heard = self._heard.get(server)
+        return heard.report if heard is not None and now - heard.at < FRESH_S else None
+
+    def view(self, now: float) -> succession.View:
+        """Return what this participant knows about the instances."""
+        record, seen, expired = self.record, {}, []
+        for server, report in ((self.me, self.report(now)), *self._fresh(now)):
+            theirs = report.vote.record
+            if not report.bound and theirs.tenure == record.tenure:
+                expired.append(server)
+            current = report.current and theirs.version == record.version
+            for told in report.instances:
+                electable = self._is_majority(report.hears)
+                seen[standby.Instance(server, told.role)] = succession.Seen(
+                    told, current, electable, report.cut_off, report.lease_left_s
+                )
+        lapsed = self._is_majority(expired) and now - self._majority_since >= SETTLE_S
+        behind = self._behind(seen, now)
+        if record.successor is None:
+            return succession.View(seen, lapsed, behind)
+        holder = None if record.holder is None else seen.get(record.holder)
+        has_stopped = holder is not None and holder.current and holder.told.mode == activity.STOPPED
+        self._stopped_at = min(self._stopped_at, now) if has_stopped else math.inf
+        return succession.View(
+            seen, lapsed, behind, now - self._handover_at, max(0.0, now - self._stopped_at)
+        )
+
+    # --- agreeing on the next record --------------------------------------------------------------------------------
+
+    def _merge(self, theirs: records.Vote, now: float) -> None:
+        """Act as the acceptor. A report stands for the prepare and accept messages that its sender has seen."""
+        vote = self.vote
+        if theirs.accepted > vote.accepted and theirs.accepted >= vote.promised:
+            vote = records.Vote(vote.record, theirs.accepted, theirs.accepted, theirs.proposal)
+        if theirs.promised > vote.promised:
+            vote = replace(vote, promised=theirs.promised)
+        if vote is not self.vote:
+            self.vote, self._round_at = vote, now
+
+    def _lead(self, now: float, intent: succession.Intent) -> None:
+        """Act as the proposer. A round that was begun is always completed, so that no old proposal can surface later."""
+        view, vote = self.view(now), self.vote
+        if vote.promised == records.NO_BALLOT:
+            starts = succession.decide(vote.record, view, intent) is not vote.record
+        else:
+            starts = now - self._round_at >= ROUND_S + self._rank()
+        if starts:
+            self._ballot, self._round_at = (vote.promised[0] + 1, self.me), now
+            vote = self.vote = replace(vote, promised=self._ballot)
+        if (
+            self._ballot == records.NO_BALLOT
+            or self._ballot != vote.promised
+            or self._ballot == vote.accepted
+        ):
+            return
+        promises = {server: theirs for server, theirs in self._votes() if theirs.promised == self._ballot}
+        if self._is_majority(promises):
+            proposal = max(promises.values(), key=lambda theirs: theirs.accepted).proposal
+            if proposal is None:
+                proposal = replace(
+                    succession.decide(vote.record, view, intent), serial=vote.record.serial + 1
+                )
+            self.vote = records.Vote(vote.record, self._ballot, self._ballot, proposal)
+            self._count(now)
+
+    def _may_lead(self) -> bool:
+        """A server without an instance only votes. If the coordinator is the only voter, no server leads."""
+        return self.me == records.COORDINATOR or (self.record.is_site_run and bool(self.local_instances()))
+
+    def _rank(self) -> float:
+        """Return a delay that differs between participants, so that they do not interrupt each other forever."""
+        servers = [contact.server for contact in self.record.settings.contacts]
+        return 1.0 + servers.index(self.me) if self.me in servers else 0.0
+
+    def _count(self, now: float) -> None:
+        """Act as the learner."""
+        vote = self.vote
+        if vote.proposal is not None:
+            accepting = [server for server, theirs in self._votes() if theirs.accepted == vote.accepted]
+            if self._is_majority(accepting):
+                self._learn(vote.proposal, now)
+
+    def _votes(self) -> Iterator[tuple[names.ServerName, records.Vote]]:
+        yield self.me, self.vote
+        for server, heard in self._heard.items():
+            if heard.report.vote.record.version == self.record.version:
+                yield server, heard.report.vote
+
+    def _learn(self, new: records.Record, now: float) -> None:
+        old, self.vote, self._ballot = self.record, records.Vote(new), records.NO_BALLOT
+        if (new.successor, new.fence) != (old.successor, old.fence):
+            self._handover_at, self._stopped_at = now, math.inf
+        if new.synced != old.synced:
+            self._synced_at |= {one: now for one in new.synced if one not in old.synced}
+        if new.tenure == old.tenure:
+            return
+        self._backs = None
+        if new.fence != old.fence:
+            self._earlier_s, self._active_since = max(self._earlier_s, self._bound_s), math.inf
+        if (new.holder, new.fence) != (old.holder, old.fence):
+            self._until_s = 0.0
+        self._until_s = min(self._until_s, now + new.settings.lease_s)
+        self._bound_s = self._longest_end(now)
+        # Other voters may have granted leases. After an override, only those that are reachable can be considered.
+        if new.era != old.era:
+            if any(one.bound and one.vote.record.era != new.era for _server, one in self._fresh(now)):
+                self._earlier_s = self._bound_s
+        elif new.terms != old.terms:
+            self._earlier_s = self._bound_s
+        self._earlier_s = min(self._earlier_s, self._bound_s)
+
+    # --- the lease --------------------------------------------------------------------------------------------------
+
+    def _back(self, server: names.ServerName, stamp: records.Stamp, now: float) -> None:
+        """Grant the lease from `stamp` on, if `server` is that of the holder."""
+        vote, record = self.vote, self.record
+        if record.holder is None or record.holder.server != server:
+            return
+        if not record.alone and now < self._earlier_s:
+            self._bound_s = self._longest_end(now)  # the holder is alive, so it is not to be replaced
+            return
+        if vote.proposal is not None and vote.proposal.tenure != record.tenure:
+            return
+        if vote.promised != records.NO_BALLOT and now >= self._bound_s:
+            return  # the open round may be about to replace the holder
+        self._backs, self._bound_s = stamp, self._longest_end(now)
+
+    def _extend_lease(self) -> None:
+        """As the holder, count the lease from the latest moment from which a majority has granted it."""
+        record = self.record
+        if record.holder is None or record.holder.server != self.me:
+            return
+        moments = []
+        for voter in record.settings.voters:
+            heard, backs = self._heard.get(voter), self._backs if voter == self.me else None
+            if heard is not None and heard.report.vote.record.tenure == record.tenure:
+                backs = heard.report.backs
+            if backs is not None and backs[0] == self._run:
+                moments.append(backs[1])
+        needed = len(record.settings.voters) // 2 + 1
+        if len(moments) >= needed:
+            self._until_s = max(self._until_s, sorted(moments)[-needed] + record.settings.lease_s)
+
+    def _longest_end(self, now: float) -> float:
+        return lease_end(now, max(self.record.settings.lease_s, self.record.former_lease_s))
+
+    # --- what is known about the others -----------------------------------------------------------------------------
+
+    def _is_majority(self, servers: Container[names.ServerName]) -> bool:
+        voters = self.record.settings.voters
+        return 2 * sum(voter in servers for voter in voters) > len(voters)
+
+    def _fresh(self, now: float) -> Iterator[tuple[names.ServerName, records.Report]]:
+        return ((server, heard.report) for server, heard in self._heard.items() if now - heard.at < FRESH_S)
+
+    def _behind(
+        self, seen: dict[standby.Instance, succession.Seen], now: float
+    ) -> frozenset[standby.Instance]:
+        """Time counts only while the holder is known to be active, because a standby cannot be synced with a dead holder."""
+        holder = self.record.holder
+        if holder is None or holder not in seen or seen[holder].told.mode != activity.ACTIVE:
+            self._active_since = math.inf
+            return frozenset()
+        active_at = now if holder.server == self.me else self._heard[holder.server].at
+        self._active_since = min(self._active_since, active_at)
+        for instance, one in seen.items():
+            if succession.is_synced(one.told) and not one.cut_off:
+                self._synced_at[instance] = now
+        return frozenset(
+            one
+            for one in self.record.synced
+            if active_at - max(self._active_since, self._synced_at.get(one, 0.0)) > succession.BEHIND_S
+        )
+
+    def _is_cut_off(self, now: float) -> bool:
+        """During a handover, only a report that the holder sent after it had stopped proves the connection."""
+        record = self.record
+        heard = None if record.holder is None else self._heard.get(record.holder.server)
+        if heard is None or record.holder is None:
+            return False
+        if record.successor is None:
+            return now - heard.at >= FRESH_S
+        report = heard.report
+        states = {told.role: told.mode for told in report.instances}
+        is_current = report.current and report.vote.record.version == record.version
+        return not is_current or states.get(record.holder.role) != activity.STOPPED
+
+    def _has_spare(self, now: float) -> bool:
+        for instance in self.record.synced:
+            report = self.heard(instance.server, now)
+            told = () if report is None else report.instances
+            if not any(one.role == instance.role and one.synced_ago_s < 0 for one in told):
+                return True
+        return False

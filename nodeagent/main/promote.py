@@ -1,0 +1,59 @@
+"""`tiercast server promote`: make a standby on this server active while neither the coordinator nor a majority is reachable."""
+
+import sys
+import threading
+
+import click
+import msgspec
+
+from coordinator import errors
+from coordinator.host import clock, settings
+
+WAIT_S = 120.0
+POLL_S = 0.25
+
+
+@click.command()
+@click.argument("role")
+@click.option(
+    "--dir",
+    "directory",
+    default=None,
+    help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).",
+)
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+def promote(role: str, directory: str | None, *, yes: bool) -> None:
+    """Make the instance of ROLE on this server active, without the coordinator.
+
+    Use this command if the server of the active instance has failed while the site is offline. Make sure first that the
+    other server is switched off.
+    """
+    from nodeagent.main import commands  # noqa: PLC0415 its group finds this command by entry point
+    from nodeagent.servershell import permissions, promotion  # noqa: PLC0415 not needed for --help
+
+    def ask(fence: int | None) -> promotion.Response:
+        data = commands.ask_server(
+            directory, permissions.PROMOTE, msgspec.json.encode(promotion.Request(role, fence))
+        )
+        response = msgspec.json.decode(data, type=promotion.Response)
+        if response.refusal:
+            raise errors.RefusedError(response.refusal, hint=response.hint)
+        return response
+
+    response = ask(None)
+    if not response.is_chosen:
+        click.echo(f"warning: {response.warning}", err=True)
+        if not yes and not sys.stdin.isatty():
+            raise errors.UsageError("a promotion must be confirmed", hint="confirm with --yes")
+        if not yes and not click.confirm(f"promote {role}?", err=True):
+            click.echo("nothing was changed", err=True)
+            return
+        ask(response.fence)
+    timer, pause = clock.SystemClock(), threading.Event()
+    deadline = timer.monotonic() + WAIT_S
+    while not (response := ask(None)).is_active:
+        if timer.monotonic() >= deadline:
+            hint = f"check its state with `tiercast server status{settings.given(directory)}`"
+            raise errors.TimedOutError(f"{role} is not active after {WAIT_S:g} s", hint=hint)
+        pause.wait(POLL_S)
+    click.echo(f"{role} is active on this server, with fencing number {response.fence}")

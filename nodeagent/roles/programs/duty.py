@@ -1,0 +1,98 @@
+"""Decide from its grant whether an instance is active, a standby or stopped. Pure; `activity` carries the decision out."""
+
+import math
+import re
+
+import msgspec
+
+from nodeagent.supervision.active_state import Grant, Mode
+
+MARGIN_S = 1.0
+"""An active program is killed this long before its lease expires."""
+CRASH_WAIT_S = 15.0
+"""How long a crashed instance waits for a synced standby to take over before it is restarted."""
+REBOOT_WAIT_S = 10.0
+"""How long an indefinite grant from before a reboot waits to be confirmed or withdrawn before it is used."""
+HANDOVER_GRACE_S = 30.0
+"""Added to `stop.timeout` in a planned handover, because killing the program could destroy the only copy of its last writes."""
+UNKNOWN_POSITION = -1
+_POSITION = re.compile(r"([0-9]{1,19})|([0-9A-Fa-f]{1,8})/([0-9A-Fa-f]{1,8})")
+
+
+class Part(msgspec.Struct, frozen=True):
+    """What an instance does."""
+
+    mode: Mode
+    active: str = ""
+    """For a standby, the address of the active instance."""
+
+
+ACTIVE, STOPPED = Part(Mode.ACTIVE), Part(Mode.STOPPED)
+
+
+class Duty:
+    """The part of one instance, and what it remembers of its grants."""
+
+    def __init__(self, present: Part, boot_id: str, interrupted: int | None = None) -> None:
+        """`interrupted` is the fencing number of an earlier run as the active instance that did not stop cleanly."""
+        self.present = present
+        self.grant: Grant | None = Grant(Mode.STOPPED)
+        self.lease_s = math.inf
+        """The end of the last lease."""
+        self._boot_id = boot_id
+        self._crashed = interrupted
+        self._restart_s = self._resume_s = math.inf
+
+    @property
+    def has_crashed(self) -> bool:
+        """Whether the instance has crashed under its current grant and has not been restarted."""
+        return self.grant is not None and self._crashed == self.grant.fence
+
+    @property
+    def in_handover(self) -> bool:
+        return self.grant is not None and self.grant.handover
+
+    def take(self, grant: Grant | None) -> None:
+        """Take the current grant. The lease is extended even while the program stops for a handover."""
+        self.grant = grant
+        if grant is not None and (grant.mode is Mode.ACTIVE or grant.until_s):
+            is_void = grant.until_s and grant.boot_id != self._boot_id
+            self.lease_s = 0.0 if is_void else grant.until_s or math.inf
+
+    def crash(self) -> bool:
+        """Note that the active program has crashed. Return whether it must stay stopped so that a standby can take over."""
+        if self.grant is not None and (self.grant.spare or self.grant.mode is not Mode.ACTIVE):
+            self._crashed, self._restart_s = self.grant.fence, math.inf
+        return self.has_crashed
+
+    def enter(self, part: Part) -> None:
+        """Note that the program now plays this part."""
+        self.present = part
+        if part != STOPPED:
+            self._crashed, self._restart_s = None, math.inf
+
+    def wanted(self, now_s: float, stop_s: float, *, has_rivals: bool) -> Part:
+        """Return the part for this moment. `stop_s` is the time that the program may take to stop."""
+        grant = self.grant
+        if grant is None:
+            return ACTIVE if not has_rivals or self.present == ACTIVE else STOPPED
+        if grant.mode is Mode.STANDBY:
+            return Part(Mode.STANDBY, grant.active)
+        if grant.mode is not Mode.ACTIVE or now_s >= self.lease_s - stop_s - MARGIN_S:
+            return STOPPED
+        if grant.boot_id != self._boot_id and self.present != ACTIVE:
+            self._resume_s = min(self._resume_s, now_s + REBOOT_WAIT_S)
+            if now_s < self._resume_s:
+                return STOPPED
+        if not self.has_crashed:
+            return ACTIVE
+        self._restart_s = min(self._restart_s, now_s + CRASH_WAIT_S)
+        return STOPPED if self.present == ACTIVE or (grant.spare and now_s < self._restart_s) else ACTIVE
+
+
+def parse_position(text: str) -> int:
+    """Parse a decimal number or a PostgreSQL log position such as `0/3000148`; return `UNKNOWN_POSITION` for other text."""
+    match = _POSITION.fullmatch(text.strip())
+    if match is None:
+        return UNKNOWN_POSITION
+    return int(match[1]) if match[1] else int(match[2], 16) << 32 | int(match[3], 16)

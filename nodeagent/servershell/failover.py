@@ -1,0 +1,192 @@
+"""Keep this server in touch with the other voters of its standbys, and with the sets that its programs refer to.
+
+A server with an instance connects to every contact of its set. A server whose programs refer to a set on its own site polls
+the servers of that set, so that it learns of a failover while the coordinator is unreachable.
+"""
+
+from collections.abc import Container, Iterable
+
+import anyio
+import anyio.abc
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, names
+from coordinator.config import active_references, expansion, standby
+from coordinator.hop import driver, voter_links
+from coordinator.host import logs, settings
+from coordinator.propagation.failover import records
+from coordinator.propagation.protocol import activity
+from coordinator.support import redaction
+from nodeagent.servershell import active_roles, core, votes
+from nodeagent.supervision import active_state
+
+EVERY_S = 1.0
+CHANGING_S = 0.25
+FOLLOW_RETRY_S = 20.0
+"""Between attempts to poll a server that has never responded, and may run a release that does not vote."""
+_LOG = logs.Log("servershell.failover")
+
+
+class Request(msgspec.Struct, frozen=True, array_like=True):
+    """A message to another server, which responds with its own reports for `sets`."""
+
+    sets: tuple[str, ...]
+    reports: bytes
+
+
+class Failover:
+    """The I/O around `votes.Votes`."""
+
+    def __init__(self, layout: settings.Layout, machine: core.Shell, env: driver.DriverEnv, run: int) -> None:
+        self.votes = votes.Votes(layout, run, self._homes)
+        self._layout, self._machine, self._env = layout, machine, env
+        self._shared: dict[records.Contact, list[str]] = {}
+        """The servers to connect to, each with the sets that are discussed with it."""
+        self._followed: dict[records.Contact, list[str]] = {}
+        self._followed_for: expansion.Expanded | None = None
+        self._known: dict[str, activity.Active] = {}
+        self._connected: set[records.Contact] = set()
+        self._wake, self._advanced = anyio.Event(), anyio.Event()
+        self._following = anyio.Lock()
+
+    def notify(self) -> None:
+        """Act without delay, because the document, a vote or a request has changed."""
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Run until cancelled. A server without standbys only waits."""
+        async with anyio.create_task_group() as tasks:
+            while True:
+                self._wake = anyio.Event()
+                await self.votes.advance()
+                self._withdraw_grants()
+                self._connect(tasks)
+                self._advanced, advanced = anyio.Event(), self._advanced
+                advanced.set()
+                live = [one for one in self.votes.participants.values() if one.record.settings.members]
+                pause_s = CHANGING_S if any(one.is_changing for one in live) else EVERY_S
+                with anyio.move_on_after(pause_s if live or self._followed else None):
+                    await self._wake.wait()
+
+    async def respond_to_coordinator(self, decisions: activity.Decisions) -> activity.Answer:
+        """Handle a message whose signature has been verified."""
+        own = self._machine.admission
+        if decisions.reports is None or own is None:
+            answer = await self.votes.from_older_coordinator(decisions)
+        else:
+            reports = records.decode(decisions.reports)
+            before = [one.vote for one in self.votes.participants.values()]
+            self.votes.from_coordinator(own.name, reports)
+            await self.votes.advance()
+            if before != [one.vote for one in self.votes.participants.values()]:
+                self.notify()
+            data = await self.votes.reports(report.vote.record.name for report in reports)
+            answer = activity.Answer(active_state.now_s(), (), reports=data)
+        if decisions.followed is None:
+            return answer
+        self._known.clear()
+        return msgspec.structs.replace(answer, follows=await self._follow(decisions.followed, complete=True))
+
+    async def respond_to_server(self, sender: names.ServerId, data: bytes) -> bytes:
+        """Handle the request of an authenticated server. Raises `ProtocolError` or `IdentityError`."""
+        self._check(sender)
+        try:
+            request = msgspec.msgpack.decode(data, type=Request)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise errors.ProtocolError("the request of another voter cannot be read") from error
+        if self.votes.from_server(sender, records.decode(request.reports)):
+            self.notify()
+        return await self.votes.reports(request.sets)
+
+    def _check(self, server: names.ServerId) -> None:
+        if server in self._machine.intake.keyring.revoked:
+            raise errors.IdentityError("the identity of the other server is revoked")
+
+    def _homes(self) -> tuple[active_roles.Home, ...]:
+        return active_roles.homes(self._machine.nodes.values())
+
+    def _own_roles(self) -> tuple[expansion.PlacedRole, ...]:
+        own, expanded = self._machine.admission, self._machine.expanded
+        return () if own is None or expanded is None else expanded.by_server.get(own.name, ())
+
+    def _withdraw_grants(self) -> None:
+        for placed in self._own_roles() if self.votes.released else ():
+            if placed.name in self.votes.released and not placed.lease:
+                self.votes.released.discard(placed.name)
+                active_roles.withdraw(self._layout, self._homes(), placed.name)
+
+    # --- connections to other servers -------------------------------------------------------------------------------
+
+    def _connect(self, tasks: anyio.abc.TaskGroup) -> None:
+        self._find_followed()
+        self._shared = {contact: list(sets) for contact, sets in self._followed.items()}
+        for name, participant in self.votes.participants.items():
+            for contact in participant.record.settings.contacts if participant.local_instances() else ():
+                if contact.server != participant.me:
+                    self._shared.setdefault(contact, []).append(name)
+        for contact in self._shared.keys() - self._connected:
+            self._connected.add(contact)
+            tasks.start_soon(self._keep_connected, contact)
+
+    def _find_followed(self) -> None:
+        """The document does not contain server ids, so any server of this system may respond at these addresses."""
+        expanded = self._machine.expanded
+        if expanded is None or expanded is self._followed_for:
+            return
+        self._followed_for, self._followed = expanded, {}
+        referring = [placed for placed in self._own_roles() if placed.references]
+        sets = {name for placed in referring for name in active_references.followed(expanded, placed)}
+        for name, contest in standby.contests(expanded).items() if sets else ():
+            if name in sets and contest.lease_s and contest.site == referring[0].site:
+                for server in dict.fromkeys(instance.server for instance in contest.instances):
+                    entry = expanded.document.servers[server]
+                    address = entry.interfaces[expansion.control_interface(entry)]
+                    self._followed.setdefault(
+                        records.Contact(server, names.ServerId(""), address), []
+                    ).append(name)
+
+    async def _keep_connected(self, contact: records.Contact) -> None:
+        assert self._env.own is not None
+        has_responded, is_reported = bool(contact.server_id), False
+        while contact in self._shared:
+            try:
+                connection = await voter_links.connect(contact, self._env.own, self._env.local_address)
+                has_responded, is_reported = True, False
+                try:
+                    await self._talk(contact, connection)
+                finally:
+                    connection.close()
+            except voter_links.PROBLEMS as problem:
+                if not is_reported:
+                    _LOG.info(
+                        "another voter is unreachable", peer=contact.server, reason=redaction.reason(problem)
+                    )
+                is_reported = True
+                await anyio.sleep(EVERY_S if has_responded else FOLLOW_RETRY_S)
+        self._connected.discard(contact)
+
+    async def _talk(self, contact: records.Contact, connection: voter_links.Connection) -> None:
+        while (sets := self._shared.get(contact)) is not None:
+            advanced = self._advanced
+            request = Request(tuple(sets), await self.votes.reports(sets if contact.server_id else ()))
+            reports = records.decode(await connection.exchange(msgspec.msgpack.encode(request)))
+            self._check(connection.peer.server_id)
+            if not contact.server_id:
+                await self._note_holders(reports, sets)
+            elif self.votes.from_server(contact.server_id, reports):
+                self.notify()
+            await advanced.wait()
+
+    async def _note_holders(self, reports: Iterable[records.Report], sets: Container[str]) -> None:
+        for record in (report.vote.record for report in reports):
+            if record.name in sets and record.holder is not None and record.started:
+                active = activity.Active(record.name, record.holder.server, record.holder.role, record.fence)
+                if self._known.get(record.name) != active and await self._follow((active,), complete=False):
+                    self._known[record.name] = active
+
+    async def _follow(self, active: tuple[activity.Active, ...], *, complete: bool) -> bool:
+        async with self._following:
+            return await anyio.to_thread.run_sync(
+                lambda: active_roles.follow(self._layout, active, complete=complete)
+            )

@@ -1,0 +1,59 @@
+"""Handle `tiercast server promote`: make an instance on this server active without a majority of the voters."""
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import standby
+from coordinator.propagation.failover import succession, voting
+from coordinator.propagation.protocol import activity
+from coordinator.support import wording
+from nodeagent.servershell import votes
+
+
+class Request(msgspec.Struct, frozen=True):
+    """Without `fence`, the request only asks what a promotion would mean."""
+
+    role: str
+    fence: int | None = None
+    """The fencing number that the administrator has seen. The request is void if another holder was chosen since."""
+
+
+class Response(msgspec.Struct, frozen=True):
+    refusal: str = ""
+    hint: str = ""
+    warning: str = ""
+    fence: int = 0
+    is_active: bool = False
+    is_chosen: bool = False
+    """Whether the instance is the holder and has a majority, so that it is active or about to be."""
+
+
+def respond(own: votes.Votes, request: Request, now: float) -> Response:
+    """Check a request, and hand it to the instance's participant if it is confirmed."""
+    local = {one.role: each for each in own.participants.values() for one in each.local_instances()}
+    participant = local.get(names.RoleName(request.role))
+    if participant is None:
+        hint = f"the roles with standbys on this server are {wording.listing(sorted(local))}" if local else ""
+        return Response(f"this server has no instance of a role {request.role[:64]!r} with standbys", hint)
+    record, view = participant.record, participant.view(now)
+    instance = standby.Instance(participant.me, names.RoleName(request.role))
+    is_active = instance in view.seen and view.seen[instance].told.mode == activity.ACTIVE
+    is_chosen = record.holder == instance and participant.has_majority(now)
+    if is_chosen:
+        return Response(fence=record.fence, is_active=is_active, is_chosen=True)
+    if refusal := _refusal(participant, instance, view):
+        return Response(
+            refusal, f"run `tiercast switchover {standby.title(record.name)}` through the coordinator"
+        )
+    if request.fence is not None:
+        own.intents[record.name] = succession.Intent(
+            request=succession.Request(instance, request.fence, force=True)
+        )
+    return Response(warning=succession.loss_warning(record, instance, view), fence=record.fence)
+
+
+def _refusal(participant: voting.Participant, instance: standby.Instance, view: succession.View) -> str:
+    for other, seen in view.seen.items():
+        if other != instance and seen.told.mode == activity.ACTIVE:
+            return f"{other} is active and reachable from {participant.me}"
+    return ""

@@ -1,0 +1,181 @@
+"""A server's part in the votes about active instances: its participants, their file, and the grants that follow.
+
+No report leaves this module, and no grant is written, before the votes behind it are durable. A server that cannot write
+its votes or grants sends no reports, so the other voters treat it as offline.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+
+import anyio
+import anyio.to_thread
+import msgspec
+from msgspec.structs import replace
+
+from coordinator import names
+from coordinator.host import logs, settings
+from coordinator.propagation.failover import records, succession, voting
+from coordinator.propagation.protocol import activity
+from coordinator.support import redaction
+from nodeagent.servershell import active_roles
+from nodeagent.supervision import active_state
+
+FILE = "votes"
+_LOG = logs.Log("servershell.failover")
+
+
+class Stored(msgspec.Struct, frozen=True):
+    """The content of the file."""
+
+    server: str = ""
+    votes: tuple[records.Vote, ...] = ()
+    suspended: frozenset[str] = frozenset()
+    """The sets whose grants are written by the decisions of a coordinator of release 0.2.0."""
+
+
+class Votes:
+    """The participants of one server, by the name of their set."""
+
+    def __init__(
+        self, layout: settings.Layout, run: int, homes: Callable[[], Sequence[active_roles.Home]]
+    ) -> None:
+        self.intents: dict[str, succession.Intent] = {}
+        self.released: set[names.RoleName] = set()
+        """Roles of this server that have left their set, and whose last grant is still on disk."""
+        self._layout, self._run, self._homes = layout, run, homes
+        self._stored = _load(layout)
+        self._server, self._suspended = self._stored.server, set(self._stored.suspended)
+        me, now = names.ServerName(self._server), active_state.now_s()
+        self.participants = {
+            vote.record.name: voting.Participant(me, run, vote, now) for vote in self._stored.votes
+        }
+        self._roles: set[names.RoleName] = set()
+        self._unwritable: set[str] = set()
+        self._lock = anyio.Lock()
+
+    def from_coordinator(self, me: names.ServerName, reports: Iterable[records.Report]) -> None:
+        """Take the coordinator's reports. Only the coordinator can make this server a participant of a set."""
+        now = active_state.now_s()
+        if me != self._server:
+            self._server, self.participants = me, {}
+        for report in reports:
+            record = report.vote.record
+            servers = [
+                *(one.server for one in record.instances),
+                *(one.server for one in record.settings.contacts),
+            ]
+            if record.name not in self.participants and record.settings.members and me in servers:
+                self.participants[record.name] = voting.Participant(me, self._run, records.Vote(record), now)
+            if (participant := self.participants.get(record.name)) is not None:
+                self._suspended.discard(record.name)
+                if self.intents.get(record.name, succession.NO_INTENT).settings is not None:
+                    del self.intents[record.name]
+                participant.receive(records.COORDINATOR, report, now)
+
+    def from_server(self, sender: names.ServerId, reports: Iterable[records.Report]) -> bool:
+        """Take the reports of a server for the sets in which it is a contact. Return whether a vote has changed."""
+        changed = False
+        for report in reports:
+            participant = self.participants.get(report.vote.record.name)
+            for contact in () if participant is None else participant.record.settings.contacts:
+                if participant is not None and contact.server_id == sender:
+                    before = participant.vote
+                    participant.receive(contact.server, report, active_state.now_s())
+                    changed = changed or participant.vote is not before
+        return changed
+
+    async def from_older_coordinator(self, decisions: activity.Decisions) -> activity.Answer:
+        """Obey a coordinator of release 0.2.0, except in sets that the site runs.
+
+        Such a set is handed back to the coordinator as soon as the coordinator and the site agree on its holder.
+        """
+        async with self._lock:
+            obeyed = tuple(self._obeyed(decision) for decision in decisions.roles)
+            if not await self._store():
+                obeyed = tuple(replace(decision, mode="") for decision in obeyed)
+            return await anyio.to_thread.run_sync(
+                active_roles.carry_out, self._layout, self._homes(), replace(decisions, roles=obeyed)
+            )
+
+    def _obeyed(self, decision: activity.Decision) -> activity.Decision:
+        for name, participant in self.participants.items():
+            record = participant.record
+            own = next((one for one in participant.local_instances() if one.role == decision.role), None)
+            if own is not None and record.is_site_run:
+                if decision.mode == activity.ACTIVE and own == record.holder:
+                    self.intents[name] = succession.Intent(
+                        replace(record.settings, voters=(records.COORDINATOR,))
+                    )
+                return replace(decision, mode="")
+            if own is not None:
+                self._suspended.add(name)
+        return decision
+
+    async def advance(self) -> None:
+        """Let every participant act, pass its orders on to the instances, and read what the instances do."""
+        async with self._lock:
+            now, work = active_state.now_s(), {}
+            for name, participant in self.participants.items():
+                participant.tick(now, self.intents.get(name, succession.NO_INTENT))
+                roles = [instance.role for instance in participant.local_instances()]
+                if name not in self._suspended:
+                    work[name] = (participant, participant.orders(now), roles)
+            local = {one.role for each in self.participants.values() for one in each.local_instances()}
+            self.released, self._roles = (self.released | self._roles) - local, local
+            if not await self._store():
+                return
+            homes = self._homes()
+
+            def write() -> dict[str, tuple[activity.Told, ...]]:
+                return {
+                    name: tuple(active_roles.state(self._layout, homes, role) for role in roles)
+                    for name, (_participant, orders, roles) in work.items()
+                    if all(active_roles.write(self._layout, homes, order) for order in orders.items)
+                }
+
+            states = await anyio.to_thread.run_sync(write) if local else dict.fromkeys(work, ())
+            self._unwritable = work.keys() - states.keys()
+            for name, instances in states.items():
+                work[name][0].observe(work[name][1], instances)
+
+    async def reports(self, sets: Iterable[str]) -> bytes:
+        """Return this server's encoded reports for those of the sets in which it takes part."""
+        now, known = active_state.now_s(), self.participants.keys() - self._unwritable
+        reports = tuple(self.participants[name].report(now) for name in dict.fromkeys(sets) if name in known)
+        if self._content() != self._stored:
+            async with self._lock:
+                if not await self._store():
+                    reports = ()
+        return records.encode(reports)
+
+    def _content(self) -> Stored:
+        return Stored(
+            self._server, tuple(one.vote for one in self.participants.values()), frozenset(self._suspended)
+        )
+
+    async def _store(self) -> bool:
+        content = self._content()
+        if content == self._stored:
+            return True
+        data = msgspec.msgpack.encode(content)
+        try:
+            await anyio.to_thread.run_sync(
+                lambda: active_state.replace_file(self._layout.root, FILE, data, durable=True)
+            )
+        except OSError as error:
+            _LOG.warning("cannot store the votes about standbys", reason=redaction.reason(error))
+            return False
+        self._stored = content
+        return True
+
+
+def _load(layout: settings.Layout) -> Stored:
+    try:
+        return msgspec.msgpack.decode((layout.root / FILE).read_bytes(), type=Stored)
+    except FileNotFoundError:
+        return Stored()
+    except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
+        _LOG.error(
+            "cannot read the votes about standbys; waiting for the coordinator",
+            reason=redaction.reason(error),
+        )
+        return Stored()

@@ -1,0 +1,229 @@
+"""Random runs of `standby_world`: `python -m tests.simulation.standby_runs FIRST COUNT` plays that many seeds."""
+
+import collections
+import itertools
+import random
+import sys
+import time
+
+from coordinator.propagation.failover import succession
+from tests.simulation import standby_world
+from tests.simulation.standby_world import MIC, ViolationError
+
+EVENTS = 7
+
+
+def partition(world, chance):
+    everyone = [MIC, *world.servers]
+    world.partition(chance.sample(everyone, chance.randint(1, len(everyone) - 1)))
+
+
+def cut_one_link(world, chance):
+    world.cuts.add(frozenset(chance.sample([MIC, *world.servers], 2)))
+
+
+def cut_replication(world, chance):
+    """Only once the standbys have connected: the program then does not notice the cut for a minute."""
+    world.replication_cuts.add(frozenset(chance.sample(list(world.servers), 2)))
+
+
+def lose_messages(world, chance):
+    world.loss = chance.choice((0.2, 0.6))
+
+
+def pause(world, chance):
+    _server(world, chance).paused = True
+
+
+def cut_power(world, chance):
+    world.power(_server(world, chance).name, on=False)
+
+
+def cut_all_power_and_restore_one(world, chance):
+    for name in world.servers:
+        world.power(name, on=False)
+    world.run(2)
+    world.restart_mic()
+    world.power(chance.choice(list(world.servers)), on=True)
+
+
+def restart_agent(world, chance):
+    _server(world, chance).restart_agent(world.now)
+
+
+def stop_mic(world, _chance):
+    world.mic_up = False
+
+
+def restart_mic(world, _chance):
+    world.restart_mic()
+
+
+def crash(world, _chance):
+    """In a healthy system the program also loses its data, and what its standby has must survive."""
+    active = world.active()
+    if active is None or not active.server.acts:
+        return
+    spares = [one for one in world.programs() if one.instance in world.synced_for_certain]
+    is_healthy = world.now - max(world.faulty_at, world.changed_at) > 20.0 and not world.replication_cuts
+    is_switching = world.is_moving or world.record.successor is not None or active.stops_at is not None
+    is_protected = is_healthy and spares and not is_switching and not active.server.is_older
+    world.is_excused = True
+    active.crash(loses_data=is_protected)
+    if is_protected:
+        world.floor = min(one.data for one in spares)
+        if active.is_active:
+            world.activated(active)
+        world.run(20)
+
+
+def switch_over(world, chance):
+    homes = {(server, role) for contest in world.contests.values() for role, server in contest.homes.items()}
+    synced = [one for one, state in world.states().items() if state == succession.SYNCED]
+    synced = sorted(one for one in synced if (one.server, one.role) in homes)
+    if world.mic_up and synced:
+        world.request(chance.choice(synced))
+
+
+def move(world, chance):
+    if not world.mic_up or world.is_moving:
+        return
+    places = list(world.places)
+    free = [name for name in world.servers if all(name != place[0] for place in places)]
+    if len(places) == 1:
+        world.move((places[0][::-1],))
+    elif free:
+        places[chance.randrange(len(places))] = (chance.choice(free),)
+        world.move(tuple(places))
+
+
+def strand(world, _chance):
+    world.stranded = frozenset(name for name, one in world.servers.items() if not world.is_linked(one))
+
+
+def force(world, chance):
+    """The administrator switches the holder's server off first, as the warning says, and it returns to a whole network."""
+    holder = world.record.holder
+    others = [
+        one for one in world.record.instances if one != holder and one.role in world.servers[one.server].roles
+    ]
+    if world.now - world.faulty_at < 10.0 or not others or world.is_moving:
+        return
+    to = chance.choice(others)
+    world.power(holder.server, on=False)
+    world.is_excused, world.synced_for_certain = True, set()
+    is_local = bool(world.servers[to.server].participants) and chance.random() < 0.5
+    world.mic_up = not is_local
+    world.run(6)
+    if is_local:
+        world.promote(to)
+    else:
+        world.request(to, force=True)
+    world.run(40)
+    if world.active() is None:
+        raise ViolationError(f"no active instance after {to} was promoted by force")
+    world.heal()
+    world.changed_at = world.now
+    world.run(10)
+
+
+def heal(world, _chance):
+    world.heal()
+
+
+def _server(world, chance):
+    """Prefer the server of the active instance."""
+    active = world.active()
+    return (
+        active.server
+        if active is not None and chance.random() < 0.5
+        else chance.choice(list(world.servers.values()))
+    )
+
+
+WEIGHTS = {
+    partition: 4, cut_one_link: 2, cut_replication: 2, lose_messages: 1, pause: 2, cut_power: 2,
+    cut_all_power_and_restore_one: 1, restart_agent: 1, stop_mic: 1, restart_mic: 1, crash: 2, switch_over: 4, move: 4,
+    strand: 1, force: 1, heal: 5,
+}  # fmt: skip
+
+
+def begin(seed):
+    """Return a running site of two to five servers, with a group or with a role that has `standby_on`."""
+    chance = random.Random(seed)
+    servers = tuple(f"n{number}" for number in range(1, chance.choice((2, 2, 3, 3, 3, 4, 5)) + 1))
+    order = chance.sample(servers, len(servers))
+    places = (
+        (tuple(order[:2]),)
+        if chance.random() < 0.2
+        else tuple((name,) for name in order[: chance.choice((2, 2, 3))])
+    )
+    older = (chance.choice(servers),) if chance.random() < 0.1 else ()
+    world = standby_world.World(
+        servers, places, position=not older and chance.random() < 0.5, older=older, seed=seed
+    )
+    world.run(chance.choice((6, 25, 25)))
+    return world, chance
+
+
+def play(seed, counts=None):
+    """Play one seed. Raises `ViolationError`."""
+    world, chance = begin(seed)
+    history = []
+    try:
+        for event in chance.choices(list(WEIGHTS), list(WEIGHTS.values()), k=EVENTS):
+            history.append(f"{world.now:.0f} {event.__name__}")
+            event(world, chance)
+            world.changed_at = world.now
+            world.run(chance.choice((0, 1, 2, 3, 5, 12, 25, 25)))
+            if world.active() is None and chance.random() < 0.3:
+                world.run(int(standby_world.RECOVERY_S))
+        _finish(world)
+    except ViolationError as violation:
+        raise ViolationError(
+            f"seed {seed} at {world.now:.0f}: {violation}; after {', '.join(history)}"
+        ) from None
+    if counts is not None:
+        counts.update(line.split()[1] for line in history)
+        counts.update(
+            {"seeds": 1, "writes": world.writes, "holders": world.record.fence % succession.FENCE_LEAP}
+        )
+
+
+def _finish(world):
+    """Once everything is repaired, one instance is active, the others follow it, and every move completes."""
+    world.heal()
+    world.changed_at = world.now
+    for _ in range(40):
+        world.retries = {name for name, one in world.mic.participants.items() if one.record.failure}
+        world.run(3)
+        states = sorted(world.states().values())
+        if not world.is_moving and [state for state in states if state != succession.SYNCED] == ["active"]:
+            return
+    raise ViolationError(f"no recovery: {world.states()}, {world.record}")
+
+
+def first_violation(seeds):
+    """Return the first violation among the seeds, or an empty string."""
+    for seed in seeds:
+        try:
+            play(seed)
+        except ViolationError as violation:
+            return str(violation)
+    return ""
+
+
+def main(first, count):
+    counts, failed = collections.Counter(), 0
+    for seed in itertools.islice(itertools.count(first), count):
+        try:
+            play(seed, counts)
+        except ViolationError as violation:
+            failed += 1
+            print(violation)
+    print(f"{failed} violations in {count} seeds, {time.process_time():.0f} CPU s: {dict(counts)}")
+    return failed
+
+
+if __name__ == "__main__":
+    sys.exit(bool(main(int(sys.argv[1]), int(sys.argv[2]))))

@@ -1,0 +1,502 @@
+"""A site with replicated programs, in virtual time, run by the shipped state machines for standbys.
+
+The coordinator, the voters, the role host's decisions and the planner of moves are the real ones. The network, the kernel
+and the program are modelled. The program acknowledges one write per second before it replicates that write, and, like
+redis, it keeps calling itself synced for a minute after its connection has gone silent.
+"""
+
+import functools
+import itertools
+import math
+import random
+
+from coordinator.config import expansion, standby
+from coordinator.config.migration import kinds, stateful
+from coordinator.propagation.failover import coordinating, electorate, records, succession, voting
+from coordinator.propagation.protocol import activity
+from nodeagent.roles.programs import duty
+from nodeagent.supervision import active_state
+from nodeagent.supervision.active_state import Grant, Mode
+from tests.support import builders
+
+MIC = records.COORDINATOR
+STOP_S, LEASE_S = 5.0, 15.0
+SLOW_STOP_S = 10.0
+"""How long the program waits for a silent standby before it exits."""
+RECOVERY_S = 60.0
+"""The longest time without an active instance while a majority and a synced instance are up."""
+UNPLANNED = {succession.FAILOVER, succession.CRASH, succession.FORCED, succession.REMOVAL}
+
+
+class ViolationError(AssertionError):
+    """An invariant does not hold."""
+
+
+@functools.cache
+def document(servers, places, *, position):
+    """`places` has the server of each role. A single role has `standby_on`, whose server follows its own."""
+    plain = builders.written(builders.document())
+    plain["servers"] |= {name: {"interfaces": {"lan": f"10.2.0.1{name[1]}"}} for name in servers}
+    north = {name: [] for name in servers} | {"n1": ["icn1", "web1"]}
+    params = {
+        "command": ["a"],
+        "standby": ["b"],
+        "lease": f"{LEASE_S:g}s",
+        **({"position": ["c"]} if position else {}),
+    }
+    for order, place in enumerate(places, 1):
+        role = {"type": "process", "group": "g", "order": order, "params": params}
+        if len(places) == 1:
+            role = {"type": "process", "params": {**params, "standby_on": place[1]}}
+        plain["roles"][f"r{order}"] = role
+        north[place[0]].append(f"r{order}")
+    plain["structure"]["north"] = north
+    return builders.document(**plain)
+
+
+class Program:
+    """One instance with its role host. `data` has one bit for each write."""
+
+    def __init__(self, server, role):
+        self.server, self.instance = server, standby.Instance(server.name, role)
+        self.grant, self.data, self.marker, self.was_active = None, 0, None, False
+        self.restart_host()
+
+    def restart_host(self):
+        self.duty = duty.Duty(duty.STOPPED, self.server.boot_id, self.marker)
+        self.stops_at, self.synced_at, self.connected_at = None, None, -math.inf
+        self.stop_problem = "" if self.marker is None else active_state.INTERRUPTED
+
+    @property
+    def is_active(self):
+        return self.duty.present == duty.ACTIVE
+
+    def host(self, world):
+        """One look of the role host."""
+        placed = self.server.roles.get(self.instance.role)
+        self.duty.take(self.grant)
+        wanted = duty.STOPPED
+        if placed is not None:
+            wanted = self.duty.wanted(world.now, STOP_S, has_rivals=bool(placed.lease))
+        if self.is_active and (wanted != duty.ACTIVE or self.stops_at is not None):
+            self._stop(world)
+        elif wanted != self.duty.present:
+            self.duty.enter(wanted)
+            self.synced_at, self.connected_at, self.stop_problem = None, -math.inf, ""
+            self.was_active, self.marker = (
+                wanted == duty.ACTIVE or (self.was_active and wanted == duty.STOPPED),
+                None,
+            )
+            if wanted == duty.ACTIVE:
+                self.marker = 0 if self.grant is None else self.grant.fence
+                world.activated(self)
+
+    def _stop(self, world):
+        followers = [one for one in world.programs() if one.duty.present.active == self.server.address]
+        if self.stops_at is None:
+            is_slow = any(
+                one.calls_itself_synced(world) and not world.replicates(self, one) for one in followers
+            )
+            patience_s = STOP_S + duty.HANDOVER_GRACE_S if self.duty.in_handover else STOP_S
+            self.stops_at = world.now + min(SLOW_STOP_S if is_slow else 1.0, patience_s)
+            # Some programs exit promptly whether or not their standby has everything. Only `position` reveals that.
+            self.stops_at = world.now + 1.0 if world.position else self.stops_at
+            self.stop_problem = "too slow" if self.stops_at > world.now + STOP_S else ""
+            self._flush(world, followers)
+        if world.now >= min(self.stops_at, self.duty.lease_s - duty.MARGIN_S):
+            self.stops_at, self.marker = None, self.marker if self.stop_problem else None
+            self.duty.enter(duty.STOPPED)
+
+    def _flush(self, world, followers):
+        for one in followers:
+            if world.replicates(self, one):
+                one.data = self.data
+            elif not world.position and not self.stop_problem:
+                self.stop_problem = "too slow" if one.calls_itself_synced(world) else ""
+
+    def calls_itself_synced(self, world):
+        return world.now - self.connected_at < 60.0
+
+    def crash(self, *, loses_data):
+        self.data = 0 if loses_data else self.data
+        if self.stops_at is not None or self.duty.crash():
+            self.stops_at, self.stop_problem = None, "it crashed"
+            self.duty.enter(duty.STOPPED)
+
+    def told(self, world):
+        present = self.duty.present
+        return activity.Told(
+            self.instance.role,
+            activity.UNKNOWN if self.stops_at is not None else present.mode.value,
+            -1.0 if self.synced_at is None else world.now - self.synced_at,
+            "",
+            self.duty.has_crashed and present == duty.STOPPED,
+            self.stop_problem,
+            self.data.bit_length() if world.position else None,
+            self.was_active,
+            present.active,
+        )
+
+
+class Server:
+    """One server with its agent."""
+
+    def __init__(self, name, *, is_older):
+        self.name, self.address, self.is_older = name, f"10.2.0.1{name[1]}", is_older
+        self.up, self.paused, self.run, self.boot_id = True, False, 1, "1"
+        self.intent = succession.NO_INTENT
+        self.roles, self.programs, self.participants = {}, {}, {}
+
+    @property
+    def acts(self):
+        return self.up and not self.paused
+
+    def restart_agent(self, now):
+        self.run, self.intent = self.run + 1, succession.NO_INTENT
+        self.participants = {
+            name: voting.Participant(self.name, self.run, one.vote, now)
+            for name, one in self.participants.items()
+        }
+
+    def program(self, role):
+        if role not in self.programs:
+            self.programs[role] = Program(self, role)
+        return self.programs[role]
+
+    def grant(self, order):
+        until_s = 0.0 if math.isinf(order.until_s) else order.until_s
+        grant = Grant(
+            Mode(order.mode), order.follows, until_s, self.boot_id, order.fence, order.handover, order.spare
+        )
+        self.program(order.role).grant = grant
+
+    def advance(self, world):
+        for participant in self.participants.values():
+            participant.tick(world.now, self.intent)
+            orders = participant.orders(world.now)
+            for order in orders.items:
+                self.grant(order)
+            participant.observe(
+                orders, tuple(self.program(one.role).told(world) for one in participant.local_instances())
+            )
+
+    def answer(self, world, message):
+        """Respond to the coordinator."""
+        if self.is_older:
+            decisions = [one for some in message.decisions for one in some]
+            for one in decisions:
+                if one.mode:
+                    until_s = message.heard_s + one.lease_s if one.lease_s else 0.0
+                    self.grant(voting.Order(one.role, one.mode, one.active, until_s))
+            return activity.Answer(world.now, tuple(self.program(one.role).told(world) for one in decisions))
+        for report in message.reports:
+            record = report.vote.record
+            if record.name not in self.participants:
+                self.participants[record.name] = voting.Participant(
+                    self.name, self.run, records.Vote(record), world.now
+                )
+            self.participants[record.name].receive(MIC, report, world.now)
+        self.advance(world)
+        reports = tuple(self.participants[one.vote.record.name].report(world.now) for one in message.reports)
+        return activity.Answer(world.now, (), reports=records.encode(reports))
+
+
+class World:
+    """The site, the coordinator, the network between them, and the invariants."""
+
+    kernel_enforces = True
+
+    def __init__(self, servers, places, *, position=False, older=(), seed=0):
+        self.now, self.position, self.chance = 1000.0, position, random.Random(seed)
+        self.servers = {name: Server(name, is_older=name in older) for name in servers}
+        self.places = places
+        self.goal = document(servers, places, position=position)
+        self.stranded, self.revoked = frozenset(), set()
+        self._activate(self.goal)
+        self.mic_up, self.mic_run = True, 1
+        self.mic = coordinating.Coordinator(1, {}, self.now)
+        self.requests, self.retries = {}, set()
+        self.cuts, self.replication_cuts = set(), set()
+        """Pairs of participants without any connection, and pairs of servers without replication."""
+        self.loss, self.delayed = 0.0, []
+        self.writes = self.required = self.floor = self.fence = self.switchovers = 0
+        self.last_active, self.synced_for_certain = None, set()
+        self.faulty_at = self.changed_at = self.active_at = self.now
+        self.is_excused = False
+
+    # --- the network ------------------------------------------------------------------------------------------------
+
+    def connected(self, one, other):
+        return not self.cuts or frozenset((one, other)) not in self.cuts
+
+    def replicates(self, source, target):
+        pair = frozenset((source.server.name, target.server.name))
+        return target.server.up and pair not in self.cuts and pair not in self.replication_cuts
+
+    def partition(self, side):
+        rest = {MIC, *self.servers} - set(side)
+        self.cuts |= {frozenset(pair) for pair in itertools.product(side, rest)}
+
+    def _arrives(self, deliver):
+        if self.loss and self.chance.random() < self.loss:
+            if self.chance.random() < 0.5:
+                self.delayed.append((self.now + self.chance.randint(1, 30), deliver))
+            return False
+        deliver()
+        return True
+
+    def _deliver(self, sender, receiver, name, report):
+        participant = receiver.participants.get(name)
+        contacts = () if participant is None or not receiver.acts else participant.record.settings.contacts
+        if any(contact.server == sender for contact in contacts):
+            participant.receive(sender, report, self.now)
+
+    def _gossip(self):
+        for server in self.servers.values():
+            if not server.acts:
+                continue
+            server.advance(self)
+            for name, own in server.participants.items():
+                report = own.report(self.now)
+                for contact in own.record.settings.contacts if own.local_instances() else ():
+                    other = self.servers[contact.server]
+                    if other is server or not other.acts or not self.connected(server.name, other.name):
+                        continue
+                    request = functools.partial(self._deliver, server.name, other, name, report)
+                    if self._arrives(request) and name in other.participants:
+                        response = other.participants[name].report(self.now)
+                        self._arrives(functools.partial(self._deliver, other.name, server, name, response))
+
+    # --- the coordinator --------------------------------------------------------------------------------------------
+
+    def _activate(self, active):
+        self.expanded = expansion.expand(active)
+        self.contests = standby.contests(self.expanded)
+
+    def is_linked(self, server):
+        return self.mic_up and server.acts and self.connected(MIC, server.name)
+
+    def restart_mic(self):
+        self.mic_up, self.mic_run, self.requests = True, self.mic_run + 1, {}
+        self.mic = coordinating.Coordinator(self.mic_run, self.mic.votes, self.now)
+
+    def _coordinate(self):
+        contacts = {
+            name: records.Contact(name, name, one.address)
+            for name, one in self.servers.items()
+            if name not in self.revoked
+        }
+        fleet = electorate.Fleet(contacts, {"north": tuple(self.servers)}, self.mic.can_vote)
+        requests = {name: request for name, (request, until) in self.requests.items() if until > self.now}
+        contests = dict(self.contests)
+        for name, one in self.mic.participants.items():
+            holder = None if name in contests else one.record.holder
+            if holder is not None and (left := standby.remaining(self.expanded, name, holder.role)):
+                contests[name] = left
+        self.mic.tick(contests, fleet, requests, self.retries, self.now)
+        self.retries = {name for name in self.retries if self.mic.participants[name].record.failure}
+        for name, server in self.servers.items():
+            if not self.is_linked(server):
+                continue
+            server.roles = {one.name: one for one in self.expanded.by_server[name] if one.type == "process"}
+            if name in self.mic.sets_of and (not self.loss or self.chance.random() >= self.loss):
+                message = self.mic.message(name, server.run, self.now)
+                answer = server.answer(self, message)
+                if not self.loss or self.chance.random() >= self.loss:
+                    self.mic.receive(name, server.run, message, answer, self.now)
+
+    def states(self):
+        """What the coordinator shows for each instance."""
+        views = ((one.record, one.view(self.now)) for one in self.mic.participants.values())
+        return {
+            instance: state
+            for record, view in views
+            for instance, state in succession.states(record, view).items()
+        }
+
+    def _migrate(self):
+        facts = {stateful.fact(one.role, one.server): state for one, state in self.states().items()}
+        absent = frozenset(name for name, one in self.servers.items() if not self.is_linked(one))
+        observed = kinds.Observed({}, (), absent, stranded=self.stranded, facts=facts)
+        proposal = stateful.propose(
+            kinds.Turn(self.expanded, expansion.expand(self.goal), observed), self.goal
+        )
+        skips_steps = proposal.document == self.goal and not proposal.notes  # rule D4 rejects that
+        if all(gate.is_open for gate in proposal.gates) and not skips_steps:
+            self._activate(proposal.document)
+
+    @property
+    def is_moving(self):
+        return self.expanded.document != self.goal
+
+    @property
+    def record(self) -> records.Record:
+        """The newest record that anyone has learned."""
+        known = [
+            *self.mic.participants.values(),
+            *(one for s in self.servers.values() for one in s.participants.values()),
+        ]
+        return max((one.record for one in known), key=lambda record: record.version)
+
+    # --- time -------------------------------------------------------------------------------------------------------
+
+    def programs(self):
+        return [one for server in self.servers.values() for one in server.programs.values()]
+
+    def active(self):
+        return next((one for one in self.programs() if one.is_active), None)
+
+    def run(self, seconds):
+        for _ in range(seconds):
+            self._step()
+
+    def _step(self):
+        self.now += 1.0
+        for _due, deliver in [item for item in self.delayed if item[0] == self.now]:
+            deliver()
+        for round_ in range(3):  # participants exchange reports faster while they decide
+            if self.mic_up and (self.now % 2 or self._is_deciding()):
+                self._coordinate()
+            self._gossip()
+            self._host()
+            if round_ < 2 and not self._is_deciding():
+                break
+        if self.mic_up and self.now % 2 and self.is_moving:
+            self._migrate()
+        self._serve()
+        if self.cuts or self.loss or not self.mic_up or not all(one.acts for one in self.servers.values()):
+            self.faulty_at = self.now
+        if self.now - max(self.active_at, self.changed_at) == RECOVERY_S and not self.loss:
+            self._check_availability()
+
+    def _is_deciding(self):
+        known = [
+            one for server in self.servers.values() if server.acts for one in server.participants.values()
+        ]
+        return any(
+            one.vote.promised != records.NO_BALLOT for one in (*known, *self.mic.participants.values())
+        )
+
+    def _host(self):
+        for program in self.programs():
+            if program.server.acts:
+                program.host(self)
+            elif program.is_active and self.kernel_enforces and self.now >= program.duty.lease_s:
+                program.restart_host()
+
+    def _serve(self):
+        programs, active = self.programs(), self.active()
+        for program in programs:
+            if program.duty.present.mode is Mode.STANDBY:
+                self._replicate(program, programs)
+        if active is not None and active.stops_at is None:
+            active.data |= 1 << self.writes
+            self.writes, self.required, self.active_at = self.writes + 1, active.data, self.now
+            if self.now - self.faulty_at > 20.0 and self.now - self.changed_at > 20.0:
+                self.synced_for_certain = {one.instance for one in programs if one.connected_at == self.now}
+            elif self.now - self.changed_at > 5.0:
+                self.synced_for_certain = set()
+
+    def _replicate(self, program, programs):
+        sources = (one for one in programs if one.server.address == program.duty.present.active)
+        source = next((one for one in sources if one.is_active), None)
+        followed = next(one for one in self.servers.values() if one.address == program.duty.present.active)
+        pair = frozenset((followed.name, program.server.name))
+        if source is not None and self.replicates(source, program):
+            program.data, program.connected_at = source.data, self.now
+        elif followed.up and pair not in self.cuts and pair not in self.replication_cuts:
+            program.connected_at = -math.inf  # the connection was closed
+        if program.server.acts and program.calls_itself_synced(self):
+            program.synced_at = self.now
+
+    # --- the invariants ---------------------------------------------------------------------------------------------
+
+    def activated(self, program):
+        """Check that the instance is the only active one, and that it has what a planned operation must keep."""
+        for other in self.programs():
+            if other is not program and other.is_active:
+                raise ViolationError(f"two active instances: {other.instance} and {program.instance}")
+        cause, last = self.record.cause, self.last_active
+        is_unplanned = self.is_excused or (cause in UNPLANNED and self.faulty_at >= self.active_at - LEASE_S)
+        if (self.floor | (0 if is_unplanned else self.required)) & ~program.data:
+            raise ViolationError(f"acknowledged writes are lost: {program.instance} became active by {cause}")
+        if (
+            cause == succession.HANDOVER
+            and last is not None
+            and last.role != program.instance.role
+            and not is_unplanned
+        ):
+            self.switchovers -= 1
+            if self.switchovers < 0:
+                raise ViolationError(f"a switchover to {program.instance} that nobody has requested")
+        fence = 0 if program.grant is None else program.grant.fence
+        if fence and (fence < self.fence or (fence == self.fence and program.instance != last)):
+            raise ViolationError(f"the fencing number {fence} of {program.instance} has not risen")
+        self.fence, self.required, self.floor = max(fence, self.fence), program.data, 0
+        self.changed_at = self.now
+        self.last_active, self.is_excused, self.synced_for_certain = program.instance, False, set()
+
+    def _check_availability(self):
+        record = self.record
+        voters, up = record.settings.voters, {name for name, one in self.servers.items() if one.acts}
+        up |= {MIC} if self.mic_up else set()
+        known = {
+            name: one.participants.get(record.name) for name, one in (*self.servers.items(), (MIC, self.mic))
+        }
+        informed = {
+            name for name, one in known.items() if one is not None and one.record.terms == record.terms
+        }
+        may_fail_over = math.inf not in {record.settings.lease_s, record.former_lease_s}
+        for instance in {
+            record.holder,
+            *((*record.synced, *self.synced_for_certain) if may_fail_over else ()),
+        }:
+            if record.member(instance) is None or instance.role not in self.servers[instance.server].roles:
+                continue
+            for majority in itertools.combinations(voters, len(voters) // 2 + 1):
+                together = {instance.server, *majority}
+                if not together & informed:
+                    continue  # these servers were cut off before they learned that they had become the voters
+                if together <= up and all(
+                    self.connected(*pair) for pair in itertools.combinations(together, 2)
+                ):
+                    raise ViolationError(
+                        f"no active instance although {sorted(together)} and {instance} are up"
+                    )
+
+    # --- what administrators do -------------------------------------------------------------------------------------
+
+    def request(self, to, *, force=False):
+        record = next(iter(self.mic.participants.values())).record
+        self.requests[record.name] = (succession.Request(to, record.fence, force), self.now + 90.0)
+        self.switchovers += 1
+
+    def promote(self, to):
+        server = self.servers[to.server]
+        fence = next(iter(server.participants.values())).record.fence
+        server.intent = succession.Intent(request=succession.Request(to, fence, force=True))
+
+    def apply(self, active):
+        """Activate a document in one step."""
+        self.goal = active
+        self._activate(active)
+
+    def move(self, places):
+        self.places, self.goal = places, document(tuple(self.servers), places, position=self.position)
+
+    def power(self, name, *, on):
+        server = self.servers[name]
+        if on != server.up:
+            self.faulty_at = self.now
+            server.up, server.paused, server.boot_id = on, False, str(self.now)
+            server.restart_agent(self.now)
+            for program in server.programs.values():
+                program.restart_host()
+
+    def heal(self):
+        self.cuts, self.replication_cuts, self.loss = set(), set(), 0.0
+        for name, server in self.servers.items():
+            server.paused = False
+            self.power(name, on=True)
+        if not self.mic_up:
+            self.restart_mic()

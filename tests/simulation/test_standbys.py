@@ -1,0 +1,257 @@
+"""The invariants of standbys hold in random runs, and the runs find each safety measure's absence."""
+
+import math
+
+import msgspec
+import pytest
+
+from coordinator.config import expansion, standby
+from coordinator.propagation.failover import coordinating, older, records, succession, voting
+from nodeagent.roles.programs import duty
+from tests.simulation import standby_runs, standby_world
+from tests.support import builders
+
+
+def test_random_runs_keep_the_invariants() -> None:
+    assert not standby_runs.first_violation(range(60))
+
+
+def moving_role_leaves_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    rivals = expansion._rivals
+
+    def separate(roles):
+        moving = {
+            name: msgspec.structs.replace(one, group=None)
+            for name, one in roles.items()
+            if "standby_on" in one.params
+        }
+        return rivals({**roles, **moving})
+
+    monkeypatch.setattr(expansion, "_rivals", separate)
+    monkeypatch.setattr(coordinating, "_unshared", lambda settings, _record, _owners: settings)
+
+
+def stranded_server_counts_as_dead(monkeypatch: pytest.MonkeyPatch) -> None:
+    def strand(world, _chance):
+        offline = frozenset(name for name, one in world.servers.items() if not world.is_linked(one))
+        for participant in world.mic.participants.values():
+            participant.tick(world.now, succession.Intent(dead=offline))
+
+    monkeypatch.setitem(standby_runs.WEIGHTS, strand, 8)
+
+
+def handover_needs_no_proof(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(succession, "_unproven", lambda _record, _view: "")
+
+
+def only_the_role_host_enforces_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(standby_world.World, "kernel_enforces", False)
+
+
+def crashed_program_restarts_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(duty.Duty, "crash", lambda _self: False)
+
+
+def restart_forgets_who_was_synced(monkeypatch: pytest.MonkeyPatch) -> None:
+    begin = voting.Participant.__init__
+
+    def forget(self, me, run, vote, now):
+        begin(
+            self,
+            me,
+            run,
+            records.Vote(msgspec.structs.replace(vote.record, synced=())) if run > 1 else vote,
+            now,
+        )
+
+    monkeypatch.setattr(voting.Participant, "__init__", forget)
+
+
+def request_stays_valid(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(succession.Request, "applies_to", lambda self, record: self.to != record.holder)
+
+
+def voters_do_not_wait_for_the_old_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        voting, "lease_end", lambda granted, lease_s: math.inf if math.isinf(lease_s) else granted + 3.0
+    )
+
+
+FAULTS = [
+    (moving_role_leaves_its_group, 0, "two active instances"),
+    (stranded_server_counts_as_dead, 134, "two active instances"),
+    (handover_needs_no_proof, 34, "acknowledged writes are lost"),
+    (only_the_role_host_enforces_the_lease, 33, "two active instances"),
+    (crashed_program_restarts_immediately, 4, "acknowledged writes are lost"),
+    (restart_forgets_who_was_synced, 55, "no active instance although"),
+    (request_stays_valid, 85, "nobody has requested"),
+    (voters_do_not_wait_for_the_old_lease, 14, "two active instances"),
+]
+"""Each fault with a seed that finds it. After a change of the simulation, the search continues with the next seeds."""
+
+
+@pytest.mark.parametrize(("plant", "seed", "violation"), FAULTS, ids=[one[0].__name__ for one in FAULTS])
+def test_the_runs_find_a_planted_fault(
+    monkeypatch: pytest.MonkeyPatch, plant, seed: int, violation: str
+) -> None:
+    plant(monkeypatch)
+    found = (standby_runs.first_violation([one]) for one in range(seed, seed + 1000))
+    assert any(violation in one for one in found)
+
+
+def site(servers: int, *, position: bool = False, released: tuple[str, ...] = ()) -> standby_world.World:
+    """With r1 active on n1, and r2 synced on n2."""
+    names = tuple(f"n{number}" for number in range(1, servers + 1))
+    world = standby_world.World(names, (("n1",), ("n2",)), position=position, older=released)
+    world.run(25)
+    assert sorted(world.states().values()) == ["active", "synced"]
+    return world
+
+
+def active(world: standby_world.World) -> str | None:
+    program = world.active()
+    return None if program is None else program.server.name
+
+
+R2 = standby.Instance("n2", "r2")
+MIC = standby_world.MIC
+
+
+@pytest.mark.parametrize(
+    ("servers", "voters"),
+    [
+        (2, (MIC, "n1", "n2")),
+        (3, ("n1", "n2", "n3")),
+        (4, (MIC, "n1", "n2", "n3", "n4")),
+        (7, ("n1", "n2", "n3", "n4", "n5")),
+    ],
+)
+def test_an_offline_site_keeps_its_active_instance_without_any_pause(
+    servers: int, voters: tuple[str, ...]
+) -> None:
+    world = site(servers)
+    assert world.record.settings.voters == voters
+    world.partition([MIC])
+    before = world.writes
+    world.run(120)
+    assert world.writes == before + 120
+
+
+@pytest.mark.parametrize(("servers", "is_online"), [(2, True), (3, False), (4, False)])
+@pytest.mark.parametrize("dies", [True, False], ids=["dies", "is isolated"])
+def test_a_majority_replaces_the_active_instance(servers: int, is_online: bool, dies: bool) -> None:
+    world = site(servers)
+    world.mic_up = is_online
+    world.power("n1", on=False) if dies else world.partition(["n1"])
+    world.run(22)
+    assert active(world) == "n2"
+    world.heal()
+    world.run(10)
+    assert {one.server: state for one, state in world.states().items()} == {"n1": "synced", "n2": "active"}
+
+
+def test_the_last_of_two_servers_waits_for_a_promotion_which_the_coordinator_adopts() -> None:
+    world = site(2)
+    world.partition([MIC])
+    world.power("n1", on=False)
+    world.run(120)
+    assert active(world) is None
+    world.is_excused = True
+    world.promote(R2)
+    world.run(2)
+    assert active(world) == "n2"
+    world.heal()
+    world.run(10)
+    assert (active(world), world.record.settings.voters) == ("n2", (MIC, "n1", "n2"))
+
+
+def test_a_standby_that_fell_behind_does_not_take_over() -> None:
+    world = site(3)
+    world.partition(["n2"])
+    world.run(30)
+    world.power("n1", on=False)
+    world.cuts = set()
+    world.run(90)
+    assert active(world) is None
+
+
+@pytest.mark.parametrize("position", [True, False])
+def test_a_switchover_without_replication_is_abandoned(position: bool) -> None:
+    world = site(3, position=position)
+    world.replication_cuts.add(frozenset(("n1", "n2")))
+    world.run(3)
+    world.request(R2)
+    world.run(30)
+    assert (active(world), world.record.cause) == ("n1", succession.RESTART)
+    assert world.record.failure
+
+
+def test_with_an_older_server_the_coordinator_decides_alone() -> None:
+    world = site(3, released=("n2",))
+    assert not world.record.is_site_run
+    world.mic_up = False
+    world.run(20)
+    assert active(world) is None
+    world.restart_mic()
+    world.run(6)
+    assert active(world) == "n1"
+
+
+def test_servers_that_cannot_reach_each_other_do_not_become_voters() -> None:
+    world = standby_world.World(("n1", "n2", "n3"), (("n1",), ("n2",)))
+    world.cuts = {frozenset(pair) for pair in (("n1", "n2"), ("n1", "n3"))}
+    world.run(60)
+    assert (active(world), world.record.is_site_run) == ("n1", False)
+
+
+def edited(world: standby_world.World, edit) -> None:
+    plain = builders.written(world.goal)
+    edit(plain)
+    world.apply(builders.document(**plain))
+
+
+def without(plain, role: str, server: str) -> None:
+    del plain["roles"][role]
+    plain["structure"]["north"][server].remove(role)
+
+
+@pytest.mark.parametrize(("role", "server", "left"), [("r2", "n2", "n1"), ("r1", "n1", "n2")])
+def test_the_last_role_of_a_group_runs_without_a_lease(role: str, server: str, left: str) -> None:
+    world = site(3)
+    world.switchovers = 1
+    edited(world, lambda plain: without(plain, role, server))
+    world.run(20)
+    assert (active(world), world.record.instances, world.mic.sets_of) == (left, [], {})
+    world.partition([left])
+    world.run(60)
+    assert active(world) == left
+
+
+def test_a_renamed_group_keeps_its_active_instance_without_any_pause() -> None:
+    world = site(3)
+    world.request(R2)
+    world.run(15)
+    before, world.fence = world.writes, 0
+    edited(world, lambda plain: [plain["roles"][name].update(group="h") for name in ("r1", "r2")])
+    world.run(40)
+    assert (active(world), world.writes) == ("n2", before + 40)
+    assert world.mic.participants["group:h"].record.is_site_run
+
+
+def test_the_coordinator_takes_over_from_voters_that_were_revoked() -> None:
+    world = site(3)
+    for server in ("n1", "n3"):
+        world.power(server, on=False)
+        world.revoked.add(server)
+    world.run(30)
+    assert active(world) == "n2"
+
+
+@pytest.mark.parametrize("is_stored", [True, False], ids=["after a downgrade", "first upgrade"])
+def test_the_holder_of_an_older_coordinator_is_preferred_to_the_order(is_stored: bool) -> None:
+    world = standby_world.World(("n1", "n2"), (("n1",), ("n2",)))
+    stale = records.Vote(records.Record("group:g", holder=standby.Instance("n1", "r1"), fence=3))
+    vote = older.resumed("group:g", stale if is_stored else None, R2)
+    world.mic = coordinating.Coordinator(1, {"group:g": vote}, world.now)
+    world.run(10)
+    assert active(world) == "n2"

@@ -1,0 +1,60 @@
+"""Which instance the coordinator names to servers whose programs refer to a group, and which name a server keeps."""
+
+import pathlib
+import types
+from typing import Any
+
+import msgspec
+import pytest
+
+from coordinator.config import expansion, standby
+from coordinator.mic.programs import followers
+from coordinator.propagation.failover import records
+from coordinator.propagation.protocol import activity, objects, orders
+from nodeagent.supervision import active_state
+from tests.unit.coordinator.config import test_migration_stateful as documents
+
+
+@pytest.mark.anyio
+async def test_a_server_is_told_of_a_holder_once_it_has_started_and_until_the_server_has_stored_it() -> None:
+    heard, link, now = [], types.SimpleNamespace(is_up=True), [0.0]
+
+    async def ask(_server: str, _verb: str, data: bytes) -> tuple[str, bytes]:
+        if not link.is_up:
+            return "lost", b""
+        heard.extend(one.server for one in msgspec.msgpack.decode(data, type=activity.Decisions).followed)
+        return "", msgspec.msgpack.encode(activity.Answer(0.0, (), follows=True))
+
+    admission = types.SimpleNamespace(name="c1", server_id="c1", state=objects.AdmissionState.PLACED)
+    ctx: Any = types.SimpleNamespace(
+        state=types.SimpleNamespace(
+            expanded=expansion.expand(documents.document("n1", standby_on="n2")),
+            content=types.SimpleNamespace(admissions={"c1": types.SimpleNamespace(content=admission)}),
+        ),
+        clock=types.SimpleNamespace(monotonic=lambda: now[0]),
+        office=types.SimpleNamespace(left_s=1.0),
+        signer=types.SimpleNamespace(sign=lambda _kind, payload: payload),
+        ask=ask,
+    )
+    deciding: Any = types.SimpleNamespace(recalled=True, number=lambda _office: orders.Number())
+    telling: Any = followers.Followers(ctx, deciding)
+    telling._boot = lambda _server: 1
+    for server, started, link.is_up, expected in (
+        ("n1", True, True, ["n1"]),
+        ("n2", False, True, ["n1"]),
+        ("n2", True, False, ["n1"]),
+        ("n2", True, True, ["n1", "n2"]),
+        ("n2", True, True, ["n1", "n2"]),
+    ):
+        now[0] += followers.AGAIN_S
+        deciding.stored_records = {
+            "redis1": records.Record("redis1", holder=standby.Instance(server, "redis1"), started=started)
+        }
+        await telling.turn()
+        assert heard == expected
+
+
+def test_a_server_keeps_the_instance_with_the_higher_fencing_number(tmp_path: pathlib.Path) -> None:
+    for server, fence in (("n2", 5), ("n1", 4)):
+        active_state.note_followed(tmp_path, {"g": active_state.Followed(server, "r", fence)}, complete=True)
+    assert active_state.read_followed(tmp_path) == {"g": standby.Instance("n2", "r")}
