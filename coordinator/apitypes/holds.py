@@ -1,16 +1,16 @@
-"""Requests and answers for maintenance and freezes."""
+"""Requests and responses for maintenance and freezes."""
 
 import msgspec
 
 
 class Hold(msgspec.Struct, frozen=True):
-    """One that is in force."""
+    """A maintenance or a freeze that is in force."""
 
     kind: str
     """`maintenance` or `freeze`."""
     server: str
     site: str
-    """Of a freeze, both are empty where it covers everything."""
+    """For a freeze of the whole system, both `server` and `site` are empty."""
     until: float
     """Seconds since 1970."""
     since: float
@@ -19,25 +19,25 @@ class Hold(msgspec.Struct, frozen=True):
 
 
 class ListHolds(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Without parameters."""
+    """A request without parameters."""
 
 
 class Holds(msgspec.Struct, frozen=True):
-    """All that are in force, the first to end first."""
+    """All holds in force, ordered by their end."""
 
     holds: tuple[Hold, ...]
 
 
 class _Lasting(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     until: float = 0.0
-    """Seconds since 1970; or `seconds`."""
+    """The end, in seconds since 1970. Set either this or `seconds`."""
     seconds: float = 0.0
-    """From the moment at which MIC takes the request."""
+    """The duration, counted from when the coordinator receives the request."""
     message: str = ""
 
 
 class Maintain(_Lasting, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """`names` are servers and sites; `server:NAME` and `site:NAME` tell them apart where both exist."""
+    """Puts servers and sites into maintenance. If both have the same name, write `server:NAME` or `site:NAME`."""
 
     names: tuple[str, ...]
 
@@ -47,12 +47,12 @@ class EndMaintenance(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Freeze(_Lasting, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Of one site, or of everything."""
+    """Freezes one site, or the whole system."""
 
     site: str = ""
 
 
 class Thaw(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Empty: the freeze of everything."""
+    """Ends the freeze of a site. Without a site, it ends the freeze of the whole system."""
 
     site: str = ""

@@ -1,4 +1,6 @@
-"""The steps of a change as an answer lists them; apart from `steps`, so that a command that plans nothing starts quickly."""
+"""Converts the steps of a migration for a response. This is separate from `steps`, so that commands start without
+importing the planner.
+"""
 
 import msgspec
 
@@ -12,7 +14,7 @@ NAMED = 50
 
 
 def listed(way: steps.Way, *, full: bool) -> tuple[apitypes_steps.Step, ...]:
-    """All steps, each with its share of the bounds of an answer."""
+    """Return all steps. Each gets an equal share of the size limit of a response."""
     return tuple(_step(step, len(way.steps), full=full) for step in way.steps)
 
 

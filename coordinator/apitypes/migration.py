@@ -1,4 +1,4 @@
-"""Requests about changes in several steps, with their answers."""
+"""Requests and responses for migrations."""
 
 from typing import Literal
 
@@ -10,18 +10,18 @@ from coordinator.apitypes import base as apitypes_base
 
 class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     index: int = 0
-    """Answer once the view's index is above this, or after `wait_s`."""
+    """Respond once the index of the view exceeds this number, or after `wait_s`."""
     wait_s: float = 0.0
 
 
 class Act(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     act: Literal["pause", "resume", "retry", "cancel"]
     id: str = ""
-    """Only this migration; empty: the one that is under way."""
+    """Act only on the migration with this id. By default, act on the migration in progress."""
 
 
 class MigrationView(msgspec.Struct, frozen=True):
-    """The migration that is under way, or the last one."""
+    """The migration in progress, or the most recent one."""
 
     id: str
     state: str
@@ -31,31 +31,31 @@ class MigrationView(msgspec.Struct, frozen=True):
     begun: float
     """Seconds since 1970."""
     base: names.Version
-    """The version before its first step, to which `cancel` goes back."""
+    """The version before the first step, which `cancel` restores."""
     version: names.Version
     """The active version."""
     rollout: str
     done: int
-    """Steps that were taken."""
+    """The number of steps that have been taken."""
     total: int
-    """As far as it can be foreseen."""
+    """The number of steps that are expected in total."""
     back: bool
-    """It was cancelled, and goes back to `base`."""
+    """The migration was cancelled and is returning to `base`."""
     waits: tuple[str, ...] = ()
-    """What must hold before the next step."""
+    """The preconditions of the next step that are not met."""
     asks: tuple[str, ...] = ()
-    """Addresses of the administration API; the next step waits until an administrator has asked at one of them."""
+    """Addresses of the API. The next step waits until an administrator has sent a request to one of them."""
     waits_for: tuple[apitypes_base.Blocking, ...] = ()
-    """Servers for which it waits, the first by name."""
+    """The servers that the migration is waiting for, ordered by name."""
     left_out: int = 0
-    """Further servers for which it waits."""
+    """The number of further servers that it is waiting for."""
     problem: str = ""
-    """Why it does not go on."""
+    """Why the migration cannot continue."""
     stranded: tuple[str, ...] = ()
-    """Servers that may have to join again, and have not come back."""
+    """Servers that the migration does not wait for and that have not reconnected."""
     index: int = 0
     outdated: tuple[str, ...] = ()
-    """Join lines and contexts with an address that ends, or has ended, each with what to type."""
+    """Join tokens and contexts whose address is removed, each with what to type instead."""
     waiting_for: str = ""
     """As in the view of a rollout."""
     reason: str = ""

@@ -1,4 +1,6 @@
-"""Requests about prepared revisions, with their answers; a revision is prepared by the same request as an apply."""
+"""Requests and responses for prepared revisions. The request that prepares a revision is the same as for an
+apply.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -8,14 +10,14 @@ import msgspec
 from coordinator import names
 
 STATES: Final = ("refused", "blocked", "silent", "coming", "absent", "held")
-"""States of a server, worst first: it cannot run there, its IC cannot hold it, no answer, being sent, no link,
-durable and checked there.
+"""The states of a server, worst first: it cannot run the revision, its relay cannot store it, it does not
+respond, it is downloading, it is offline, or it has stored and checked the revision.
 """
 
 
 class Prepared(msgspec.Struct, frozen=True):
-    """`unchanged`: it was prepared already, or is the active document; nothing was done. A dry run changes nothing
-    either, and its `version` is the active one.
+    """The result of a preparation. `unchanged` means that the document was already prepared or active. After a
+    dry run, `version` is the active version.
     """
 
     version: names.Version
@@ -25,12 +27,12 @@ class Prepared(msgspec.Struct, frozen=True):
     unchanged: bool
     plan_text: str = ""
     left_out: int = 0
-    """Lines and items that `plan_text` counts and does not show."""
+    """The number of lines and items that `plan_text` omits."""
 
 
 class Withdraw(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     revision: int = 0
-    """Withdraw only this revision; 0: any."""
+    """Withdraw only this revision. 0 withdraws any revision."""
 
 
 class Withdrawn(msgspec.Struct, frozen=True):
@@ -42,7 +44,7 @@ class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Trouble(msgspec.Struct, frozen=True):
-    """A problem of one role on that machine."""
+    """A problem that prevents a role from running on the server."""
 
     role: str
     code: str
@@ -60,7 +62,9 @@ class Checked(msgspec.Struct, frozen=True):
 
 
 class Relayed(msgspec.Struct, frozen=True):
-    """An IC that does not hold it; `state` is `refused`, `silent` or `coming`. Its servers get it from this IC only."""
+    """A site relay that does not have the revision, so that its servers cannot get it. `state` is `refused`,
+    `silent` or `coming`.
+    """
 
     role: str
     server: str
@@ -70,7 +74,7 @@ class Relayed(msgspec.Struct, frozen=True):
 
 
 class PreparedView(msgspec.Struct, frozen=True):
-    """The progress of the prepared revision; the servers worst first."""
+    """The progress of the prepared revision. Servers with problems come first."""
 
     version: names.Version
     digest: str
@@ -79,4 +83,4 @@ class PreparedView(msgspec.Struct, frozen=True):
     servers: tuple[Checked, ...]
     left_out: int = 0
     relays: tuple[Relayed, ...] = ()
-    """ICs that do not hold it, the worst first."""
+    """The site relays that do not have the revision, worst first."""

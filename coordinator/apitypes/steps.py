@@ -1,22 +1,22 @@
-"""The steps of a change, in the answer to a plan."""
+"""The steps of a migration, as a plan lists them."""
 
 import msgspec
 
 
 class Step(msgspec.Struct, frozen=True):
-    """One step of a change that needs several."""
+    """One step of a migration."""
 
     text: str
-    """What it does."""
+    """What the step does."""
     plan: msgspec.Raw
-    """As `plan` of the whole answer, of this step alone; null for an action."""
+    """The plan of this step alone, or null if the step is an action."""
     waits: tuple[str, ...] = ()
-    """What must hold before it."""
+    """The preconditions of the step."""
     waits_for: tuple[str, ...] = ()
-    """Servers for which it would wait at present."""
+    """The servers that the step would wait for now."""
     action: str = ""
-    """Name of what is done beside a document; empty where the step is a document."""
+    """The name of the action, or an empty string if the step is a document."""
     difference: str = ""
-    """What differs from the document of the step before, as text."""
+    """The difference from the previous step, as text."""
     final: str = ""
-    """Why there is no way back after it; empty where there is one."""
+    """Why the step cannot be undone, or an empty string if it can."""

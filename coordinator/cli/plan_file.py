@@ -1,7 +1,7 @@
-"""A plan as a file: the changes, their base and the document, so that `apply` makes exactly these changes or none.
+"""Saves a plan and its document in a file, so that `apply` makes exactly these changes or none.
 
-Law: the system checks by the digests of both documents whether the plan still applies; it is never planned anew
-silently.
+The coordinator compares the digests of the active and the new document with those in the file. It never plans
+again silently.
 """
 
 import pathlib
@@ -18,7 +18,7 @@ from coordinator.support import decoding, format_number, redaction
 
 FORMAT = 1
 STEPS = "steps"
-"""Verdict of a change that needs several steps."""
+"""The verdict for a change that needs a migration."""
 PLAN_BYTES = 2 * limits.DOCUMENT_BYTES  # a document as JSON strings
 _MARK = b'"tiercast_plan"'
 _START_BYTES = 256
@@ -27,7 +27,7 @@ _OBJECT = re.compile(rb"(?:\xef\xbb\xbf|\xff\xfe|\xfe\xff)?\s*\{")
 
 
 class Saved(msgspec.Struct, frozen=True, kw_only=True):
-    """The file's content; `tiercast_plan` comes first, but other tools may reorder keys (`jq -S`)."""
+    """The content of a plan file. `tiercast_plan` is written first, but other tools may reorder the keys."""
 
     tiercast_plan: int = FORMAT
     verdict: str
@@ -40,7 +40,7 @@ class Saved(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def planned(self) -> apitypes_base.Planned:
-        """The plan as the system answered it."""
+        """Return the plan as the coordinator sent it."""
         version = names.Version(*self.base)
         return apitypes_base.Planned(
             self.verdict, version, self.base_digest, self.digest, self.text, msgspec.Raw(b"null")
@@ -59,13 +59,13 @@ def saved(planned: apitypes_base.Planned, named: sources.Named) -> Saved:
 
 
 def verdict(planned: apitypes_base.Planned) -> str:
-    """That of the system, or `STEPS` where several steps make a change that one cannot."""
+    """Return the coordinator's verdict, or `STEPS` if a migration can make the change."""
     return STEPS if planned.steps else planned.verdict
 
 
 def write(path: str, plan: Saved) -> None:
-    """Write the file, readable by its owner only, since a document may contain confidential values. Raises
-    `UsageError`.
+    """Write the file so that only its owner can read it, because a document may contain confidential values.
+    Raises `UsageError`.
     """
     place = pathlib.Path(path).absolute()
     if not place.parent.is_dir():
@@ -77,7 +77,7 @@ def write(path: str, plan: Saved) -> None:
 
 
 def read(words: Sequence[str]) -> Saved | None:
-    """The plan, where the only argument is a plan file; else None. Raises `UsageError` where the file cannot be used,
+    """Return the saved plan if the only argument is a plan file, and otherwise None. Raises `UsageError` or
     `NewerError`.
     """
     if len(words) != 1 or words[0] == "-" or not pathlib.Path(words[0]).is_file():
@@ -110,7 +110,7 @@ def read(words: Sequence[str]) -> Saved | None:
 
 
 class NewerPlanError(errors.NewerError):
-    """A plan file of a newer program; for scripts a usage error, as every plan that cannot be used."""
+    """A plan file was written by a newer version. Like every unusable plan, this is a usage error for scripts."""
 
     code = errors.UsageError.code
 

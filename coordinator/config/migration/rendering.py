@@ -13,11 +13,11 @@ def page(way: steps.Way, *, full: bool, room: int = rendering.UNBOUNDED) -> rend
     """Each step with what it waits for, what differs, and how far one can go back."""
     lines, left_out = [f"in {count(len(way.steps))}:"], 0
     for number, step in enumerate(way.steps, 1):
-        shown = difference(step, full=full, room=room // len(way.steps))
-        left_out += shown.left_out
+        rendered = difference(step, full=full, room=room // len(way.steps))
+        left_out += rendered.left_out
         lines.append(f"step {number}: {text(step)}")
         lines += [f"{INDENT}waits until {wait}" for wait in waits(step)]
-        lines += [textwrap.indent(shown.text, INDENT)] if shown.text else []
+        lines += [textwrap.indent(rendered.text, INDENT)] if rendered.text else []
     return rendering.Rendered("\n".join((*lines, back(way))), left_out)
 
 

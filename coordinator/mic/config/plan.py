@@ -1,9 +1,8 @@
-"""Plans a change against every live document: the active one and all that some server may hold.
+"""Plans a change against the active document and every older document that some server may still run.
 
-A server may have accepted any revision since the last one it acked, also while it has no link to MIC: from its IC or
-another server. A server that never sent an ack may hold any revision since the one that placed it; a server that
-refused one holds the one before. Law: a revision that a plan leaves out is held by no server, or gives the same
-result for every rule of change.
+A server may have accepted any revision since the last one that it acknowledged, because it can receive revisions
+from its relay or from other servers while the coordinator cannot see it. A revision is omitted from the plan only
+if no server can have it, or if the rules of change treat it like another revision in the plan.
 """
 
 import datetime as dt
@@ -27,9 +26,9 @@ from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages
 from coordinator.store import membership
 
-_Made = TypeVar("_Made")
+_Result = TypeVar("_Result")
 
-LARGE_BYTES = 64 * 1024  # a plan of 1,000 servers takes a good part of a second
+LARGE_BYTES = 64 * 1024  # planning for 1,000 servers takes most of a second
 
 
 class _Outlines(dict[names.Digest, names.Digest]):
@@ -37,23 +36,19 @@ class _Outlines(dict[names.Digest, names.Digest]):
 
 
 def ranges(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
-    """By revision number, the servers that hold some revision from that number up to the active one; the revision may
-    have been pruned.
-    """
+    """Group the servers by the oldest revision that they may still run. That revision may have been pruned."""
     result: dict[int, set[names.ServerName]] = {}
-    picture = ctx.master.convergence
-    for server, request in picture.asked.items():
+    view = ctx.master.convergence
+    for server, request in view.asked.items():
         if state_membership.enrolled(server):
-            oldest = _oldest(ctx, picture.facts[server], leaving=request.leaving)
+            oldest = _oldest(ctx, view.facts[server], leaving=request.leaving)
             if oldest is not None:
                 result.setdefault(oldest, set()).add(request.name)
     return {oldest: frozenset(servers) for oldest, servers in result.items()}
 
 
 def _oldest(ctx: context.RequestContext, facts: convergence.Facts, *, leaving: bool) -> int | None:
-    """The oldest revision that a server may hold; 0 where it may be any, None where the server has released
-    everything.
-    """
+    """Return the oldest revision that a server may run, 0 if it is unknown, or None if the server runs nothing."""
     ack, oldest = facts.ack, facts.oldest
     if oldest == names.NO_VERSION and ack is not None:
         if ack.level is messages.Level.RELEASED and leaving:
@@ -64,8 +59,8 @@ def _oldest(ctx: context.RequestContext, facts: convergence.Facts, *, leaving: b
 
 
 async def held(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
-    """By revision, the servers that may hold it; of revisions with the same outline, the oldest in each server's
-    range.
+    """Return the servers that may run each revision. Of revisions with the same outline, only the oldest is
+    listed.
     """
     result: dict[int, frozenset[names.ServerName]] = {}
     active, kept = ctx.state.version.revision, sorted(ctx.state.records)
@@ -80,7 +75,7 @@ async def held(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerN
 
 
 async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest | None:
-    """The outline of a revision; None where its document has been pruned."""
+    """Return the digest of a revision's outline, or None if its document has been pruned."""
     digest = ctx.state.records[revision].digest
     outlines = ctx.component(_Outlines)
     if digest not in outlines:
@@ -92,34 +87,32 @@ async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest |
 
 
 async def live(ctx: context.RequestContext, target: model.Document) -> tuple[transition.Live, ...]:
-    """The active document first, then one document per outline, with all servers that may hold one of that outline."""
-    past = ctx.state
-    active = await _outline(ctx, past.version.revision)
+    """Return the active document, followed by one document for each other outline that some server may run."""
+    current = ctx.state
+    active = await _outline(ctx, current.version.revision)
     assert active is not None
-    revisions, servers = {active: past.version.revision}, {active: frozenset[names.ServerName]()}
+    revisions, servers = {active: current.version.revision}, {active: frozenset[names.ServerName]()}
     holders = await held(ctx)
     for revision in sorted(holders, reverse=True):
         seen = await _outline(ctx, revision)
         if seen is not None:
             revisions.setdefault(seen, revision)
             servers[seen] = servers.get(seen, frozenset()) | holders[revision]
-    kept = await domains.kept(ctx, past.document.domains.keys() - target.domains.keys())
+    kept = await domains.kept(ctx, current.document.domains.keys() - target.domains.keys())
     result = []
     for seen, revision in revisions.items():
-        document = past.document if seen == active else await ctx.document(revision)
+        document = current.document if seen == active else await ctx.document(revision)
         assert document is not None
-        version = names.Version(past.version.generation, revision)
+        version = names.Version(current.version.generation, revision)
         live = transition.Live(version, document, servers[seen])
-        if (
-            seen == active
-        ):  # entities are attached to present roles, and an older document has no data in its domains
+        if seen == active:  # entities and domain data only exist under the active document
             live = msgspec.structs.replace(live, attached=kept.attached, inhabited=kept.inhabited)
         result.append(live)
     return tuple(result)
 
 
 def absent(ctx: context.RequestContext, target: model.Document) -> frozenset[names.ServerName]:
-    """Servers of the active or the next document that have no link at present."""
+    """Return the servers of the active or the new document that are offline."""
     linked = {server for server, facts in ctx.master.convergence.facts.items() if facts.links}
     there = {
         admission.content.name
@@ -130,12 +123,14 @@ def absent(ctx: context.RequestContext, target: model.Document) -> frozenset[nam
 
 
 def older(ctx: context.RequestContext) -> dict[names.ServerName, int]:
-    """Linked servers and ICs whose programs speak an older protocol, with its number."""
-    picture, newest = ctx.master.convergence, messages.PROTOCOL
+    """Return the connected servers whose agent or relay uses an older protocol, with the version of that
+    protocol.
+    """
+    view, newest = ctx.master.convergence, messages.PROTOCOL
     result = {
         item.name: facts.ack.speaks
-        for server, item in picture.asked.items()
-        if (facts := picture.facts[server]).links and facts.ack is not None and facts.ack.speaks < newest
+        for server, item in view.asked.items()
+        if (facts := view.facts[server]).links and facts.ack is not None and facts.ack.speaks < newest
     }
     for child in ctx.master.publisher.children.values():
         if child.hello.kind is messages.ChildKind.IC and child.hello.speaks < newest:
@@ -144,8 +139,9 @@ def older(ctx: context.RequestContext) -> dict[names.ServerName, int]:
 
 
 async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
-    """Servers with a member of the store (D1), or those to which it may move at this moment; an unknown one is listed by
-    its id, which no document contains.
+    """Return the servers that are members of the store, or those that it is ready to move to.
+
+    An unknown server is listed by its id, which matches no name in a document.
     """
     move = await prepare.ready(ctx)
     if move is not None:
@@ -166,7 +162,9 @@ async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
 
 
 async def _placed(ctx: context.RequestContext) -> frozenset[names.ServerName]:
-    """Servers that have the settings of the external engine; this one alone, where they were never distributed."""
+    """Return the servers that have the settings of the external store, or only this server if none were
+    distributed.
+    """
     admissions = ctx.state.content.admissions
     result = {
         names.ServerId(item.key.removeprefix(keys.MEMBERS).decode())
@@ -177,26 +175,30 @@ async def _placed(ctx: context.RequestContext) -> frozenset[names.ServerName]:
 
 
 async def plan(
-    ctx: context.RequestContext, ready: document_source.Prepared, entry: document_pair.Entry | None = None
+    ctx: context.RequestContext,
+    prepared_document: document_source.Prepared,
+    entry: document_pair.Entry | None = None,
 ) -> transition.Plan:
-    """The plan for making this document active, for a request that came through `entry`."""
-    away = absent(ctx, ready.document)
-    make = functools.partial(
+    """Return the plan for activating a document. `entry` is how the request reached the coordinator."""
+    offline = absent(ctx, prepared_document.document)
+    compute = functools.partial(
         transition.plan,
-        await live(ctx, ready.document),
-        ready.document,
+        await live(ctx, prepared_document.document),
+        prepared_document.document,
         ctx.catalogue,
-        absent=away,
-        unenrolled=away.difference(state_membership.by_name(ctx.state.content)),
+        absent=offline,
+        unenrolled=offline.difference(state_membership.by_name(ctx.state.content)),
         members=await members(ctx),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
         entry=entry or document_pair.Entry(),
         older=older(ctx),
         stepping=ctx.state.latest_rollout.migration is not None,
     )
-    return await beside(ready, make)
+    return await beside(prepared_document, compute)
 
 
-async def beside(ready: document_source.Prepared | state.State, make: Callable[[], _Made]) -> _Made:
-    """Compute a value from a document; for a large one in a thread."""
-    return make() if len(ready.body) < LARGE_BYTES else await anyio.to_thread.run_sync(make)
+async def beside(
+    prepared_document: document_source.Prepared | state.State, compute: Callable[[], _Result]
+) -> _Result:
+    """Run a computation on a document, in a thread if the document is large."""
+    return compute() if len(prepared_document.body) < LARGE_BYTES else await anyio.to_thread.run_sync(compute)

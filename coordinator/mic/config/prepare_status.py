@@ -1,7 +1,7 @@
-"""The progress of a prepared revision: requested from every linked server and IC, and reported by server.
+"""Asks every connected server and relay whether it has stored and checked the prepared revision.
 
-Law: answers are kept in the memory of this MIC only; servers that were not asked or did not answer are listed by
-name, never counted as holding it; a server whose IC cannot hold the body is not reported as `coming`.
+The responses are kept only in memory. A server that has not responded never counts as prepared, and a server
+whose relay cannot store the revision is reported as blocked.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -18,15 +18,15 @@ from coordinator.mic.state import state as state_state
 from coordinator.propagation import master
 from coordinator.propagation.parent import requests
 
-AT_ONCE = 64  # concurrent requests over links; each is answered within `context.ASK_S`
-LOOK_S = 1.0  # answers up to this age are reported without a new request
+AT_ONCE = 64  # concurrent requests, each of which ends within `context.ASK_S`
+LOOK_S = 1.0  # a response up to this age is reused
 NAMED = 200  # servers in one view, those with problems first
 
 _Whom = TypeVar("_Whom")
 
 
 async def ask(ctx: context.RequestContext, prepared: state_state.Prepared) -> None:
-    """Ask every linked server that has not reported success; at most once in `LOOK_S`."""
+    """Query every connected server that has not reported success, at most once per `LOOK_S`."""
     known, digest = ctx.component(prepare_answers.Looks), prepared.record.digest
     async with known.turn:
         known.of(digest)
@@ -74,7 +74,7 @@ def _linked(ctx: context.RequestContext) -> list[names.ServerId]:
 
 
 def _state(answer: prepare_answers.Answer | str | None, digest: str) -> str:
-    """`silent`, `refused`, `held`, or `coming`: a server may still hold the revision that was prepared before."""
+    """Return `silent`, `refused`, `held` or `coming`. A server may still report the previously prepared revision."""
     if not isinstance(answer, prepare_answers.Answer):
         return "silent"
     if answer.digest != digest:
@@ -86,7 +86,7 @@ def _state(answer: prepare_answers.Answer | str | None, digest: str) -> str:
 
 
 def view(ctx: context.RequestContext, prepared: state_state.Prepared) -> prepare.PreparedView:
-    """The answers so far, the worst first."""
+    """Return the responses so far, with the problems first."""
     digest, record = prepared.record.digest, prepared.record
     refusing = _refusing(ctx, digest)
     servers = [_server(ctx, server, digest, refusing) for server in _everybody(ctx)]
@@ -106,13 +106,13 @@ def view(ctx: context.RequestContext, prepared: state_state.Prepared) -> prepare
 
 
 def _refusing(ctx: context.RequestContext, digest: str) -> Mapping[names.LinkId, master.Relay]:
-    """ICs that cannot hold the body, by their link."""
+    """Return the relays that cannot store the revision, by their connection."""
     relays, values = ctx.master.relays, ctx.component(prepare_answers.Looks).relays
     return {relay.link: relay for relay in relays if _state(values.get(relay.link), digest) == "refused"}
 
 
 def _relays(ctx: context.RequestContext, digest: str) -> list[prepare.Relayed]:
-    """ICs that do not hold it."""
+    """Return the relays that do not have the revision yet."""
     result = []
     for relay in ctx.master.relays:
         answer = ctx.component(prepare_answers.Looks).relays.get(relay.link, "not asked yet")

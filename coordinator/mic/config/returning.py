@@ -1,7 +1,8 @@
-"""Lets a request wait for servers that are changing their parent, before it is refused because they are away.
+"""Lets a request wait for servers that are reconnecting, instead of rejecting it because they are offline.
 
-A server has no link for a second or two after its IC or MIC has moved. Laws: only a request that would be refused waits,
-at most `PATIENCE_S`; a server that fell silent, or left longer ago, is not waited for.
+A server is disconnected for a second or two after its relay or the coordinator has moved. Only a request that
+would otherwise be rejected waits, for at most `PATIENCE_S`. It does not wait for servers that disconnected longer
+ago.
 """
 
 from collections.abc import Collection, Mapping
@@ -16,7 +17,7 @@ from coordinator.propagation import convergence, server_facts
 
 PATIENCE_S = limits.SILENT_S
 LINKED_AGAIN_S = 2 * limits.SILENT_S
-"""A child notices within `limits.SILENT_S` that its parent is gone, and soon finds another one."""
+"""A server notices within `limits.SILENT_S` that its parent is gone, and then soon finds another one."""
 LOOK_S = 0.5
 
 _Servers = frozenset[names.ServerName]
@@ -29,7 +30,9 @@ def returning(
     *,
     settled: bool,
 ) -> _Servers:
-    """Servers whose link ended moments ago; of a MIC that is not `settled` all without one, since it has just taken office."""
+    """Return the servers that have just disconnected. Until a new coordinator has `settled`, that is every
+    offline server.
+    """
     return frozenset(
         item.name
         for server, item in asked.items()
@@ -39,24 +42,24 @@ def returning(
     )
 
 
-def all_linked(picture: convergence.Convergence) -> bool:
-    """Whether no server of the active revision is missing; False where no revision is known."""
-    return bool(picture.asked) and all(picture.facts[server].links for server in picture.asked)
+def all_linked(view: convergence.Convergence) -> bool:
+    """Return whether every server of the active revision is connected, or False if no revision is known."""
+    return bool(view.asked) and all(view.facts[server].links for server in view.asked)
 
 
 def present(ctx: context.RequestContext) -> _Servers:
-    """Those that are on their way back at this moment."""
-    picture = ctx.master.convergence
-    return returning(picture.asked, picture.facts, ctx.clock.monotonic(), settled=ctx.settled)
+    """Return the servers that are reconnecting now."""
+    view = ctx.master.convergence
+    return returning(view.asked, view.facts, ctx.clock.monotonic(), settled=ctx.settled)
 
 
 def concerns(refusals: Collection[transition.Refusal]) -> bool:
-    """Whether a change may be possible once more servers are linked."""
+    """Return whether a rejected change might be accepted once more servers are connected."""
     return any(refusal.rule in change_rules.BY_ABSENCE for refusal in refusals)
 
 
 async def waited(ctx: context.RequestContext) -> bool:
-    """Wait until the servers that are on their way back are linked; False where there are none."""
+    """Wait for the servers that are reconnecting, and return False if there were none."""
     missing = present(ctx)
     if not missing:
         return False

@@ -1,4 +1,4 @@
-"""What each revision changed, in a line and by server: noted in the transaction of its apply."""
+"""Stores a one-line summary of what each revision changed, overall and on each server."""
 
 import functools
 
@@ -17,12 +17,14 @@ _SUMMARY = msgspec.msgpack.Decoder(change_summary.Summary)
 
 
 def puts(revision: int, summary: change_summary.Summary) -> tuple[commands.Put, ...]:
-    """Writes of the note."""
+    """Return the writes that store the summary of a revision."""
     return chunks.split(keys.changes(revision), msgspec.msgpack.encode(summary))
 
 
 async def of_revision(ctx: context.RequestContext, revision: int) -> change_summary.Summary | None:
-    """The note; of a small document that an older program applied, the same worked out now; else None."""
+    """Return the summary of a revision. If release 0.1.0 stored none, compute it for a small document or return
+    None.
+    """
     noted = await chunks.read(ctx.store, keys.changes(revision))
     if noted is not None:
         return _SUMMARY.decode(noted)
@@ -36,7 +38,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> change_summ
 
 
 def check_server(ctx: context.RequestContext, name: str) -> None:
-    """Raises `NotFoundError` where no server has that name, or had it in a document that is known here."""
+    """Raise `NotFoundError` if no server has this name."""
     known = {*membership.by_name(ctx.state.content), *ctx.state.document.servers}
     if names.ServerName(name) not in known:
         raise errors.NotFoundError(

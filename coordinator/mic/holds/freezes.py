@@ -1,8 +1,8 @@
-"""Refuses a change that a freeze forbids.
+"""Rejects a change that a freeze forbids.
 
-The document is one for the whole system, so a frozen site is protected by refusing what would change something there; a
-change that concerns other sites alone is made, and the frozen site takes its number without any effect. Law: while a site
-is frozen, no role, server or setting of it differs from what it was.
+All sites share one document, so a frozen site is protected by rejecting every change that affects one of its
+roles, servers or settings. Other changes are accepted, and the frozen site takes their revision number without
+any effect.
 """
 
 from collections.abc import Iterator, Mapping
@@ -19,54 +19,61 @@ _WITHOUT_EFFECT = ("schema", "requirements", "overrides", "transition", "rollout
 """Sections that no server reads."""
 
 
-def check(ctx: context.RequestContext, made: transition.Plan, document: model.Document) -> None:
-    """Raises `RefusedError` where a freeze forbids the change."""
-    reason, site = _found(ctx, made.difference, document)
+def check(ctx: context.RequestContext, plan: transition.Plan, document: model.Document) -> None:
+    """Raise `RefusedError` if a freeze forbids the change."""
+    reason, site = _found(ctx, plan.difference, document)
     if reason:
         thaw = f"tiercast thaw{site and f' --site {site}'}"
         raise errors.RefusedError(reason, hint=f"wait until the freeze ends, or run `{thaw}`")
 
 
 def forbidden(ctx: context.RequestContext, difference: diff.Difference, document: model.Document) -> str:
-    """Why a freeze forbids the change to this document; empty where none does."""
+    """Return why a freeze forbids the change, or an empty string if none does."""
     return _found(ctx, difference, document)[0]
 
 
 def _found(
     ctx: context.RequestContext, difference: diff.Difference, document: model.Document
 ) -> tuple[str, str]:
-    """The reason, and the frozen site; both are empty where nothing forbids it, the site where everything is frozen."""
+    """Return the reason and the frozen site. The site is empty for a freeze of everything, and both are empty
+    without a freeze.
+    """
     current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
-    for one in current:
-        if not one.site:
-            return f"all changes are frozen {holds.told(one)}", ""
+    for freeze in current:
+        if not freeze.site:
+            return f"all changes are frozen {holds.told(freeze)}", ""
     if not current:
         return "", ""
     found = reached(ctx.state.document, document, difference)
-    for one in current:
-        what = found.get(names.SiteName(one.site), found.get(None))
+    for freeze in current:
+        what = found.get(names.SiteName(freeze.site), found.get(None))
         if what:
-            told = wording.listing(what, NAMED)
-            return f"site {one.site} is frozen {holds.told(one)}; this would change {told}", one.site
+            items = wording.listing(what, NAMED)
+            return (
+                f"site {freeze.site} is frozen {holds.told(freeze)}; this would change {items}",
+                freeze.site,
+            )
     return "", ""
 
 
 def reached(
     old: model.Document, new: model.Document, difference: diff.Difference
 ) -> dict[names.SiteName | None, list[str]]:
-    """By site, what a change concerns there; None: every site."""
+    """Return what a change affects at each site. The key None stands for all sites."""
     result: dict[names.SiteName | None, list[str]] = {}
     for site, what in _concerned(difference, (topology.places(old), topology.places(new))):
-        told = result.setdefault(site, [])
-        if what not in told:
-            told.append(what)
+        items = result.setdefault(site, [])
+        if what not in items:
+            items.append(what)
     return result
 
 
 def _concerned(
     difference: diff.Difference, places: tuple[Mapping[names.ServerName, names.SiteName], ...]
 ) -> Iterator[tuple[names.SiteName | None, str]]:
-    """`places` are those before and after."""
+    """Yield each site with an item that the change affects there. `places` has the sites of the servers before
+    and after.
+    """
     for change in difference.roles:
         yield from (
             (spot.site, f"role {change.role}") for spot in (change.old, change.new) if spot is not None

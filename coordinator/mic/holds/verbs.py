@@ -1,4 +1,6 @@
-"""The verbs for maintenance and freezes. One hold of each server and site is kept: a later one replaces it."""
+"""The API operations for maintenance and freezes, which are both called holds. A new hold replaces one of the
+same kind and subject.
+"""
 
 import math
 from collections.abc import Iterable, Mapping
@@ -15,23 +17,23 @@ from coordinator.store import commands
 
 LOOK_S = 1.0
 KIND = "hold"
-"""Of events."""
+"""The kind of the events about holds."""
 _LOG = logs.Log("mic")
 _Subject = tuple[str, str]
-"""(server, site); one of them is empty."""
+"""A server and a site, one of which is empty."""
 
 
 async def listed(
     ctx: context.RequestContext, _caller: context.Caller, _request: apitypes_holds.ListHolds
 ) -> apitypes_holds.Holds:
-    """All that are in force."""
+    """Return all holds in force."""
     return apitypes_holds.Holds(views(ctx))
 
 
 def views(ctx: context.RequestContext) -> tuple[apitypes_holds.Hold, ...]:
-    """The first to end first."""
-    current = sorted(holds.in_force(ctx.state.holds, ctx.clock.wall()), key=lambda one: one.until)
-    return tuple(msgspec.convert(msgspec.structs.asdict(one), apitypes_holds.Hold) for one in current)
+    """Return the holds in force, ordered by their end."""
+    current = sorted(holds.in_force(ctx.state.holds, ctx.clock.wall()), key=lambda item: item.until)
+    return tuple(msgspec.convert(msgspec.structs.asdict(item), apitypes_holds.Hold) for item in current)
 
 
 # --- maintenance ------------------------------------------------------------------------------------------------------
@@ -40,54 +42,56 @@ def views(ctx: context.RequestContext) -> tuple[apitypes_holds.Hold, ...]:
 async def maintain(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.Maintain
 ) -> apitypes_holds.Holds:
-    """Begin or prolong the maintenance of servers and sites. Raises `UsageError`, `NotFoundError`, `NoSpaceError`."""
+    """Begin or extend the maintenance of servers and sites. Raises `UsageError`, `NotFoundError` or
+    `NoSpaceError`.
+    """
     async with ctx.write_lock:
         ctx.may_change()
         until, message = _lasting(ctx, request.until, request.seconds, request.message)
-        meant = _meant(ctx, request.names)
+        subjects = _meant(ctx, request.names)
         new = [
             records.Hold(
                 holds.MAINTENANCE, server, site, until, ctx.clock.wall(), caller.name, message=message
             )
-            for server, site in meant
+            for server, site in subjects
         ]
-        await _commit(ctx, caller, new, f"maintenance of {_listed(meant)} {holds.told(new[0])}")
+        await _commit(ctx, caller, new, f"maintenance of {_listed(subjects)} {holds.told(new[0])}")
     return apitypes_holds.Holds(views(ctx))
 
 
 async def end_maintenance(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.EndMaintenance
 ) -> apitypes_holds.Holds:
-    """End it before its time. Raises `NotFoundError` where there is none."""
+    """End a maintenance early. Raises `NotFoundError` if there is none."""
     async with ctx.write_lock:
         ctx.may_change()
         current = {
-            (one.server, one.site)
-            for one in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.MAINTENANCE)
+            (item.server, item.site)
+            for item in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.MAINTENANCE)
         }
-        meant = [_held(name, current) for name in dict.fromkeys(request.names)]
-        if not meant:
+        subjects = [_held(name, current) for name in dict.fromkeys(request.names)]
+        if not subjects:
             raise errors.UsageError("name at least one server or site")
-        ended = [(holds.MAINTENANCE, *subject) for subject in meant]
-        await _commit(ctx, caller, (), f"maintenance of {_listed(meant)} ended", ended)
+        ended = [(holds.MAINTENANCE, *subject) for subject in subjects]
+        await _commit(ctx, caller, (), f"maintenance of {_listed(subjects)} ended", ended)
     return apitypes_holds.Holds(views(ctx))
 
 
 def _held(name: str, current: Iterable[_Subject]) -> _Subject:
-    """Of those in force: the server or site may have left the document meanwhile."""
+    """Find a name among the holds in force, because its server or site may no longer be in the document."""
     subjects = {
-        word: one for one in current for word in (f"site:{one[1]}" if one[1] else f"server:{one[0]}",)
+        word: item for item in current for word in (f"site:{item[1]}" if item[1] else f"server:{item[0]}",)
     }
     found = [subjects[word] for word in (name, f"server:{name}", f"site:{name}") if word in subjects]
     if not found:
-        known = [one[0] or one[1] for one in subjects.values()]
+        known = [item[0] or item[1] for item in subjects.values()]
         hint = findings.near(name[:64], known, "tiercast maintenance")
         raise errors.NotFoundError(f"{name[:64]} is not in maintenance", hint=hint)
     return found[0]
 
 
 def _meant(ctx: context.RequestContext, words: Iterable[str]) -> list[_Subject]:
-    """Raises `UsageError`, `NotFoundError`."""
+    """Resolve names to servers and sites. Raises `UsageError` or `NotFoundError`."""
     document = ctx.state.document
     servers = {*membership.by_name(ctx.state.content), *document.servers}
     known: Mapping[str, frozenset[str]] = {
@@ -99,7 +103,7 @@ def _meant(ctx: context.RequestContext, words: Iterable[str]) -> list[_Subject]:
         kind, colon, name = word.partition(":")
         kinds = [kind] if colon else list(known)
         name = name if colon else word
-        found = [one for one in kinds if name in known.get(one, ())]
+        found = [item for item in kinds if name in known.get(item, ())]
         if len(found) > 1:
             raise errors.UsageError(
                 f"{name} is the name of both a server and a site", hint=f"write server:{name} or site:{name}"
@@ -124,7 +128,9 @@ def _listed(subjects: Iterable[_Subject]) -> str:
 async def freeze(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.Freeze
 ) -> apitypes_holds.Holds:
-    """Refuse changes of a site, or all, until a moment. Raises `UsageError`, `NotFoundError`, `NoSpaceError`."""
+    """Freeze one site or the whole system until a given time. Raises `UsageError`, `NotFoundError` or
+    `NoSpaceError`.
+    """
     async with ctx.write_lock:
         ctx.may_change()
         until, message = _lasting(ctx, request.until, request.seconds, request.message)
@@ -144,12 +150,12 @@ async def freeze(
 async def thaw(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.Thaw
 ) -> apitypes_holds.Holds:
-    """End a freeze before its time. Raises `NotFoundError` where there is none."""
+    """End a freeze early. Raises `NotFoundError` if there is none."""
     async with ctx.write_lock:
         ctx.may_change()
         current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
-        if not any(one.site == request.site for one in current):
-            sites = [one.site for one in current if one.site]
+        if not any(item.site == request.site for item in current):
+            sites = [item.site for item in current if item.site]
             hint = f"tiercast thaw --site {sites[0]}" if sites else "tiercast freeze"
             raise errors.NotFoundError(f"{_subject(request.site[:64])} is not frozen", hint=hint)
         await _commit(ctx, caller, (), f"{_subject(request.site)} thawed", [(holds.FREEZE, "", request.site)])
@@ -164,7 +170,7 @@ def _subject(site: str) -> str:
 
 
 def _lasting(ctx: context.RequestContext, until: float, seconds: float, message: str) -> tuple[float, str]:
-    """Its end and its reason. Raises `UsageError`."""
+    """Validate the end time and the reason of a hold, and return them. Raises `UsageError`."""
     wall = ctx.clock.wall()
     if bool(until) == bool(seconds) or not math.isfinite(until + seconds):
         raise errors.UsageError(
@@ -187,11 +193,13 @@ async def _commit(
     detail: str,
     ended: Iterable[tuple[str, str, str]] = (),
 ) -> None:
-    """`write_lock` must be held. Raises `NoSpaceError`, and what a commit raises."""
+    """Store the new set of holds. The caller must hold `write_lock`. Raises `NoSpaceError` and what a commit
+    raises.
+    """
     added = tuple(new)
-    gone = {*ended, *(one.subject for one in added)}
+    gone = {*ended, *(item.subject for item in added)}
     current = holds.in_force(ctx.state.holds, ctx.clock.wall())
-    kept = (*(one for one in current if one.subject not in gone), *added)
+    kept = (*(item for item in current if item.subject not in gone), *added)
     if len(kept) > limits.HOLDS:
         raise errors.NoSpaceError(
             f"too many maintenance periods and freezes: {len(kept)} (limit {limits.HOLDS})"
@@ -200,15 +208,15 @@ async def _commit(
     after = msgspec.structs.replace(ctx.state, holds=kept)
     change = context.Change((put,), after, caller=caller, detail=detail, publish=True)
     by = "" if caller is None else caller.name
-    told = [(one.subject, f"{_begun(one)} {holds.told(one)}") for one in added]
-    told += [(one, f"{_over(*one)} by {by}") for one in ended]
-    await change_events.commit(ctx, change, tuple(_event(ctx, by, *one) for one in told))
+    announcements = [(item.subject, f"{_begun(item)} {holds.told(item)}") for item in added]
+    announcements += [(item, f"{_over(*item)} by {by}") for item in ended]
+    await change_events.commit(ctx, change, tuple(_event(ctx, by, *item) for item in announcements))
 
 
-def _begun(one: records.Hold) -> str:
-    if one.kind == holds.FREEZE:
-        return f"{_subject(one.site)} frozen"
-    return f"maintenance of {_listed([(one.server, one.site)])}"
+def _begun(item: records.Hold) -> str:
+    if item.kind == holds.FREEZE:
+        return f"{_subject(item.site)} frozen"
+    return f"maintenance of {_listed([(item.server, item.site)])}"
 
 
 def _over(kind: str, server: str, site: str) -> str:

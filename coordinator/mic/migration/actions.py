@@ -1,4 +1,4 @@
-"""What a step does beside a document, by name; the kinds in `config.migration` ask for it."""
+"""The actions that a migration can perform between two documents, by name."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
@@ -8,8 +8,8 @@ from coordinator.mic.members import prepare
 from coordinator.mic.request import context
 
 Handler = Callable[[context.RequestContext, Mapping[str, Any]], Awaitable[tuple[str, ...]]]
-"""Returns what it still waits for, for which it is called again; nothing once it is done. Raises a `TiercastError`, which
-is shown. It may be cut off at any point by the end of MIC, and the next MIC calls it again.
+"""Performs an action, and returns what the action is still waiting for. It is called again until it returns
+nothing. A handler must be safe to repeat, because a failover can interrupt it at any point.
 """
 
 ACTIONS: Mapping[str, Handler] = {mic.ACTION: prepare.act}

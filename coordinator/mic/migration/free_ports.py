@@ -17,12 +17,14 @@ from coordinator.propagation.protocol import port_messages
 from coordinator.support import endpoints
 
 SERVERS = 50
-"""Asked at once; of a larger change the first by name."""
+"""The number of servers that are queried at once. For a larger change, these are the first by name."""
 ASK_S = 3.0
 
 
 async def fact(ctx: context.RequestContext, goal: model.Document) -> Mapping[str, str]:
-    """`ports.n2=10.2.0.12:7402` is `nginx (pid 812) listens there`; nothing for a server that does not answer."""
+    """Return the ports that are in use, with the program that holds each. A server that does not respond reports
+    none.
+    """
     places = await plan.beside(ctx.state, functools.partial(_needed, ctx, goal))
     known, result = membership.by_name(ctx.state.content), dict[str, str]()
 
@@ -51,7 +53,7 @@ async def _held(
 ) -> Mapping[endpoints.Endpoint, str]:
     asked = port_messages.Asked(tuple(sorted((one.host, one.port) for one in wanted)))
     code, answer = await ctx.ask(server, requests.PORTS, msgspec.json.encode(asked))
-    if code:  # a program of an older version does not know the question
+    if code:  # an older server does not support this request
         return {}
     try:
         held = msgspec.json.decode(answer, type=port_messages.Held)

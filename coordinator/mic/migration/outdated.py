@@ -1,4 +1,4 @@
-"""Names join lines and contexts whose addresses end with a migration, each with what to type instead."""
+"""Lists the join tokens and contexts whose addresses a migration removes, each with what to type instead."""
 
 import functools
 
@@ -15,7 +15,7 @@ NAMED = 10
 async def told(
     ctx: context.RequestContext, base: model.Document | None, goal: model.Document
 ) -> tuple[str, ...]:
-    """Of contexts that were written under `base`, and of every join line that can still be used."""
+    """Return one line for each outdated context of `base`, and for each outdated join token that is still valid."""
     result = await _join_lines(ctx, goal)
     if base is not None:
         result += await plan.beside(ctx.state, lambda: list(outdated.contexts(base, goal)))
@@ -48,6 +48,6 @@ async def _join_address(ctx: context.RequestContext, revision: int, goal: model.
 
 
 def _active_at(ctx: context.RequestContext, wall: float) -> int:
-    """The revision that was active at this time, or the oldest that is kept."""
+    """Return the revision that was active at this time, or else the oldest one that is kept."""
     issued = sorted(ctx.state.records)
     return max((one for one in issued if ctx.state.records[one].issued <= wall), default=issued[0])

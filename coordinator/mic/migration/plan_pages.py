@@ -15,7 +15,7 @@ from coordinator.mic.request import context
 
 
 async def page(ctx: context.RequestContext, way: steps.Way, *, full: bool) -> rendering.Rendered:
-    """The steps as text, with what needs another address afterwards."""
+    """Return the steps as text, followed by the join tokens and contexts that will need a new address."""
     return await _page(ctx, way, await _outdated(ctx, way), full=full)
 
 
@@ -24,24 +24,26 @@ async def _outdated(ctx: context.RequestContext, way: steps.Way) -> tuple[str, .
 
 
 async def _page(
-    ctx: context.RequestContext, way: steps.Way, old: tuple[str, ...], *, full: bool
+    ctx: context.RequestContext, way: steps.Way, stale: tuple[str, ...], *, full: bool
 ) -> rendering.Rendered:
-    shown = await plan.beside(
+    rendered = await plan.beside(
         ctx.state, functools.partial(way_rendering.page, way, full=full, room=limits.PLAN_TEXT_BYTES)
     )
-    if not old:
-        return shown
+    if not stale:
+        return rendered
     after = f"after step {len(way.steps)}, these need a new address:"
-    return msgspec.structs.replace(shown, text="\n".join((shown.text, after, *(f"    {one}" for one in old))))
+    return msgspec.structs.replace(
+        rendered, text="\n".join((rendered.text, after, *(f"    {line}" for line in stale)))
+    )
 
 
 async def with_steps(
     ctx: context.RequestContext, planned: base.Planned, way: steps.Way, *, full: bool
 ) -> base.Planned:
-    """The plan of a change that one step cannot make, with its steps."""
-    old = await _outdated(ctx, way)
-    shown = await _page(ctx, way, old, full=full)
+    """Return the plan with the steps of the migration that makes the change."""
+    stale = await _outdated(ctx, way)
+    rendered = await _page(ctx, way, stale, full=full)
     listed = await plan.beside(ctx.state, functools.partial(listed_steps.listed, way, full=full))
     return msgspec.structs.replace(
-        planned, text=shown.text, left_out=shown.left_out, steps=listed, outdated=old
+        planned, text=rendered.text, left_out=rendered.left_out, steps=listed, outdated=stale
     )

@@ -1,4 +1,6 @@
-"""Notes how administrators reach this MIC: what a `ws` must have shown before another one, or its former address, goes."""
+"""Records how administrators reach the coordinator, so that a migration removes an address of the API only after
+a new one has worked.
+"""
 
 from collections.abc import Mapping
 
@@ -20,7 +22,7 @@ class Access:
 
 
 def note(ctx: context.RequestContext, caller: context.Caller) -> None:
-    """Note where the request of an administrator of the master domain came in."""
+    """Record the endpoint through which an administrator of the master domain sent a request."""
     person, through = caller.person, caller.entry.through
     if through is None or person.rank < accounts.Rank.ADMINISTRATOR or person.domain != ctx.master_domain:
         return
@@ -31,20 +33,22 @@ def note(ctx: context.RequestContext, caller: context.Caller) -> None:
 
 
 def followed(ctx: context.RequestContext) -> None:
-    """A client has been told how the migration goes, and the present address of the `ws` that it asked."""
+    """Record that a client has received the state of the migration, and with it the current address of the API."""
     ctx.component(Access).followed_at = ctx.clock.monotonic()
     ctx.notifier.notify()
 
 
 async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
-    """`ways_in.10.1.0.12:8443` is `answered`; `ways_in.followed` is `https://10.1.0.12:8443` while a client may not know it."""
+    """Return the endpoints that administrators have used, and any new address that waiting clients may not know
+    yet.
+    """
     result = {ways_in.fact(place): ways_in.ANSWERED for place in ctx.component(Access).endpoints}
     now, known = ctx.clock.monotonic(), membership.by_name(ctx.state.content)
     for way in admin_access.ways(ctx.state.expanded):
         admission = known.get(way.server) if way.former else None
         facts = admission and ctx.master.convergence.facts.get(admission.server_id)
         if not facts or facts.sync is not convergence.Sync.CONVERGED:
-            continue  # other gates wait for it, where it is not given up
+            continue  # other preconditions wait for this server, unless it is stranded
         if ctx.component(Access).followed_at < facts.since and now - facts.since < ways_in.LEARN_S:
             result[ways_in.FOLLOWED] = way.url
     return result

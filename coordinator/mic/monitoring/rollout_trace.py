@@ -66,16 +66,16 @@ async def trace(
     ctx: context.RequestContext, _caller: context.Caller, request: traces.Trace
 ) -> traces.TraceView:
     """As it was kept when the rollout ended, or so far. Raises `NotFoundError`."""
-    held = request_rollout.find(ctx, request.rollout)
-    kept = await revision_traces.of_revision(ctx, held.version.revision)
+    entry = request_rollout.find(ctx, request.rollout)
+    kept = await revision_traces.of_revision(ctx, entry.version.revision)
     if kept is not None and kept.view:
         return msgspec.json.decode(kept.view, type=traces.TraceView)
-    if not _is_seen(ctx, held):
+    if not _is_seen(ctx, entry):
         raise errors.NotFoundError(
-            f"revision {held.version.revision} has no trace, because it was superseded or the coordinator changed before its rollout ended",
-            hint=f"to see its outcome, run `tiercast rollout status {held.version.revision}`",
+            f"revision {entry.version.revision} has no trace, because it was superseded or the coordinator changed before its rollout ended",
+            hint=f"to see its outcome, run `tiercast rollout status {entry.version.revision}`",
         )
-    return await _traced(ctx, held, kept or records.Trace())
+    return await _traced(ctx, entry, kept or records.Trace())
 
 
 class _Stored:
@@ -97,11 +97,11 @@ async def reconcile(ctx: context.RequestContext) -> None:
         await _keep(ctx, active)
 
 
-async def _keep(ctx: context.RequestContext, held: records.Rollout) -> None:
-    revision = held.version.revision
+async def _keep(ctx: context.RequestContext, entry: records.Rollout) -> None:
+    revision = entry.version.revision
     try:
         begun = await revision_traces.of_revision(ctx, revision) or records.Trace()
-        view = await _traced(ctx, held, begun)
+        view = await _traced(ctx, entry, begun)
         async with ctx.write_lock:
             if revision in ctx.state.records:
                 put = revision_traces.ended(revision, begun, view)
@@ -110,18 +110,20 @@ async def _keep(ctx: context.RequestContext, held: records.Rollout) -> None:
         _LOG.warning("trace not kept", revision=revision, reason=problem.message)
 
 
-def _is_seen(ctx: context.RequestContext, held: records.Rollout) -> bool:
+def _is_seen(ctx: context.RequestContext, entry: records.Rollout) -> bool:
     """Whether this MIC has activated it and follows it now."""
-    return request_rollout.is_active(ctx, held) and held.id in ctx.rollout_progress.activated_at
+    return request_rollout.is_active(ctx, entry) and entry.id in ctx.rollout_progress.activated_at
 
 
 async def _traced(
-    ctx: context.RequestContext, held: records.Rollout, begun: records.Trace
+    ctx: context.RequestContext, entry: records.Rollout, begun: records.Trace
 ) -> traces.TraceView:
-    now = request_rollout.now(ctx, held)
-    commit_ms = max(0.0, ctx.master.convergence.activated - ctx.rollout_progress.activated_at[held.id]) * 1000
+    now = request_rollout.now(ctx, entry)
+    commit_ms = (
+        max(0.0, ctx.master.convergence.activated - ctx.rollout_progress.activated_at[entry.id]) * 1000
+    )
     sites, slowest = _sites(ctx)
-    ways = await _asked(ctx, held.version, [slowest[names.SiteName(site.site)] for site in sites[:DETAILED]])
+    ways = await _asked(ctx, entry.version, [slowest[names.SiteName(site.site)] for site in sites[:DETAILED]])
     sites = [
         msgspec.structs.replace(site, steps=steps(ways[site.slowest])) if site.slowest in ways else site
         for site in sites
@@ -131,14 +133,14 @@ async def _traced(
         first = (traces.Step("mic", ctx.deps.server, "plan", begun.plan_ms), *first)
     critical = first + (sites[0].steps if sites else ())
     return traces.TraceView(
-        rollout=held.id,
-        version=held.version,
+        rollout=entry.id,
+        version=entry.version,
         state=str(now.state),
-        started=held.started,
+        started=entry.started,
         total_ms=sum(step.took_ms for step in critical),
         critical=critical,
         sites=tuple(sites),
-        traceparent=trace_context.of_rollout(begun.cause, held.id),
+        traceparent=trace_context.of_rollout(begun.cause, entry.id),
         caused_by=begun.cause,
     )
 

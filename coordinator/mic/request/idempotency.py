@@ -48,24 +48,24 @@ def preparation(
     ctx: context.RequestContext, caller: context.Caller, request: str
 ) -> records.Preparation | None:
     """What the same request prepared or withdrew before. Raises as `activation` does."""
-    for made in ctx.state.preparations:
-        if not caller.request or (made.request, made.author) != (caller.request, caller.name):
+    for earlier in ctx.state.preparations:
+        if not caller.request or (earlier.request, earlier.author) != (caller.request, caller.name):
             continue
-        if made.request_digest != request:
-            raise reused(f"it prepared or withdrew {made.version}")
-        return made
+        if earlier.request_digest != request:
+            raise reused(f"it prepared or withdrew {earlier.version}")
+        return earlier
     return None
 
 
 def remembered(
-    past: state.State, caller: context.Caller, request: str, version: names.Version, digest: names.Digest
+    current: state.State, caller: context.Caller, request: str, version: names.Version, digest: names.Digest
 ) -> tuple[tuple[commands.Operation, ...], state.State]:
     """The record that `preparation` finds later; the last `PREPARATIONS_KEPT` stay. `past` is the state before the
     change.
     """
     if not request:
-        return (), past
-    made = records.Preparation(caller.request, caller.name, request, version, digest, past.version)
-    kept = (*past.preparations, made)[-PREPARATIONS_KEPT:]
+        return (), current
+    earlier = records.Preparation(caller.request, caller.name, request, version, digest, current.version)
+    kept = (*current.preparations, earlier)[-PREPARATIONS_KEPT:]
     put = commands.put(keys.PREPARATIONS, msgspec.msgpack.encode(kept))
-    return (put,), msgspec.structs.replace(past, preparations=kept)
+    return (put,), msgspec.structs.replace(current, preparations=kept)

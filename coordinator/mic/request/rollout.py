@@ -1,7 +1,6 @@
-"""The state of a rollout: as committed, and for the active one with the present counts.
+"""Reports how the rollout of each revision stands or ended, and chooses the target of a rollback.
 
-Laws: a rollout that was committed as converged stays converged, whatever this process has seen of it; one that has ended
-otherwise stays as it was committed until the servers have had time to connect to this process.
+After a failover, the active revision keeps its stored state until the servers have had time to connect.
 """
 
 import re
@@ -21,21 +20,19 @@ _REVISION = re.compile(r"r?([1-9][0-9]{0,17})", re.ASCII)
 
 
 def find(ctx: context.RequestContext, word: str) -> state_records.Rollout:
-    """The rollout with this id, of this revision (`42` or `r42`, the newest where it has several), or the active one
-    (`active`). Raises `NotFoundError`.
-    """
+    """Return the rollout named by an id, by a revision (`42` or `r42`) or by `active`. Raises `NotFoundError`."""
     known = ctx.state.rollouts
-    held = known.get(ctx.state.rollout if word == ACTIVE else names.RolloutId(word))
+    entry = known.get(ctx.state.rollout if word == ACTIVE else names.RolloutId(word))
     revision = _REVISION.fullmatch(word)
-    if held is None and revision is not None:
+    if entry is None and revision is not None:
         of_revision = (one for one in known.values() if one.version.revision == int(revision[1]))
-        held = max(of_revision, key=lambda one: one.started, default=None)
-    if held is None:
+        entry = max(of_revision, key=lambda one: one.started, default=None)
+    if entry is None:
         raise errors.NotFoundError(
             f"there is no rollout {word[:64]}, or it is no longer kept",
             hint=findings.near(word[:64], list(known), "tiercast history"),
         )
-    return held
+    return entry
 
 
 def is_active(ctx: context.RequestContext, rollout: state_records.Rollout) -> bool:
@@ -43,12 +40,12 @@ def is_active(ctx: context.RequestContext, rollout: state_records.Rollout) -> bo
 
 
 def now(ctx: context.RequestContext, rollout: state_records.Rollout) -> state_records.Rollout:
-    """The rollout, with present counts where it is the active one."""
+    """Return the rollout, with up-to-date counts if its revision is active."""
     if not is_active(ctx, rollout):
         return rollout
     summary = ctx.master.convergence.summary
     state = summary.state
-    if state in _OPEN and not ctx.settled:  # children of the former MIC are still connecting
+    if state in _OPEN and not ctx.settled:  # servers are still connecting after a failover
         before = rollout.state
         state = convergence.RolloutState(before) if before in _ENDED else convergence.RolloutState.RUNNING
     return msgspec.structs.replace(
@@ -62,7 +59,9 @@ def now(ctx: context.RequestContext, rollout: state_records.Rollout) -> state_re
 
 
 def converged_ms(ctx: context.RequestContext, rollout: state_records.Rollout) -> float | None:
-    """Time from its activation to its last ack; by the wall clock where another process activated it."""
+    """Return the time from the activation until all servers were ready. After a failover, this uses the wall
+    clock.
+    """
     if rollout.converged_ms is not None:
         return rollout.converged_ms
     reached = ctx.master.convergence.converged_at
@@ -76,7 +75,7 @@ def converged_ms(ctx: context.RequestContext, rollout: state_records.Rollout) ->
 
 
 def elapsed_s(ctx: context.RequestContext, rollout: state_records.Rollout) -> float:
-    """Seconds since its activation, until it converged."""
+    """Return the seconds since the activation, or the time that the rollout took if it has converged."""
     ended = converged_ms(ctx, rollout) if is_active(ctx, rollout) else rollout.converged_ms
     if ended is not None:
         return ended / 1000
@@ -87,11 +86,11 @@ def elapsed_s(ctx: context.RequestContext, rollout: state_records.Rollout) -> fl
 
 
 def ended(ctx: context.RequestContext) -> bool:
-    """Whether the active rollout has ended and that is not committed yet."""
-    held = ctx.state.rollouts.get(ctx.state.rollout)
-    if held is None or held.state != convergence.RolloutState.RUNNING:
+    """Return whether the active rollout has ended but is still stored as running."""
+    entry = ctx.state.rollouts.get(ctx.state.rollout)
+    if entry is None or entry.state != convergence.RolloutState.RUNNING:
         return False
-    return now(ctx, held).state != convergence.RolloutState.RUNNING
+    return now(ctx, entry).state != convergence.RolloutState.RUNNING
 
 
 # --- rollback ---------------------------------------------------------------------------------------------------------

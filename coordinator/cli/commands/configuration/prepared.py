@@ -53,7 +53,7 @@ def withdraw(console: session.Session, form: str, *, yes: bool, dry_run: bool) -
 
 
 def whole(prepared: bytes, view: bytes) -> bytes:
-    """Both answers as one JSON object."""
+    """Return both responses as one JSON object."""
     return msgspec.json.encode({"prepared": msgspec.Raw(prepared), "view": msgspec.Raw(view)})
 
 
@@ -63,7 +63,7 @@ class Waiter:
     def __init__(
         self, console: session.Session, client: api_client.Client, prepared: api_client.Answer, form: str
     ) -> None:
-        """`prepared` is the answer to `prepare`."""
+        """`prepared` is the response to the request that prepared the revision."""
         self._console = console
         self._poller = polling.Poller(console, client)
         self._prepared = prepared
