@@ -182,3 +182,11 @@ PORT_IC = 7402
 PORT_RAFT = 7403
 PORT_WS = 8443
 UNIX_PATH_BYTES = 107  # sun_path less its NUL
+
+# Secrets.
+SECRET_BYTES = 1024 * 1024  # one value; a server keeps it in memory for each role that uses it
+SECRET_ENVIRONMENT_BYTES = 100 * 1024  # Linux limits one environment variable to 128 KiB
+SECRET_VERSIONS = 10  # kept of each secret, besides those that a current revision uses
+SECRETS = 20_000  # a plan reads the whole index
+SECRETS_TOTAL_BYTES = 128 * 1024 * 1024  # of all versions; every store member holds them in memory
+SECRETS_PER_ROLE = 64  # the role's output is searched for each of them

@@ -9,6 +9,7 @@ declares in `hot` or `ports`, an `AssertionError` describes the difference.
 """
 
 import contextlib
+import functools
 import pathlib
 import socket
 import threading
@@ -24,8 +25,9 @@ from coordinator import effects, limits, names, role
 from coordinator.config import findings, initial_document, model, validation
 from coordinator.host import clock, process_tree, role_types, settings
 from coordinator.propagation.protocol import messages
+from coordinator.trust import secret_values
 from nodeagent.basedrole import acks, events, host, role_runner
-from nodeagent.supervision import launcher
+from nodeagent.supervision import launcher, memory_directory, secret_cache
 
 ADDRESS = "127.0.0.1"
 PORT_S = 5.0
@@ -97,6 +99,7 @@ class Node:
         self.log = self.layout.logs / "role1.log"
         """The output of the programs that the role starts through `context.launcher`."""
         self._launcher = _Launcher()
+        self._secrets = secret_cache.Cache(self.layout.root)
         self._running: Mapping[str, Any] | None = None
         self._revision = 0
         self._starts = 0
@@ -119,9 +122,17 @@ class Node:
         traceback: types.TracebackType | None,
     ) -> None:
         with self._open:
+            self._open.callback(memory_directory.remove_all, self.layout.root)
             self._end()
 
     # --- the public interface ---
+
+    def secret(self, value: bytes, name: str = "test") -> dict[str, str]:
+        """Give the server a secret with this value, and return its entry for the `secrets` parameter."""
+        payload = secret_values.new_payload(value)
+        pin = secret_values.pin_of(len(self._secrets.pins()) + 1, payload)
+        self._secrets.write(pin, payload)
+        return {"from": name, "pin": pin}
 
     def start(self, params: Mapping[str, Any]) -> role.Report:
         """Start the role, and return once it is healthy. Raises `role.RoleRefusedError` or `FailedError`, in
@@ -245,6 +256,7 @@ class Node:
             changed=hooks.changed,
             background=hooks.background,
             stopping=hooks.stopping,
+            secret=functools.partial(self._secrets.reveal, str(self.log)),
         )
 
     def _end(self) -> None:

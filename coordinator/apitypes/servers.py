@@ -6,6 +6,8 @@ A joining machine has no API token. Its own request carries a proof instead; see
 
 import msgspec
 
+from coordinator.apitypes import secrets as apitypes_secrets
+
 
 class CreateLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Creates a join token. If the token has no server name, the server that uses it stays unassigned until
@@ -93,3 +95,5 @@ class Seat(msgspec.Struct, frozen=True):
     state: str
     """One of `placed`, `parked` and `expelled`."""
     site: str = ""
+    secrets: tuple[apitypes_secrets.Known, ...] = ()
+    """After `expel`, every secret that the server has ever received."""

@@ -79,4 +79,9 @@ class Verb(enum.StrEnum):
     DETACH = "domains.detach"
     DOMAIN_EXPORT = "domains.export"
     DOMAIN_IMPORT = "domains.import"
+    SECRETS = "secrets.list"
+    SECRET_STATUS = "secrets.status"  # noqa: S105 the name of a verb
+    SECRET_PUT = "secrets.put"  # noqa: S105 the name of a verb
+    SECRET_REMOVE = "secrets.remove"  # noqa: S105 the name of a verb
+    SECRET_REVEAL = "secrets.reveal"  # noqa: S105 the name of a verb
     AUDIT = "audit.list"

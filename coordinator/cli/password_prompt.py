@@ -63,6 +63,14 @@ def chosen(console: session.Session, *, from_stdin: bool, whose: str) -> str:
     return first
 
 
+def typed_twice(console: session.Session, question: str) -> bytes:
+    """Read a secret on a terminal. Raises `UsageError` if the two entries differ."""
+    first = _typed(console, question)
+    if _typed(console, "again: ") != first:
+        raise errors.UsageError("the two values do not match", hint="nothing was changed; try again")
+    return first.encode(errors="surrogateescape")
+
+
 def prompt(console: session.Session, question: str, otherwise: str = "") -> str:
     """Read a line with echo. Raises `UsageError` if stdin is not a terminal."""
     _somebody(console)

@@ -15,8 +15,8 @@ import msgspec
 
 from coordinator import errors, limits
 
-KEYED = frozenset({"kv"})
-"""Areas whose scopes may name a prefix of keys."""
+KEYED = frozenset({"kv", "secrets"})
+"""Areas whose scopes may name a prefix. A key begins with a slash, and the name of a secret never does."""
 RANKED = {"people": ("viewer", "operator", "administrator")}
 """Areas whose scopes name a rank, lowest first; a scope without a rank allows reading only."""
 READ, WRITE = "r", "rw"
@@ -52,12 +52,12 @@ def parse(text: str) -> Scope:
     )
     if (
         not known
-        or (prefix and (area not in KEYED or not prefix.startswith("/")))
+        or (prefix and (area not in KEYED or prefix.startswith("/") != (area == "kv")))
         or not prefix.isprintable()
     ):
         raise errors.UsageError(
             f"invalid scope {text[:80]!r}",
-            hint="examples of valid scopes: cfg, cfg:r, kv:/app/:rw, people:operator, people:r, audit:r",
+            hint="examples of valid scopes: cfg, cfg:r, kv:/app/:rw, secrets:db/:rw, people:operator, people:r, audit:r",
         )
     return Scope(area, prefix, access != READ)
 

@@ -8,6 +8,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base, routes
 from coordinator.mic.request import context, permissions, program_output
+from coordinator.mic.secrets import delivery
 from coordinator.mic.servers import expel, join, renew_certificate
 from coordinator.support import redaction
 
@@ -61,5 +62,6 @@ PROVEN: Mapping[permissions.Proven, Verb] = {
     permissions.Proven.JOIN: join.join,
     permissions.Proven.LEAVE: expel.leave,
     permissions.Proven.RENEW: renew_certificate.renew,
+    permissions.Proven.SECRET: delivery.deliver,
 }
 """Handlers of requests that carry their own proof; they decode their body themselves."""

@@ -29,6 +29,7 @@ from coordinator.mic.people import domain_roster, login_attempts
 from coordinator.mic.programs import active_roles, followers
 from coordinator.mic.request import authentication, context, controllers, permissions, rollout, store_loss
 from coordinator.mic.rollout import controller as rollout_controller
+from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import enroll, rotate_keys, ws_certificate
 from coordinator.mic.state import high_water_mark, leadership
 from coordinator.mic.views import last_seen
@@ -64,6 +65,7 @@ CONTROLLERS = (
     controllers.Controller("holds", verbs.expire),
     controllers.Controller("store members", finish.reconcile),
     controllers.Controller("old keys", _retire_keys),
+    controllers.Controller("secrets", upkeep.encrypt_again),
 )
 
 

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ed25519
 
 from coordinator import effects, errors, names
 from coordinator.support import decoding, format_number, redaction
-from coordinator.trust import certificates, peers, signing
+from coordinator.trust import certificates, peers, secret_values, signing
 
 DIRECTORY = "identity/"
 AUTHORITY_DIRECTORY = "identity/authority/"
@@ -48,12 +48,20 @@ class Authority(msgspec.Struct, frozen=True):
     """Cross-certificates from this CA back to the first one (PEM), each signed by the root before it; newest first."""
     number: int = 1
     """Serial number; each rotation increments it."""
+    former_secret_keys: tuple[bytes, ...] = ()
+    """The keys for secrets from before each rotation of the signing key, newest first. Old snapshots need them."""
 
     def __repr__(self) -> str:
         return f"Authority(cluster={self.cluster!r})"
 
     def signer(self) -> signing.Signer:
         return signing.Signer(self.cluster, self.signing_private)
+
+    def secret_keys(self) -> tuple[bytes, ...]:
+        """Return the keys for secrets at rest, newest first. The newest is derived from the signing key, so it needs
+        no backup or transfer of its own.
+        """
+        return (secret_values.derive_key(self.signing_private), *self.former_secret_keys)
 
     def first_trust(self) -> bytes:
         """The signed `trust` object that the cluster starts with."""
@@ -127,12 +135,15 @@ class Authority(msgspec.Struct, frozen=True):
             self.signing_private,
             (crossed, *self.chain)[:CHAIN],
             self.number + 1,
+            self.former_secret_keys,
         )
 
     def with_new_signer(self) -> "Authority":
-        """Return the next authority, with a new signing key. The CA is unchanged."""
+        """Return the next authority, with a new signing key and therefore a new key for secrets. The CA is unchanged."""
         private = ed25519.Ed25519PrivateKey.generate().private_bytes_raw()
-        return msgspec.structs.replace(self, signing_private=private, number=self.number + 1)
+        return msgspec.structs.replace(
+            self, signing_private=private, number=self.number + 1, former_secret_keys=self.secret_keys()
+        )
 
 
 class Identity(msgspec.Struct, frozen=True):

@@ -14,6 +14,7 @@ import msgspec
 from coordinator import effects, names, role
 from coordinator.host import logs
 from nodeagent.basedrole import acks, events, lifecycle, role_runner, role_state
+from nodeagent.supervision import secret_cache
 
 log = logs.Log("basedrole.host")
 LOOK_EVERY_S = 1.0  # changes of health that a role does not announce are detected within this time
@@ -30,6 +31,7 @@ class Host:
         on_ack: Callable[[acks.NodeAck], None],
         clock: effects.Clock,
         memory: effects.Disk | None = None,
+        secrets: secret_cache.Cache | None = None,
     ) -> None:
         """`contexts` creates the context of a role. `memory` is the directory in which the last good parameters
         are stored for the next worker process.
@@ -39,6 +41,7 @@ class Host:
         self._on_ack = on_ack
         self._clock = clock
         self._memory = memory
+        self._secrets = secrets
         self._machine = lifecycle.Machine()
         self._view = NO_VIEW
         self._inbox: deque[events.Input] = deque()
@@ -147,6 +150,7 @@ class Host:
                 tasks=tasks,
                 answer=self._put,
                 changed=self._changed,
+                secrets=self._secrets,
             )
             self._lanes[name] = role_runner.Lane(name, around)
             tasks.start_soon(self._lanes[name].run)

@@ -13,14 +13,17 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import effects, limits, names, role
+from coordinator.config import secret_references
 from coordinator.host import logs
-from coordinator.support import redaction
+from coordinator.support import masking, redaction
 from nodeagent.basedrole import events
-from nodeagent.supervision import machine_errors, role_errors
+from nodeagent.supervision import machine_errors, role_errors, secret_cache
 
 log = logs.Log("basedrole.lane")
 START_TIMEOUT_S = limits.READY_TIMEOUT_S
 CLEAN_UP_S = 1.0
+SECRETS_S = 45.0  # how long a start or a change waits for its secrets
+SECRETS_BEFORE_FALLBACK_S = 5.0  # how long a start waits if it could use the last good parameters instead
 REMEMBERED = "last-good"
 Queued = events.Start | events.Apply | events.Stop | events.Tell | events.Remember
 
@@ -44,6 +47,7 @@ class Surroundings(msgspec.Struct, frozen=True):
     tasks: anyio.abc.TaskGroup
     answer: Callable[[events.RoleInput], None]
     changed: Callable[[names.RoleName], None]
+    secrets: secret_cache.Cache | None = None
 
 
 class Life:
@@ -70,6 +74,7 @@ class Lane:
         """The scope of the latest `Start` or `Apply`, which may still be queued."""
         self._wake = anyio.Event()
         self._last_report: role.Report | None = None
+        self._masker = masking.Masker()
 
     def put(self, operation: events.RoleOutput) -> None:
         """Queue an operation, or cancel the current one. Of several consecutive configurations, the role receives
@@ -97,7 +102,8 @@ class Lane:
                 log.crashed("a role failed to report its health", role=self.name)
         if report != self._last_report:
             self._last_report = report
-            self._around.answer(events.Reported(self.name, report))
+            masked = msgspec.structs.replace(report, detail=self._masker.mask_text(str(report.detail)))
+            self._around.answer(events.Reported(self.name, masked))
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -121,6 +127,8 @@ class Lane:
                 await self._remember(good)
 
     def _answer(self, answer: events.RoleInput) -> None:
+        if isinstance(answer, events.RoleRefused | events.RoleFailed):
+            answer = msgspec.structs.replace(answer, detail=self._masker.mask_text(str(answer.detail)))
         self._around.answer(answer)
         if isinstance(answer, events.RoleStarted | events.RoleAppliedHot):
             self._last_report = None
@@ -170,6 +178,7 @@ class Lane:
 
     async def _start(self, wanted: events.WantedRole) -> events.RoleInput:
         params = self._params(wanted)
+        await self._wait_for_secrets(wanted)
         instance = self._around.catalogue[wanted.type].load()()
         life = Life(instance)
         hooks = Hooks(
@@ -179,6 +188,8 @@ class Lane:
             stopping=lambda: life.stopping,
         )
         context = self._around.contexts(wanted, hooks)
+        if secret_references.of_params(wanted.params):
+            self._masker = masking.of(context.log_path)
         try:
             await instance.start(params, context)
         except BaseException:
@@ -194,6 +205,7 @@ class Lane:
         if self._life is None:
             return events.RoleRestartNeeded(self.name)
         params = self._params(new)
+        await self._wait_for_secrets(new)
         match await self._life.instance.apply(self._params(old), params):
             case role.AppliedHot():
                 return events.RoleAppliedHot(self.name, self._patience_s(new))
@@ -201,6 +213,13 @@ class Lane:
                 return events.RoleRestartNeeded(self.name)
             case role.Refused(code=code, detail=detail):
                 return events.RoleRefused(self.name, code, detail, code in machine_errors.TRIED_AGAIN)
+
+    async def _wait_for_secrets(self, wanted: events.WantedRole) -> None:
+        """Wait until the server has the role's secrets. Raises `RoleRefusedError`, after which the host tries again."""
+        references, memory = secret_references.of_params(wanted.params), self._around.memory
+        if references and self._around.secrets is not None:
+            good = memory.read(f"{REMEMBERED}/{self.name}.json") if memory and self._life is None else None
+            await self._around.secrets.wait_for(references, SECRETS_BEFORE_FALLBACK_S if good else SECRETS_S)
 
     async def _stop(self, why: str) -> events.RoleInput:
         life, self._life, self._last_report = self._life, None, None
@@ -233,7 +252,7 @@ class Lane:
                 await self._life.instance.configured(view)
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
             log.crashed("a role raised an exception on a new configuration", role=self.name)
-            self._around.answer(events.RoleFailed(self.name, "exception", _described(error)))
+            self._answer(events.RoleFailed(self.name, "exception", _described(error)))
 
     async def _remember(self, good: events.WantedRole) -> None:
         memory = self._around.memory
@@ -259,7 +278,7 @@ class Lane:
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
             log.crashed("a background task of a role raised an exception", role=self.name)
             if not life.over:
-                self._around.answer(events.RoleFailed(self.name, "exception", _described(error)))
+                self._answer(events.RoleFailed(self.name, "exception", _described(error)))
         finally:
             life.scopes.discard(scope)
             if life.over and not life.scopes:

@@ -169,7 +169,7 @@ class Slot:
             case Action.IGNORE:
                 return ()
             case Action.RUNS:
-                self._runs(event)
+                self._runs(event, now)
             case Action.RESTART if self._trying == self.wanted:
                 return self._stop("change")
             case Action.RESTART | Action.UNCHANGED:  # the operation is obsolete and has changed nothing
@@ -275,13 +275,15 @@ class Slot:
         )
         self._attempts += 1
 
-    def _runs(self, event: events.RoleInput) -> None:
+    def _runs(self, event: events.RoleInput, now: float) -> None:
         assert isinstance(event, events.RoleStarted | events.RoleAppliedHot)
         self._patience_s = event.patience_s
         self.running, self._trying = self._trying, None
         self.phase, self._report, self._overdue = Phase.UP, STARTING, False
         if self.running == self.wanted:
             self._rejected, self._verdict = (), None
+        elif self._verdict is not None and self._verdict.code == role.SECRET_MISSING:
+            self._try_later(now)  # the last good parameters run only until the secret arrives
 
     def _stop(self, why: str) -> tuple[events.RoleOutput, ...]:
         self.phase, self._trying, self._restart_requested = Phase.STOPPING, None, False

@@ -24,6 +24,7 @@ from coordinator.propagation.protocol import join_messages
 from coordinator.support import redaction, wording
 from coordinator.trust import authority, join_lines
 from nodeagent.main import control_client
+from nodeagent.supervision import memory_directory
 
 LEFT_FILE = "identity/left"
 """The file that records the coordinator's response. Once it exists, no further request is needed, and the server
@@ -34,7 +35,7 @@ _OUT = (authorization.REVOKED, authorization.EXPELLED)
 OUT_S = 10.0  # until its parents have refused the new connection
 STOPS_S = limits.SERVER_STOP_TIMEOUT_S + 15.0
 LOOK_S = 0.1
-DELETED = ("active.json", "joining", "ledger", "nodes", "run", "snapshots")
+DELETED = ("active.json", "joining", "ledger", "nodes", "run", "secrets", "snapshots")
 """The entries that are deleted before the identity."""
 
 
@@ -133,6 +134,7 @@ def _delete(layout: settings.Layout) -> None:
     """Delete the server's files. The record of the response goes last, so that an interrupted deletion can be
     repeated.
     """
+    memory_directory.remove_all(layout.root)
     for name in DELETED:
         _remove(layout.root / name)
     for path in layout.identity.iterdir():

@@ -3,6 +3,7 @@
 It continues while a ServerShell restarts, and ends on SIGTERM once its roles have stopped.
 """
 
+import functools
 import os
 import pathlib
 import signal
@@ -15,7 +16,16 @@ from coordinator.hop import driver
 from coordinator.host import clock, compatibility, disk, event_loop, logs, role_types, settings
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, follower, host, role_runner
-from nodeagent.supervision import active_state, child_setup, launcher, output, ready_marks, reaping, spec
+from nodeagent.supervision import (
+    active_state,
+    child_setup,
+    launcher,
+    output,
+    ready_marks,
+    reaping,
+    secret_cache,
+    spec,
+)
 
 _LOG = logs.Log("node")
 LOG_LOOKED_AT_S = 10.0
@@ -45,7 +55,10 @@ class Node:
         self._marks = ready_marks.Marks(pathlib.Path(given.node_directory))
         self._referring = anyio.Event()
         """Set while a role refers to a program with standbys."""
-        self._host = host.Host(role_types.load(), self._context, self._acked, self._clock, memory)
+        self._secrets = secret_cache.Cache(given.server_directory)
+        self._host = host.Host(
+            role_types.load(), self._context, self._acked, self._clock, memory, self._secrets
+        )
 
     async def run(self) -> None:
         """Run until SIGTERM has stopped the roles. Raises the error that ends the driver."""
@@ -129,6 +142,7 @@ class Node:
     def _context(self, wanted: events.WantedRole, hooks: role_runner.Hooks) -> role.Context:
         state = self._layout.state / wanted.name
         state.mkdir(mode=0o700, parents=True, exist_ok=True)
+        log_path = str(self._layout.logs / f"{wanted.name}.log")
         return role.Context(
             role=wanted.name,
             server=wanted.server,
@@ -137,7 +151,7 @@ class Node:
             node_directory=self._spec.node_directory,
             state_directory=str(state),
             server_directory=self._spec.server_directory,
-            log_path=str(self._layout.logs / f"{wanted.name}.log"),
+            log_path=log_path,
             socket=self._spec.window,
             clock=self._clock,
             random=self._random,
@@ -146,6 +160,7 @@ class Node:
             changed=hooks.changed,
             background=hooks.background,
             stopping=hooks.stopping,
+            secret=functools.partial(self._secrets.reveal, log_path),
         )
 
 

@@ -19,12 +19,25 @@ _OTHERWISE = {
 """Common wrong names, and the placeholders that they mean."""
 _OF_PROGRAMS = frozenset({"states", "servers", "addresses", "roles", "sites"})
 _KNOWN = re.compile(r"\{(" + "|".join(NAMES) + r")\}")
+_NAMED = re.compile(r"\{([a-z_]{2,20}):([A-Za-z0-9_-]{1,100})\}")
 _ANY = re.compile(r"(?<![{$%])\{([a-z_]{2,20})\}(?!\})")
 
 
 def fill(text: str, values: Mapping[str, str]) -> str:
     """Replace the placeholders; `values` has all of `NAMES`, and inserted text is not searched again."""
     return _KNOWN.sub(lambda match: values[match[1]] if _alone(match) else match[0], text)
+
+
+def named(text: str, kind: str) -> frozenset[str]:
+    """Return the names in the placeholders `{kind:name}` of a text."""
+    return frozenset(match[2] for match in _NAMED.finditer(text) if match[1] == kind and _alone(match))
+
+
+def fill_named(text: str, values: Mapping[tuple[str, str], str]) -> str:
+    """Replace each `{kind:name}` that `values` has, by kind and name. Inserted text is not searched again."""
+    return _NAMED.sub(
+        lambda match: values.get((match[1], match[2]), match[0]) if _alone(match) else match[0], text
+    )
 
 
 def _alone(match: re.Match[str]) -> bool:

@@ -143,6 +143,7 @@ class ProcessRole:
             finished.forget(self._program)
         if self._activity is not None:
             self._activity.ended()
+        self._program.files.discard()
 
     def report(self) -> role.Report:
         report = self._report_program()

@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator import limits, role
 from coordinator.support import units
-from nodeagent.roles import command_doubts, durations, placeholders, probe_params
+from nodeagent.roles import command_doubts, durations, placeholders, probe_params, secret_params
 
 FILE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
 STOP_TIMEOUT_MAX_S = 40.0  # below limits.NODE_STOP_TIMEOUT_S, so that a node has time to end its programs
@@ -70,7 +70,7 @@ SINCE: Final[Mapping[int, tuple[str, ...]]] = {
         "umask",
         "user",
     ),
-    4: ("position", "ready.done"),
+    4: ("position", "ready.done", "secrets"),
 }
 """The parameters that each protocol version introduced. Parameters that are not listed exist since version 1.
 Rule D13 uses this table to warn about older servers.
@@ -218,6 +218,13 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         Literal["report", "repair"],
         _described("Whether `files` that were modified on the server are reported or restored."),
     ] = "report"
+    secrets: Annotated[
+        dict[str, secret_params.Secret],
+        _described(
+            "The program's secrets by key. `{secret:KEY}` is the path of a file with the value, and `{secret_value:KEY}` "
+            "is the value itself, in `files` and `environment`. It requires `schema: tiercast/2`."
+        ),
+    ] = msgspec.field(default_factory=dict)
 
     standby: Annotated[
         Words | None,
@@ -316,6 +323,8 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         if self.ready.done and (self.health is not None or self.standby is not None):
             raise ValueError("a program with ready.done exits, so it must not have health or standby")
         self._check_standby()
+        if self.secrets:
+            secret_params.check(self.secrets, self.environment, commands(self))
 
     def _check_standby(self) -> None:
         for name in ("synced", "promote", "position", "standby_on", "lease"):
@@ -339,11 +348,15 @@ QUIET = (
 
 def hot(old: role.Params, new: role.Params) -> bool:
     """Return whether a change needs no restart. That is the case if it affects only parameters that the program
-    does not see, or only `files` of a program with `reload`.
+    does not see, or only the files of a program with `reload`, which include its secrets.
     """
     assert isinstance(old, ProcessParams)
     assert isinstance(new, ProcessParams)
     seen = msgspec.structs.replace(old, **{name: getattr(new, name) for name in QUIET})
+    if new.reload is not None and secret_params.differ_in_files_only(
+        old.secrets, new.secrets, new.environment
+    ):
+        seen = msgspec.structs.replace(seen, secrets=new.secrets)
     return seen == new or (new.reload is not None and msgspec.structs.replace(seen, files=new.files) == new)
 
 

@@ -43,4 +43,5 @@ TYPE = role.RoleType(
     newer=process_params.newer,
     rehearse=_rehearse,
     cancellable=True,
+    takes_secrets=True,
 )

@@ -63,7 +63,7 @@ _TABLE: dict[Asker, dict[str, Fate]] = {
         requests.STORE: Fate.LOOK,
         requests.ACTIVITY: Fate.DECIDE,
     },
-    Asker.PEER: {join_messages.LEAVE: Fate.UPWARDS},
+    Asker.PEER: dict.fromkeys((join_messages.LEAVE, requests.SECRET), Fate.UPWARDS),
     Asker.LOCAL: {
         "renew": Fate.RENEW,
         **dict.fromkeys(LOCAL, Fate.ACT),

@@ -3,19 +3,22 @@
 Law: the checks run beside the current programs, and have ended before their results are reported.
 """
 
+import functools
+
 import anyio
 import msgspec
 
 from coordinator import effects, names, role
-from coordinator.config import expansion
+from coordinator.config import expansion, secret_references
 from coordinator.host import clock, logs, settings
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.parent import authorization
 from coordinator.propagation.transfer import encoding
 from nodeagent.servershell import prepare_check
-from nodeagent.supervision import role_errors
+from nodeagent.supervision import role_errors, secret_cache
 
 AT_ONCE = 4
+SECRETS_S = 3.0  # the server fetches them as soon as it has the revision
 _LOG = logs.Log("servershell")
 
 
@@ -56,7 +59,12 @@ async def _rehearsed(stage: Stage, placed: expansion.PlacedRole) -> str:
     if kind is None or kind.rehearse is None:
         return ""
     try:
+        await secret_cache.Cache(stage.layout.root).wait_for(
+            secret_references.of_params(placed.params), SECRETS_S
+        )
         return await kind.rehearse(kind.read(placed.running_params), _context(stage, placed))
+    except role.RoleRefusedError as refusal:
+        return refusal.detail
     except Exception as wrong:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
         _LOG.crashed("the check of a role raised an exception", role=placed.name)
         return f"the check of the role type {placed.type!r} {role_errors.unexpected(wrong)}"
@@ -64,6 +72,7 @@ async def _rehearsed(stage: Stage, placed: expansion.PlacedRole) -> str:
 
 def _context(stage: Stage, placed: expansion.PlacedRole) -> role.Context:
     layout = stage.layout
+    log_path = str(layout.logs / f"{placed.name}.log")
     return role.Context(
         role=placed.name,
         server=stage.server,
@@ -72,7 +81,7 @@ def _context(stage: Stage, placed: expansion.PlacedRole) -> role.Context:
         node_directory=str(layout.run / "prepared"),
         state_directory=str(layout.state / placed.name),
         server_directory=str(layout.root),
-        log_path=str(layout.logs / f"{placed.name}.log"),
+        log_path=log_path,
         socket="",
         clock=clock.SystemClock(),
         random=clock.SystemRandom(),
@@ -80,4 +89,5 @@ def _context(stage: Stage, placed: expansion.PlacedRole) -> role.Context:
         view=lambda: role.View(names.NO_VERSION, names.Digest(""), b""),
         changed=lambda: None,
         background=lambda _function: None,
+        secret=functools.partial(secret_cache.Cache(layout.root).reveal, log_path),
     )

@@ -52,6 +52,7 @@ from nodeagent.servershell import (
     programs,
     promotion,
     rehearsal,
+    secret_sync,
     store_orders,
     timed,
     view_socket,
@@ -142,6 +143,7 @@ class ServerShell:
         self._upward = parent_requests.Upward(self._ask)
         papers = (place.layout, place.ground, self.machine, self.driver)
         self._renewing = certificate_renewal.Renewing(*papers, self._upward.ask)
+        self._secrets = secret_sync.SecretSync(place.layout, place.ground, self.machine, self._upward.ask)
         join = functools.partial(self._upward.ask, join_messages.JOIN)
         self._failover = failover.Failover(place.layout, self.machine, place.ground, boot)
         assert place.ground.own is not None
@@ -170,6 +172,7 @@ class ServerShell:
                 await tasks.start(self._window.serve, self._layout.socket(view_socket.SOCKET))
                 await tasks.start(self._listeners.run)
                 tasks.start_soon(self._renewing.run)
+                tasks.start_soon(self._secrets.run)
                 tasks.start_soon(self._store_orders.keep)
                 tasks.start_soon(self._watch_driver)
                 tasks.start_soon(self._failover.run)
@@ -345,6 +348,7 @@ class ServerShell:
                 self._window.notify()
                 self._listeners.notify()
                 self._failover.notify()
+                self._secrets.notify()
                 self._follow_mode()
             case events.Decided() | requests.Asked():
                 self._tasks.start_soon(self._respond, output)

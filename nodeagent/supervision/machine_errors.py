@@ -7,14 +7,14 @@ Such an error rejects a change without stopping the running program, and the cha
 import errno
 import os
 
-from coordinator import errors
+from coordinator import errors, role
 
 CODES = {
     **errors.LACKS,
     errno.EIO: "disk_failed",
     errno.EAGAIN: "no_processes",
 }
-TRIED_AGAIN = frozenset(CODES.values())
+TRIED_AGAIN = frozenset({*CODES.values(), role.SECRET_MISSING})
 
 
 def refusal(problem: BaseException) -> tuple[str, str] | None:

@@ -22,6 +22,7 @@ from collections.abc import Iterator
 
 from coordinator import effects, limits
 from coordinator.host import logs
+from coordinator.support import masking
 from nodeagent.supervision import log_writer
 
 PIPE_BYTES = 256 * 1024  # for output while the disk is blocked; a pipe uses memory only for its content
@@ -38,6 +39,9 @@ class _Log:
         self.lock = threading.Lock()
         self.writer = log_writer.Writer(path, limits.LOG_ROTATE_BYTES)
         self.pipes: set[int] = set()
+        self._masker = masking.of(str(path))
+        self._withheld: dict[int, bytes] = {}
+        """By pipe, the end of the output so far if it may be the beginning of a secret."""
 
     def take(self, pipe: int) -> bool | None:
         """Copy one piece of output. Return None if no data is available, and False if all writers have closed the
@@ -47,9 +51,12 @@ class _Log:
             data = os.read(pipe, PIPE_BYTES)
         except BlockingIOError:
             return None
+        text = self._withheld.pop(pipe, b"")
         if data:
+            text, self._withheld[pipe] = self._masker.split(text + data)
+        if text:
             try:
-                self.writer.write(data, _now_ms())
+                self.writer.write(text, _now_ms())
             except Exception:  # noqa: BLE001 if this thread ended, every program of the node would stand still
                 _LOG.crashed("cannot write a program's output to its log")
         return bool(data)

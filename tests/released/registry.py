@@ -37,6 +37,7 @@ from coordinator.mic.state import (
     records,
     rollout_store,
     rollout_summaries,
+    secret_index,
 )
 from coordinator.mic.views import status as views_status
 from coordinator.propagation import stopwatch
@@ -60,10 +61,19 @@ from coordinator.store.backends.raft import log, transport
 from coordinator.store.backends.raft import messages as raft
 from coordinator.store.backends.raft.disk import journal, snapshot
 from coordinator.support import format_number, measurements
-from coordinator.trust import authority, certificate_renewal, passphrases, sealing, signing
+from coordinator.trust import authority, certificate_renewal, passphrases, sealing, secret_transfer, signing
 from nodeagent.basedrole import events as node_events
 from nodeagent.main import clean, leave_system
-from nodeagent.servershell import failover, local_view, node_folder, promotion, status, view_socket, votes
+from nodeagent.servershell import (
+    failover,
+    local_view,
+    node_folder,
+    promotion,
+    secret_sync,
+    status,
+    view_socket,
+    votes,
+)
 from nodeagent.servershell import programs as servershell_programs
 from nodeagent.supervision import active_state, exits, ready_marks, spec
 
@@ -116,6 +126,9 @@ _MSGPACK: dict[str, Any] = {
     "door answer": join_messages.Answer,
     "leave request": join_messages.Leave,
     "renewal request": certificate_renewal.Request,
+    "request for a secret": secret_transfer.Request,
+    "piece of a secret": secret_transfer.Piece,
+    "secret": secret_index.Secret,
     "order": orders.Order,
     "decisions of active instances": activity.Decisions,
     "answer to decisions": activity.Answer,
@@ -261,6 +274,6 @@ NOT_STORED = {
     "compiled before it is stored or sent; only its text is kept": (source.SourceDocument,),
     "part of a plan": (apply._Removing, removal_guard.Removals),
     "second decoder of the configuration document": (model._Outline,),
-    "second decoders of what is registered": (clean._Status, node_folder._Good),
+    "second decoders of what is registered": (clean._Status, node_folder._Good, secret_sync._LastGood),
 }
 """Types that have a codec and are no format of this product."""

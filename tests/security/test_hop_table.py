@@ -254,7 +254,9 @@ def test_a_scope_says_what_the_table_says(made: cluster.Cluster, scope: permissi
 
 # --- asking ---------------------------------------------------------------------------------------------------------
 
-UPWARDS = dict.fromkeys(("servers.enroll", "servers.join", "servers.leave", "servers.renew"), "relayed")
+UPWARDS = dict.fromkeys(
+    ("servers.enroll", "servers.join", "servers.leave", "servers.renew", "servers.secret"), "relayed"
+)
 VERBS = (
     "status",
     "boot",
@@ -270,7 +272,7 @@ VERBS = (
     "",
 )
 LOCALLY = {"status": "answered", "stop": "answered", "rest": "answered", "retry": "answered", **UPWARDS}
-PEERS = {"servers.leave": "relayed"}
+PEERS = {"servers.leave": "relayed", "servers.secret": "relayed"}
 ABOVE = {"status": "answered", "boot": "answered", "log": "asked", "exits": "asked", "restart": "signature"}
 """A restart is ordered by MIC's signature, which no relay has."""
 

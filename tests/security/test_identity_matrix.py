@@ -104,6 +104,11 @@ EXPECTED: dict[Verb, Who] = {
     Verb.DETACH: Who(A, False, True),
     Verb.DOMAIN_EXPORT: Who(A, False, True),
     Verb.DOMAIN_IMPORT: Who(A, False, True),
+    Verb.SECRETS: Who(V, True, False),
+    Verb.SECRET_STATUS: Who(V, True, False),
+    Verb.SECRET_PUT: Who(O, True, True),
+    Verb.SECRET_REMOVE: Who(O, True, True),
+    Verb.SECRET_REVEAL: Who(A, True, True),
     Verb.AUDIT: Who(A, True, False),
 }
 FOR_ANYONE = {Verb.LOGIN}
@@ -113,6 +118,7 @@ SCOPES = {
     "people": "people:administrator",
     "people-read": "people:r",
     "keys": "kv:/app/:rw",
+    "secrets": "secrets:db/:rw",
     "audit": "audit:r",
 }
 

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from coordinator import limits, names
-from coordinator.apitypes import base, compatibility, routes, servers
+from coordinator.apitypes import base, compatibility, routes, secrets, servers
 from coordinator.config import schema
 from tests.support import (
     builders,
@@ -178,6 +178,16 @@ GOOD: dict[str, Any] = {
     base.Verb.EXPEL: servers.Seat("5e6f7a8b9c0d1e2f", "n2", "expelled", "north"),
     base.Verb.SCHEMA: base.SchemaView(schema.json_schema(builders.CATALOGUE)),
     base.Verb.WHOAMI: base.Who("admin", "administrator", "cluster"),
+    base.Verb.SECRETS: secrets.Listing((secrets.Listed("db/b001", 2, (1, 2), 3, "admin", 1_790_000_000.0),)),
+    base.Verb.SECRET_STATUS: secrets.Status(
+        (
+            secrets.Use("db/b001", "n1", "web1", 2, 2, "current", True),
+            secrets.Use("db/b001", "n2", "web2", 1, 2, "outdated", False),
+        )
+    ),
+    base.Verb.SECRET_PUT: secrets.Stored("db/b001", 1, False),
+    base.Verb.SECRET_REMOVE: secrets.Removed("db/b001", 2),
+    base.Verb.SECRET_REVEAL: secrets.Value("db/b001", 2, b"\xffvalue"),
     **fake_mic_people.GOOD,
     **fake_mic_programs.GOOD,
 }

@@ -164,7 +164,8 @@ def accept(server_id: str, name: str, form: str) -> int:
 def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
     """Remove a server from the system permanently.
 
-    The server is disconnected immediately, its certificate is revoked, and its name can be used again.
+    The server is disconnected immediately, its certificate is revoked, and its name can be used again. The
+    command lists the secrets that the server has received, so that you can rotate them.
     """
     console = session.current()
     client = console.client()
@@ -179,6 +180,15 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
         console.message(
             "  if you can still reach the machine, run `tiercast server stop` there and delete the server's directory"
         )
+        if seat.secrets:
+            console.message("it has received these secrets:")
+        for known in seat.secrets:
+            advice = (
+                f"rotate it with `tiercast secret put {known.name}`"
+                if known.is_current
+                else "no longer current"
+            )
+            console.message(f"  {known.name}, up to version {known.version}: {advice}")
     return exits.Exit.OK
 
 

@@ -38,6 +38,7 @@ class Proven(enum.StrEnum):
     JOIN = join_messages.JOIN
     LEAVE = join_messages.LEAVE
     RENEW = requests.RENEW
+    SECRET = requests.SECRET
 
 
 _P = Proven
@@ -46,6 +47,7 @@ PROVEN: Mapping[Proven, frozenset[str]] = {
     _P.JOIN: frozenset({DOOR, messages.ChildKind.IC, messages.ChildKind.SHELL}),
     _P.LEAVE: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
     _P.RENEW: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
+    _P.SECRET: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
 }
 """The links on which each of these verbs is accepted."""
 

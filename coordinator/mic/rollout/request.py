@@ -9,7 +9,7 @@ from coordinator.config import rollout_settings
 from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import steps
 from coordinator.host import durations
-from coordinator.mic.config import document_source
+from coordinator.mic.config import document_source, secret_pins
 from coordinator.mic.request import context
 from coordinator.mic.state import migrations, rollout_record
 from coordinator.support import wording
@@ -39,6 +39,8 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     prepare_only: bool = False
     digest: str = ""
     """The digest of the API request, by which a repetition is recognised."""
+    rotation: secret_pins.Rotation | None = None
+    """If set, the change is the active document with this version of a secret, and `source` is ignored."""
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):

@@ -16,7 +16,7 @@ from coordinator.apitypes import prepare as prepare_types
 from coordinator.config import topology
 from coordinator.config.changes import excerpt, rendering, transition
 from coordinator.config.migration import steps
-from coordinator.mic.config import document_source, returning, undone
+from coordinator.mic.config import document_source, returning, secret_pins, undone
 from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import merging, plan_pages
 from coordinator.mic.request import context, idempotency
@@ -90,7 +90,7 @@ async def _submit(
 ) -> base.Applied:
     if earlier := _repeated(ctx, caller, change):
         return earlier
-    document = None if change.is_rollback else await _resolve(ctx, change.source)
+    document = None if change.is_rollback or change.rotation else await _resolve(ctx, change.source)
     async with ctx.write_lock:
         ctx.may_change()
         if earlier := _repeated(ctx, caller, change):  # the first attempt may have finished in the meantime
@@ -99,6 +99,9 @@ async def _submit(
             transaction.Transaction(ctx, caller, change.digest),
             ctx.state.latest_rollout.in_progress,
         )
+        if change.rotation is not None:
+            document = await secret_pins.active_document(ctx)
+            txn.operations += change.rotation.operations
         if document is None and record is not None and record.migration and not change.options.replace:
             response = await _abort_migration(txn, record, change)
         else:
@@ -126,9 +129,12 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     if _depends_on_returning(ctx, proposal) and await returning.waited(ctx):
         proposal = await _propose(ctx, caller, change, document)
     state, change_plan, way = ctx.state, proposal.plan, proposal.way
+    exposures = await planning.beside(
+        document, functools.partial(secret_pins.root_warnings, state.expanded, proposal.document.document)
+    )
     change_plan = msgspec.structs.replace(
         change_plan,
-        warnings=(*change_plan.warnings, *guards.warnings(ctx, proposal)),
+        warnings=(*change_plan.warnings, *guards.warnings(ctx, proposal), *exposures),
         refusals=steps.standing(way, change_plan.refusals) if way and way.refusals else change_plan.refusals,
     )
     is_possible = (change_plan.verdict == "direct" and proposal.merged is None) or bool(
@@ -145,7 +151,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         digest=proposal.document.digest,
         text=content.text,
         plan=content.data,
-        findings=document.warnings,
+        findings=proposal.requested.warnings,
         left_out=content.left_out,
     )
     if way is not None and proposal.migration_steps:
@@ -211,6 +217,8 @@ async def _propose(
     change: request.ChangeRequest,
     requested: document_source.Prepared,
 ) -> request.Proposal:
+    # This is not a resolver: it applies to rollbacks too, and a rotation must not be committed after it.
+    requested = await secret_pins.pinned(ctx, requested, change.rotation)
     document, merged, policy = requested, None, request.policy_of(change, requested)
     record = ctx.state.latest_rollout.in_progress
     if record is not None and _may_merge(record, change, requested):

@@ -17,6 +17,7 @@ from coordinator.mic.members import prepare as store_members
 from coordinator.mic.request import change_events, context
 from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout import strategy
+from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import (
     chunks,
@@ -249,6 +250,7 @@ class Transaction:
         """Commit and publish. Raises what `RequestContext.commit` raises."""
         ctx, before, after = self.ctx, self.ctx.state, self.state
         operations = [*self.operations, *rollout_store.writes(before.latest_rollout, after.latest_rollout)]
+        operations += await upkeep.on_activation(ctx, after)
         if after.content.target is not None and after.content.target is not before.content.target:
             operations.append(commands.put(keys.TARGET, after.content.target.raw))
         operations += (

@@ -12,6 +12,7 @@ from coordinator import errors, names
 from coordinator.apitypes import servers
 from coordinator.config import topology
 from coordinator.mic.request import context
+from coordinator.mic.secrets import delivery
 from coordinator.mic.servers import revoke
 from coordinator.mic.state import membership
 from coordinator.propagation.protocol import join_messages, objects
@@ -32,7 +33,8 @@ async def expel(ctx: context.RequestContext, caller: context.Caller, request: se
             reason = f": {request.reason[:REASON_CHARACTERS]}" if request.reason else ""
             detail = f"server {held.name} ({held.server_id}) expelled{reason}"
             await ctx.commit(revoke.change(ctx, held.server_id, caller, detail))
-    return servers.Seat(held.server_id, held.name, objects.AdmissionState.EXPELLED.value, held.site)
+    secrets = await delivery.known_to(ctx, held.server_id)
+    return servers.Seat(held.server_id, held.name, objects.AdmissionState.EXPELLED.value, held.site, secrets)
 
 
 def _named(ctx: context.RequestContext, wanted: str) -> objects.Admission:

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from coordinator import errors, names
-from coordinator.mic.state import chunks, join_tokens, rollout_store
+from coordinator.mic.state import chunks, join_tokens, rollout_store, secret_index
 from coordinator.mic.state import keys as state_keys
 from coordinator.mic.state import records as state_records
 from coordinator.propagation import mirror
@@ -36,6 +36,7 @@ _VALUES: tuple[tuple[bytes, Callable[[bytes], object]], ...] = (
     (state_keys.LEASE, state_records.TERM.decode),
     (state_keys.EVENTS, state_records.EVENTS.decode),
     (state_keys.AUDIT_NEXT, int),
+    (secret_index.PREFIX, secret_index.SECRET.decode),
     (join_tokens.PREFIX, join_tokens.ENTRY.decode),
 )
 

@@ -64,8 +64,10 @@ to the coordinator.
 """
 OF_EXPIRED = frozenset({RENEW})
 """The operations that are allowed on a connection whose certificate has expired."""
+SECRET = "servers.secret"  # noqa: S105 the name of an operation
+"""Requests a piece of a secret. The server agent signs the request, and the coordinator encrypts the response to it."""
 
-UPWARD_VERBS = frozenset({"servers.enroll", join_messages.JOIN, join_messages.LEAVE, RENEW})
+UPWARD_VERBS = frozenset({"servers.enroll", join_messages.JOIN, join_messages.LEAVE, RENEW, SECRET})
 """The operations that a relay forwards from a child to the coordinator, which authorizes them by their content.
 The relay denies all others.
 """

@@ -7,9 +7,11 @@ import anyio
 import msgspec
 
 from coordinator import effects
+from coordinator.support import masking
 from nodeagent.supervision import machine
 
 KEPT_BYTES = 2000
+READ_BYTES = 65536  # also kept until the end, so that secrets are masked before the output is cut
 DRAINED_S = 0.2  # for output that is still in the pipe after its end
 
 
@@ -54,7 +56,8 @@ async def run(launcher: effects.Launcher, command: effects.Command, within_s: fl
             with anyio.move_on_after(DRAINED_S):  # a process that has left its session may hold the pipe open
                 await silent.wait()
             tasks.cancel_scope.cancel()
-    lines = [line.strip() for line in output.decode(errors="replace").splitlines()]
+    masked = masking.of(command.log_path).mask(bytes(output))[-KEPT_BYTES:]
+    lines = [line.strip() for line in masked.decode(errors="replace").splitlines()]
     return Outcome(status, " / ".join(line for line in lines if line))
 
 
@@ -63,9 +66,9 @@ async def _listen(reading: int, output: bytearray, silent: anyio.Event) -> None:
     while True:
         await anyio.wait_readable(reading)
         with contextlib.suppress(BlockingIOError):
-            more = os.read(reading, 65536)
+            more = os.read(reading, READ_BYTES)
             if not more:
                 silent.set()
                 return
             output += more
-            del output[:-KEPT_BYTES]
+            del output[:-READ_BYTES]

@@ -5,6 +5,7 @@ and every rejection has a stable code and names what is missing.
 """
 
 import functools
+import os
 import pathlib
 import socket
 from collections.abc import Mapping
@@ -13,8 +14,8 @@ import anyio
 
 from coordinator import effects, role
 from coordinator.host import compatibility
-from nodeagent.roles import placeholders, ports, process_params
-from nodeagent.roles.programs import accounts, executables, program_files, resource_limits
+from nodeagent.roles import placeholders, ports, process_params, secret_params
+from nodeagent.roles.programs import accounts, executables, program_files, resource_limits, secret_files
 from nodeagent.supervision import control_group, orphans
 
 PORT_FREE_S, PORT_PAUSE_S = 3.0, 0.05
@@ -36,7 +37,11 @@ class Program:
             not params.user and (node / "files" / context.role).is_dir()
         )  # see `node_folder.prepare`
         self._home = node if shares_node_folder else self.state
-        self.files = program_files.Files(self._home, context.role)
+        self.files = (
+            secret_files.SecretFiles(self._home, context.role, pathlib.Path(context.server_directory))
+            if params.secrets
+            else program_files.Files(self._home, context.role)
+        )
         self._fill = (
             compatibility.fill if compatibility.on_server(context.server_directory) else placeholders.fill
         )
@@ -50,6 +55,11 @@ class Program:
     def account(self) -> accounts.Account:
         """The user and groups that the program runs as. Raises `RoleRefusedError`."""
         return accounts.find(self.params.user, self.params.group)
+
+    @functools.cached_property
+    def _secrets(self) -> Mapping[str, bytes]:
+        """The values by key. They are kept, because the server may delete its copies before the program has stopped."""
+        return {key: self.context.secret(secret) for key, secret in self.params.secrets.items()}
 
     def command(self, argv: tuple[str, ...], files: pathlib.Path | None = None) -> effects.Command:
         """Return a command of the program, ready to start. If `files` is given, `{files}` stands for that
@@ -69,6 +79,9 @@ class Program:
         """
         context = self.context
         own = {name: self._filled(value, files) for name, value in self.params.environment.items()}
+        for key, secret in self.params.secrets.items():
+            if secret.environment is not None:
+                own[secret.environment] = os.fsdecode(self._secrets[key])
         notify = {"NOTIFY_SOCKET": self.notify_address} if self.notify_address else {}
         user = {"USER": self.account.name, "LOGNAME": self.account.name} if self.account.name else {}
         return {
@@ -121,14 +134,21 @@ class Program:
 
     def texts(self, files: pathlib.Path | None = None) -> Mapping[str, program_files.Text]:
         """Return the contents of the program's files. If `files` is given, `{files}` stands for that directory."""
-        return {name: self._text(given, files) for name, given in self.params.files.items()}
+        texts = {name: self._text(given, files) for name, given in self.params.files.items()}
+        for key, value in self._secrets.items():
+            user, group = self.account.user, self.account.group
+            texts[secret_files.PREFIX + key] = program_files.Text(value, 0o400, user, group, is_secret=True)
+        return texts
 
     def _text(self, given: str | process_params.File, files: pathlib.Path | None) -> program_files.Text:
         file = process_params.File(text=given) if isinstance(given, str) else given
         owner = self.account if file.owner is None else accounts.find(file.owner, None)
         text = self._filled(file.text, files) if file.placeholders else file.text
+        is_secret = file.placeholders and not placeholders.named(file.text, secret_params.VALUE).isdisjoint(
+            self._secrets
+        )
         return program_files.Text(
-            text.encode(errors="surrogateescape"), int(file.mode, 8), owner.user, owner.group
+            text.encode(errors="surrogateescape"), int(file.mode, 8), owner.user, owner.group, is_secret
         )
 
     def prepare(self) -> None:
@@ -188,7 +208,16 @@ class Program:
             "role": context.role,
             "site": context.site,
         }
-        return self._fill(text, values)
+        return self._with_secrets(self._fill(text, values), files)
+
+    def _with_secrets(self, text: str, files: pathlib.Path | None) -> str:
+        """Replace the placeholders of secrets. This is the last step, so that a value is never searched for others."""
+        if not isinstance(self.files, secret_files.SecretFiles) or "{secret" not in text:
+            return text
+        named = {(secret_params.PATH, key): str(self.files.path_of(key, files)) for key in self._secrets}
+        for key in placeholders.named(text, secret_params.VALUE).intersection(self._secrets):
+            named[secret_params.VALUE, key] = self._secrets[key].decode(errors="surrogateescape")
+        return placeholders.fill_named(text, named)
 
 
 def _check_port(address: str, port: int) -> None:

@@ -25,6 +25,10 @@ class Text(msgspec.Struct, frozen=True):
     mode: int = 0o600
     user: int = -1
     group: int = -1
+    is_secret: bool = False
+    """The content must not be written to a disk; see `secret_files`."""
+    link: str = ""
+    """If set, the file is a symbolic link to this path."""
 
 
 Wanted = Mapping[str, Text]
@@ -41,7 +45,9 @@ class Files:
     def stage(self, wanted: Wanted) -> None:
         """Write the files that differ next to the old ones. Raises `OSError` after removing what it has written."""
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        record = msgspec.json.encode({name: _digest(text.data) for name, text in wanted.items()})
+        record = msgspec.json.encode(
+            {name: _digest(os.fsencode(text.link) or text.data) for name, text in wanted.items()}
+        )
         staged = {self._record: Text(record)} | {self.directory / name: item for name, item in wanted.items()}
         written = []
         try:
@@ -52,7 +58,7 @@ class Files:
                     _beside(path).unlink(missing_ok=True)  # of a change that was not completed
                 elif not _holds(_beside(path), text):
                     written.append(_beside(path))
-                    _write(_beside(path), text)
+                    write(_beside(path), text)
         except OSError:
             for path in written:
                 with contextlib.suppress(OSError):
@@ -67,7 +73,7 @@ class Files:
             if name not in wanted or not _holds(path, wanted[name]):
                 self._clear(path, former.get(name), leaves=name in wanted)
         for path in (self._record, *(self.directory / name for name in wanted)):
-            if _beside(path).exists():
+            if os.path.lexists(_beside(path)):
                 _beside(path).replace(path)
         for path in self.directory.glob(f".*{_FRESH}"):  # staged for a change that was not completed
             path.unlink(missing_ok=True)
@@ -91,12 +97,15 @@ class Files:
     def fill(self, place: pathlib.Path, wanted: Wanted) -> None:
         """Write the files to `place`, with links to the files that the program has created. Raises `OSError`."""
         for name, text in wanted.items():
-            _write(place / name, text)
+            write(place / name, text)
         ours = {*self._recorded(), *wanted}
         if self.directory.is_dir():
             for path in self.directory.iterdir():
                 if path.name not in ours and not path.name.endswith(_FRESH):
                     (place / path.name).symlink_to(path)
+
+    def discard(self) -> None:
+        """Delete the files that must not outlive the role. Ordinary files stay."""
 
     def _recorded(self) -> dict[str, str]:
         """Return the digests of the files that were last written, or nothing if the record cannot be read."""
@@ -112,7 +121,8 @@ class Files:
         if not os.path.lexists(path) or (path.is_dir() and not path.is_symlink()):
             return
         try:
-            ours = _digest(path.read_bytes()) == written
+            is_our_link = path.is_symlink() and _digest(os.fsencode(path.readlink())) == written
+            ours = is_our_link or _digest(path.read_bytes()) == written
         except OSError:
             ours = False
         if ours:
@@ -139,6 +149,8 @@ def _beside(path: pathlib.Path) -> pathlib.Path:
 
 def _holds(path: pathlib.Path, text: Text) -> bool:
     """Return whether the file has this content, mode and owner."""
+    if text.link:
+        return path.is_symlink() and str(path.readlink()) == text.link
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
     except OSError:
@@ -150,9 +162,12 @@ def _holds(path: pathlib.Path, text: Text) -> bool:
         return same and owned and file.read() == text.data
 
 
-def _write(path: pathlib.Path, text: Text) -> None:
+def write(path: pathlib.Path, text: Text) -> None:
     """Write the complete file durably, or raise `OSError`."""
     path.unlink(missing_ok=True)
+    if text.link:
+        path.symlink_to(text.link)
+        return
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
     with os.fdopen(descriptor, "wb") as file:
         file.write(text.data)

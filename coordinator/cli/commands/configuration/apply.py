@@ -331,15 +331,24 @@ class Change:
         done: Callable[[], None] = lambda: None,
     ) -> int:
         """Send the request and return the exit code. `done` is called once the coordinator has accepted it."""
-        ask = api_client.post(path, msgspec.json.encode(request), self._console.random.token(16))
         try:
-            answer = self._sent(ask, named)
+            answer = self.send(path, request, named)
         except errors.TiercastError as refused:
             if "steps" in request or not in_steps.is_refusal(refused):
                 raise
             answer = self._in_steps(path, request, named, refused)
         applied = answer.as_(base.Applied)
         done()
+        return self.follow(answer, applied)
+
+    def send(self, path: str, request: dict[str, Any], named: sources.Named) -> api_client.Answer:
+        """Send a request, and repeat it if the response is lost."""
+        return self._sent(
+            api_client.post(path, msgspec.json.encode(request), self._console.random.token(16)), named
+        )
+
+    def follow(self, answer: api_client.Answer, applied: base.Applied) -> int:
+        """Print the warnings and the plan of an accepted change, wait for it, and return the exit code."""
         page = applied.plan_text if self._choice.dry_run or self._choice.yes else ""
         for warning in applied.warnings:
             if f"warning {warning}" not in f"{page}\n{self._seen}":
@@ -378,9 +387,7 @@ class Change:
         if self._choice.yes:
             in_steps.check(planned)
         request = {**request, **in_steps.fields(planned, None, ())}
-        return self._sent(
-            api_client.post(path, msgspec.json.encode(request), self._console.random.token(16)), named
-        )
+        return self.send(path, request, named)
 
     def _migrating(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Wait for a migration."""

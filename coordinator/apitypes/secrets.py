@@ -1,0 +1,119 @@
+"""Requests and responses for secrets. Only `Put` and `Value` contain a value."""
+
+import msgspec
+
+from coordinator.apitypes import base
+from coordinator.apitypes import stages as apitypes_stages
+
+
+class Put(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A new value. The fields after `dry_run` apply if the secret is in use, and mean the same as in an apply."""
+
+    name: str
+    value: bytes
+    message: str = ""
+    dry_run: bool = False
+    stages: tuple[str, ...] = ()
+    stage_s: float = 30.0
+    keep: int = 1
+    stages_default: bool = False
+    at_once: bool = False
+    confirm_s: float = 0.0
+    by: apitypes_stages.By = ""
+    keep_per: apitypes_stages.KeepPer = ""
+    window: str = ""
+    auto_revert: bool = False
+    replace: bool = False
+
+    def __repr__(self) -> str:
+        return f"Put(name={self.name!r})"
+
+
+class Stored(msgspec.Struct, frozen=True):
+    """The version that has the value."""
+
+    name: str
+    version: int
+    unchanged: bool
+    """The secret already had this value."""
+    applied: base.Applied | None = None
+    """The revision that rolls the version out, or None if no role uses the secret."""
+
+
+class Remove(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    name: str
+
+
+class Removed(msgspec.Struct, frozen=True):
+    name: str
+    versions: int
+    """The number of deleted versions."""
+
+
+class Reveal(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    name: str
+    version: int = 0
+    """0 selects the current version."""
+
+
+class Value(msgspec.Struct, frozen=True):
+    name: str
+    version: int
+    value: bytes
+
+    def __repr__(self) -> str:
+        return f"Value(name={self.name!r}, version={self.version})"
+
+
+class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    prefix: str = ""
+    """Include only the secrets whose names begin with this text."""
+
+
+class Listed(msgspec.Struct, frozen=True):
+    """A secret and its current version."""
+
+    name: str
+    version: int
+    kept: tuple[int, ...]
+    """The versions that the coordinator has."""
+    roles: int
+    """The number of role instances that use the secret in the active revision."""
+    author: str = ""
+    created: float = 0.0
+    lost: bool = False
+    """The active revision uses a version that the store does not have, for example after a recovery."""
+
+
+class Listing(msgspec.Struct, frozen=True):
+    secrets: tuple[Listed, ...]
+
+
+class Use(msgspec.Struct, frozen=True):
+    """One secret of one role."""
+
+    name: str
+    server: str
+    role: str
+    version: int
+    """The version with which the role runs, as last reported, or 0 if that is not known."""
+    current: int
+    """The version in the active revision, or 0 if the role no longer uses the secret there."""
+    state: str
+    """`current`, `outdated`, `staged` (newer than the active revision), `pending`, `failed` or `unknown`."""
+    online: bool
+    detail: str = ""
+
+
+class Status(msgspec.Struct, frozen=True):
+    uses: tuple[Use, ...]
+
+
+class Known(msgspec.Struct, frozen=True):
+    """A secret that a server has received."""
+
+    name: str
+    version: int
+    """The highest version that the server has received."""
+    is_current: bool
+    """Whether the server may know the current value, so that the secret should be rotated."""

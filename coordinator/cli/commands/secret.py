@@ -1,0 +1,258 @@
+"""Defines `tiercast secret`. A value is never taken from an argument or an environment variable."""
+
+import collections
+import pathlib
+import secrets as randomness
+import string
+import urllib.parse
+from collections.abc import Sequence
+from typing import Any
+
+import click
+import msgspec
+
+from coordinator import errors, limits
+from coordinator.apitypes import secrets
+from coordinator.cli import exits, options, password_prompt, session, sources
+from coordinator.cli.commands.configuration import apply, rollout_options
+from coordinator.cli.http import api_client
+from coordinator.cli.output import printing
+from coordinator.host import command_group
+from coordinator.support import redaction, wording
+
+SECRETS = "/api/admin/v1/secrets"
+GENERATED_CHARACTERS = 32  # letters and digits, which need no quoting anywhere; about 190 bits
+_PREFIX = click.argument("prefix", default="")
+
+
+@click.group(cls=command_group.Group)
+def secret() -> None:
+    """Set, rotate, list and remove secrets.
+
+    A role names its secrets in its `secrets` parameter. Only the servers that run such a role receive the value.
+    """
+
+
+@secret.command(
+    epilog=options.examples(
+        "tiercast secret put db/b001",
+        "tiercast secret put db/b001 --generate",
+        "tiercast secret put tls/key --from-file shop.key --stages 1,10%,rest",
+    )
+)
+@click.argument("name")
+@click.argument("misplaced", nargs=-1, metavar="")
+@click.option(
+    "--from-file", "file", default=None, metavar="FILE", help="Read the value from a file, byte for byte."
+)
+@click.option("--generate", is_flag=True, help=f"Use {GENERATED_CHARACTERS} random letters and digits.")
+@rollout_options.given
+@options.wait
+@options.timeout
+@options.message
+@options.yes
+@options.dry_run
+@options.system
+@printing.output("table", "json", "yaml")
+def put(name: str, misplaced: tuple[str, ...], file: str | None, *, generate: bool, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
+    """Create a secret, or give it a new value and roll that out to the roles that use it.
+
+    The value comes from a prompt or from standard input. If standard input is one line of text, its line ending is
+    removed. Any other input is stored byte for byte, as is the content of --from-file (use - for standard input).
+    """
+    console = session.current()
+    if misplaced or "=" in name:
+        raise errors.UsageError(
+            "the value must not be an argument, because other users and the shell's history could see it",
+            hint="type it at the prompt, pipe it to standard input, or use --from-file",
+        )
+    if generate and file is not None:
+        raise errors.UsageError("--generate and --from-file cannot be used together")
+    rollout = rollout_options.fields(given)
+    choice = msgspec.convert({**given, "if_revision": None, "allow_removals": None}, apply.Choice)
+    client = console.client()
+    value = _generated() if generate else _read(console, name, file)
+    request = {"name": name, "value": value, "message": choice.message, "dry_run": choice.dry_run, **rollout}
+    change = apply.Change(console, client, msgspec.structs.replace(choice, yes=False), apply.SINCE)
+    change.confirm_s = rollout.get("confirm_s", 0.0)
+    answer = change.send(SECRETS, request, sources.Named())
+    stored = answer.as_(secrets.Stored)
+    verb = "already has this value as" if stored.unchanged else "would get" if choice.dry_run else "now has"
+    console.message(
+        f"{name} {verb} version {stored.version}" + ("" if stored.applied else "; no role uses it yet")
+    )
+    if stored.applied is None:
+        _print_structured(console, choice.form, answer)
+        return exits.Exit.OK
+    try:
+        return change.follow(answer, stored.applied)
+    except api_client.ProblemError as problem:
+        if api_client.code_of(problem) != errors.NotAllowedError.code:
+            raise
+        console.message("cannot wait for the rollout, because this token lacks the scope cfg:r")
+        _print_structured(console, choice.form, answer)
+        return exits.Exit.OK
+
+
+def _generated() -> bytes:
+    alphabet = string.ascii_letters + string.digits
+    return "".join(randomness.choice(alphabet) for _ in range(GENERATED_CHARACTERS)).encode()
+
+
+def _read(console: session.Session, name: str, file: str | None) -> bytes:
+    """Read the value from its source, but no more than is needed to see that it is too large."""
+    if file is None and console.terminal:
+        return password_prompt.typed_twice(console, f"value of {name}: ")
+    enough = limits.SECRET_BYTES + len(b"\r\n") + 1
+    if file is None or file == "-":
+        value = console.stdin.read(enough)
+    else:
+        try:
+            with pathlib.Path(file).open("rb") as stream:
+                value = stream.read(enough)
+        except OSError as problem:
+            raise errors.UsageError(f"cannot read {file}: {redaction.reason(problem)}") from None
+    line = _only_line(value)
+    if line is not None and file is None:
+        value = line
+    elif line is not None:
+        console.message(
+            "note: the value ends with a line break, which is kept; standard input would remove it"
+        )
+    if len(value) > limits.SECRET_BYTES:
+        raise errors.TooLargeError(f"the value is too large (limit {limits.SECRET_BYTES // 2**20} MiB)")
+    return value
+
+
+def _only_line(data: bytes) -> bytes | None:
+    """Return the text without its line ending, if the data is exactly one terminated line of printable text."""
+    if not data.endswith(b"\n"):
+        return None
+    line = data[:-1].removesuffix(b"\r")
+    try:
+        return line if line.decode().replace("\t", " ").isprintable() else None
+    except UnicodeDecodeError:
+        return None
+
+
+@secret.command(
+    epilog=options.examples(
+        "tiercast secret get db/b001", "tiercast secret get tls/key --version 3 > old.key"
+    )
+)
+@click.argument("name")
+@click.option(
+    "--version",
+    type=click.IntRange(min=1),
+    default=None,
+    help="Print this version [default: the current one].",
+)
+@options.system
+def get(name: str, version: int | None) -> int:
+    """Print the value of a secret. This requires an administrator, and is recorded in the audit log."""
+    console = session.current()
+    answer = _post(console, "reveal", {"name": name, "version": version or 0})
+    console.data(answer.as_(secrets.Value).value, alone=True)
+    return exits.Exit.OK
+
+
+@secret.command(name="list", epilog=options.examples("tiercast secret list", "tiercast secret list db/"))
+@_PREFIX
+@options.system
+@printing.output("table", "json", "yaml", "name")
+def list_(prefix: str, form: str) -> int:
+    """List secrets, without their values."""
+    console = session.current()
+    answer = _query(console, "", prefix)
+    listed = answer.as_(secrets.Listing).secrets
+    if _print_structured(console, form, answer):
+        return exits.Exit.OK
+    if not listed:
+        console.message(f"no secret's name begins with {prefix}" if prefix else "there are no secrets")
+    elif form == "name":
+        console.say("\n".join(row.name for row in listed))
+    else:
+        rows = [
+            (
+                row.name,
+                str(row.version),
+                str(row.roles),
+                "lost" if row.lost else printing.moment(row.created),
+                row.author,
+            )
+            for row in listed
+        ]
+        console.say_coloured(printing.table(("NAME", "VERSION", "ROLES", "CREATED", "BY"), rows))
+    return exits.Exit.OK
+
+
+@secret.command(
+    epilog=options.examples("tiercast secret status db/", "tiercast secret status db/b001 -o wide")
+)
+@_PREFIX
+@options.system
+@printing.output("table", "wide", "json", "yaml")
+def status(prefix: str, form: str) -> int:
+    """Show which servers use which version of each secret. `-o wide` prints one row for each role."""
+    console = session.current()
+    answer = _query(console, "/status", prefix)
+    uses = answer.as_(secrets.Status).uses
+    if _print_structured(console, form, answer):
+        return exits.Exit.OK
+    if not uses:
+        console.message("no role uses a secret" + (f" whose name begins with {prefix}" if prefix else ""))
+    elif form == "wide":
+        rows = [
+            (use.name, str(use.version or "-"), _state(use), use.server, use.role, use.detail) for use in uses
+        ]
+        console.say_coloured(printing.table(("NAME", "VERSION", "STATE", "SERVER", "ROLE", "DETAIL"), rows))
+    else:
+        console.say_coloured(printing.table(("NAME", "VERSION", "STATE", "SERVERS"), _grouped(uses)))
+    return exits.Exit.OK
+
+
+def _grouped(uses: Sequence[secrets.Use]) -> list[tuple[str, ...]]:
+    servers: dict[tuple[str, int, str], dict[str, None]] = collections.defaultdict(dict)
+    for use in uses:
+        servers[use.name, -use.version, _state(use)][use.server] = None
+    return [
+        (name, str(-version or "-"), state, wording.listing(group))
+        for (name, version, state), group in sorted(servers.items())
+    ]
+
+
+def _state(use: secrets.Use) -> str:
+    return use.state if use.online else f"{use.state}, offline"
+
+
+@secret.command(name="rm", epilog=options.examples("tiercast secret rm db/b001"))
+@click.argument("name")
+@options.yes
+@options.system
+def remove(name: str, *, yes: bool) -> int:
+    """Delete a secret with all of its versions. A secret that a role uses cannot be deleted."""
+    console = session.current()
+    if console.terminal and not yes and not console.confirmed(f"delete {name} permanently?"):
+        console.message("nothing was changed")
+        return exits.Exit.OK
+    removed = _post(console, "remove", {"name": name}).as_(secrets.Removed)
+    console.message(f"deleted {name} ({printing.count(removed.versions, 'version')})")
+    return exits.Exit.OK
+
+
+def _post(console: session.Session, action: str, request: dict[str, Any]) -> api_client.Answer:
+    body = msgspec.json.encode(request)
+    return console.client().call(api_client.post(f"{SECRETS}/{action}", body, console.random.token(16)))
+
+
+def _query(console: session.Session, path: str, prefix: str) -> api_client.Answer:
+    query = urllib.parse.urlencode({"prefix": prefix})
+    return console.client().call(api_client.Ask(path=f"{SECRETS}{path}?{query}"))
+
+
+def _print_structured(console: session.Session, form: str, answer: api_client.Answer) -> bool:
+    """Print the response if the format is JSON or YAML, and return whether it is."""
+    text = printing.structured(form, answer.body)
+    if text is not None:
+        console.say(text)
+    return text is not None

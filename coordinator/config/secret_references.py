@@ -1,0 +1,120 @@
+"""Finds the secrets that roles name in their `secrets` parameter, and pins their versions. This module does no I/O.
+
+A *pin* such as `3-9f1c...` is a version number and a salted digest of the value. The coordinator writes pins into the
+document, so a rotation is an ordinary revision, and the signature of that revision also authenticates the value.
+"""
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from coordinator import names, role
+from coordinator.config import expansion, model
+
+PARAMETER, SOURCE, PIN = "secrets", "from", "pin"
+_PIN = re.compile(role.SECRET_PIN)
+
+
+class Reference(NamedTuple):
+    """One version of a secret."""
+
+    name: str
+    pin: str
+
+    @property
+    def version(self) -> int:
+        return int(self.pin.partition("-")[0])
+
+
+def may_be_in(body: bytes) -> bool:
+    """Return whether a document with these canonical bytes may name secrets."""
+    return b'"secrets":{' in body
+
+
+def entries(params: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
+    """Yield the key, the secret's name and the pin of each entry. The pin is empty if there is no valid one."""
+    declared = params.get(PARAMETER)
+    for key, entry in declared.items() if isinstance(declared, dict) else ():
+        if isinstance(entry, dict) and isinstance(entry.get(SOURCE), str):
+            pin = entry.get(PIN)
+            yield key, entry[SOURCE], pin if isinstance(pin, str) and _PIN.fullmatch(pin) else ""
+
+
+def of_params(params: Mapping[str, Any]) -> frozenset[Reference]:
+    """Return the pinned secrets of one role."""
+    return frozenset(Reference(name, pin) for _key, name, pin in entries(params) if pin)
+
+
+def of_server(expanded: expansion.Expanded, server: names.ServerName) -> frozenset[Reference]:
+    """Return the secrets that a server needs for its enabled roles. It is entitled to no others."""
+    roles = expanded.by_server.get(server, ())
+    return frozenset(
+        reference for placed in roles if placed.enabled for reference in of_params(placed.params)
+    )
+
+
+def users(expanded: expansion.Expanded) -> Iterator[tuple[Reference, expansion.PlacedRole]]:
+    """Yield each pinned secret with each running instance of a role that uses it."""
+    for roles in expanded.by_server.values():
+        for placed in roles:
+            if placed.enabled and PARAMETER in placed.params:
+                yield from ((reference, placed) for reference in of_params(placed.params))
+
+
+def newest(expanded: expansion.Expanded) -> dict[str, Reference]:
+    """Return the pinned version of each secret. If roles differ, as they may during a migration, the newest counts."""
+    references = {reference for reference, _placed in users(expanded)}
+    return {reference.name: reference for reference in sorted(references, key=lambda item: item.version)}
+
+
+def pinned(
+    expanded: expansion.Expanded, pins: Mapping[str, str], takes_secrets: Callable[[names.RoleTypeName], bool]
+) -> model.Document:
+    """Return the document with these pins, by the name of the secret, in place of any that it has.
+
+    A pin is written next to the name of its secret, so the roles of a template share one pin.
+    """
+    document = expanded.document
+    templates = {
+        name: msgspec.structs.replace(template, params=_with_pins(template.params, pins))
+        for name, template in document.templates.items()
+        if PARAMETER in template.params and takes_secrets(template.type)
+    }
+    roles = {}
+    for name, placed in expanded.roles.items():
+        if PARAMETER not in placed.params or not takes_secrets(placed.type):
+            continue
+        written = document.roles[name]
+        template = templates.get(written.like or "") or document.templates.get(written.like or "")
+        inherited = {key: pin for key, _name, pin in entries(template.params)} if template else {}
+        params = _with_pins(written.params, {})
+        for key, secret, _pin in entries(placed.params):
+            if pins.get(secret, "") not in {"", inherited.get(key)}:
+                declared = params.get(PARAMETER, {})
+                params = {
+                    **params,
+                    PARAMETER: {**declared, key: {**declared.get(key, {}), PIN: pins[secret]}},
+                }
+        if params is not written.params:
+            roles[name] = msgspec.structs.replace(written, params=params)
+    return msgspec.structs.replace(
+        document, templates={**document.templates, **templates}, roles={**document.roles, **roles}
+    )
+
+
+def _with_pins(params: Mapping[str, Any], pins: Mapping[str, str]) -> Mapping[str, Any]:
+    """Return one layer of parameters in which only the secrets in `pins` have a pin."""
+    declared = params.get(PARAMETER)
+    if not isinstance(declared, dict):
+        return params
+    result = {}
+    for key, entry in declared.items():
+        result[key] = entry
+        if isinstance(entry, dict):
+            pin = pins.get(str(entry.get(SOURCE)))
+            result[key] = {field: value for field, value in entry.items() if field != PIN} | (
+                {PIN: pin} if pin else {}
+            )
+    return {**params, PARAMETER: result}

@@ -1,0 +1,164 @@
+"""Pins the versions of secrets in a document before it is planned, and warns about programs that can read them.
+
+Every apply, rollback and plan passes through `pinned`, which ignores the pins that a document already has. A secret
+that is in use keeps its version unless the request rotates it, so an old document never brings back an old value.
+"""
+
+import functools
+from collections.abc import Iterator, Mapping
+
+import anyio.to_thread
+import msgspec
+
+from coordinator import limits, names, role
+from coordinator.apitypes import base
+from coordinator.config import core_params, expansion, findings, model, references, secret_references
+from coordinator.config.changes import transition
+from coordinator.mic.config import document_source
+from coordinator.mic.request import context
+from coordinator.mic.secrets import records, revisions
+from coordinator.mic.state import keys, secret_index
+from coordinator.mic.state import records as state_records
+from coordinator.store import commands
+from coordinator.support import wording
+
+RULE, ROOT_RULE = "secrets", "root"
+
+
+class Rotation(msgspec.Struct, frozen=True):
+    """The version of a secret that a change rolls out."""
+
+    secret: secret_index.Secret
+    version: secret_index.Version
+    operations: tuple[commands.Operation, ...] = ()
+    """The writes that store the version. They are committed together with the revision."""
+
+
+async def active_document(ctx: context.RequestContext) -> document_source.Prepared:
+    """Return the document that a rotation starts from. It keeps the uploaded files, which contain no pins."""
+    state = ctx.state
+    files = await document_source.texts(ctx, keys.document(state.version.revision))
+    texts = tuple(state_records.Text(file.name, file.text) for file in files)
+    return document_source.Prepared(state.document, state.body, state.content.digest, (), texts)
+
+
+async def pinned(
+    ctx: context.RequestContext, ready: document_source.Prepared, rotation: Rotation | None
+) -> document_source.Prepared:
+    """Return the document with the current pins. Raises `InvalidError` if a secret is missing or unsuitable."""
+    if not secret_references.may_be_in(ready.body):
+        return ready
+    stored = await records.load(ctx)
+    return await anyio.to_thread.run_sync(_pinned, ctx, ready, stored, rotation)
+
+
+def _pinned(
+    ctx: context.RequestContext,
+    ready: document_source.Prepared,
+    stored: dict[str, secret_index.Secret],
+    rotation: Rotation | None,
+) -> document_source.Prepared:
+    pins = {
+        name: version.pin for name, secret in stored.items() if (version := secret.version(secret.current))
+    }
+    pins |= {name: reference.pin for name, reference in revisions.active_pins(ctx).items()}
+    if rotation is not None:
+        stored[rotation.secret.name], pins[rotation.secret.name] = rotation.secret, rotation.version.pin
+    expanded = expansion.expand(ready.document)
+    takes_secrets = functools.partial(_takes_secrets, ctx.catalogue)
+    roles = [placed for placed in expanded.roles.values() if placed.running and takes_secrets(placed.type)]
+    problems = tuple(_problems(roles, stored, pins))
+    if errors := [problem for problem in problems if problem.severity == "error"]:
+        message = wording.listing((error.message for error in errors), separator="; ")
+        raise document_source.InvalidError(message, document_source.faults(errors), hint=errors[0].hint)
+    document = secret_references.pinned(expanded, pins, takes_secrets)
+    body = model.canonical(document)
+    warnings: tuple[base.Fault, ...] = (*ready.warnings, *document_source.faults(problems))
+    return document_source.Prepared(document, body, model.digest(body), warnings, ready.texts)
+
+
+def _takes_secrets(catalogue: role.Catalogue, type_name: names.RoleTypeName) -> bool:
+    return type_name in catalogue and catalogue[type_name].takes_secrets
+
+
+def _problems(
+    roles: list[expansion.PlacedRole], stored: Mapping[str, secret_index.Secret], pins: Mapping[str, str]
+) -> Iterator[findings.Finding]:
+    """Yield one finding for each kind of problem, however many roles have it."""
+    missing: list[tuple[str, expansion.PlacedRole]] = []
+    lost: list[tuple[str, expansion.PlacedRole]] = []
+    unfit: list[tuple[str, expansion.PlacedRole]] = []
+    for placed in roles:
+        for key, name, _pin in secret_references.entries(placed.params):
+            version = stored[name].pinned(pins.get(name, "")) if name in stored else None
+            if version is None:
+                (lost if name in pins else missing).append((name, placed))
+            elif not version.fits_environment and _is_in_environment(placed, key):
+                unfit.append((name, placed))
+    if missing:
+        yield _finding(missing, "missing", f"create it with `tiercast secret put {min(dict(missing))}`")
+    if unfit:
+        yield _finding(
+            unfit,
+            "unsuitable",
+            "remove `environment`, and let the program read the file {secret:KEY}",
+            f": an environment variable must not contain a NUL byte or exceed {limits.SECRET_ENVIRONMENT_BYTES // 1024} KiB",
+        )
+    if lost:
+        hint = f"set it again with `tiercast secret put {min(dict(lost))}`"
+        finding = _finding(
+            lost, "lost", hint, ": servers keep their copies, but the coordinator cannot send new ones"
+        )
+        yield msgspec.structs.replace(finding, severity="warning")
+
+
+def _is_in_environment(placed: expansion.PlacedRole, key: str) -> bool:
+    variables = placed.params.get("environment")
+    texts = variables.values() if isinstance(variables, dict) else ()
+    is_inserted = any(f"{{secret_value:{key}}}" in str(text) for text in texts)
+    return is_inserted or bool(placed.params[secret_references.PARAMETER][key].get("environment"))
+
+
+def _finding(
+    uses: list[tuple[str, expansion.PlacedRole]], adjective: str, hint: str, reason: str = ""
+) -> findings.Finding:
+    secrets = sorted({name for name, _placed in uses})
+    sites = sorted({placed.site or "" for _name, placed in uses})
+    message = (
+        f"{adjective} {'secret' if len(secrets) == 1 else 'secrets'} {wording.listing(secrets)}, "
+        f"needed at {'site' if len(sites) == 1 else 'sites'} {wording.listing(sites)}{reason}"
+    )
+    path = ("roles", uses[0][1].name, "params", secret_references.PARAMETER)
+    return findings.Finding(rule=RULE, severity="error", path=path, message=message, hint=hint)
+
+
+def root_warnings(before: expansion.Expanded, document: model.Document) -> tuple[transition.Warned, ...]:
+    """Warn about programs without a `user` of their own, if the change lets them read keys or other roles' secrets."""
+    if not any(map(_may_be_root, document.templates.values())) and not any(
+        map(_may_be_root, document.roles.values())
+    ):
+        return ()
+    exposed = sorted(set(_exposures(expansion.expand(document))) - set(_exposures(before)))
+    warnings = []
+    for subject in dict.fromkeys(subject for subject, _name in exposed):
+        programs = wording.listing(name for other, name in exposed if other == subject)
+        message = f"a program that runs as root can read {subject}; set `user` for {programs}"
+        warnings.append(transition.Warned(ROOT_RULE, message))
+    return tuple(warnings)
+
+
+def _may_be_root(written: model.Template | model.Role) -> bool:
+    return written.type == references.PROCESS or written.params.get("user") == "root"
+
+
+def _exposures(expanded: expansion.Expanded) -> Iterator[tuple[str, names.RoleName]]:
+    """Yield what each program that may run as root can read. Without `user`, it runs as the server agent's user."""
+    for roles in expanded.by_server.values():
+        enabled = [placed for placed in roles if placed.enabled]
+        for placed in enabled:
+            if placed.type != references.PROCESS or placed.params.get("user") not in {None, "root"}:
+                continue
+            if any(other.type == core_params.MIC for other in enabled):
+                yield "the CA key and all secrets on a coordinator's server", placed.name
+            elif any(secret_references.of_params(other.params) for other in enabled):
+                yield "the private key and all secrets of its server", placed.name

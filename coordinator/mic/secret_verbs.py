@@ -1,0 +1,200 @@
+"""The API operations that set, read and remove a secret.
+
+A new value for a secret that is in use is a rotation: it is stored in the same transaction as the revision that pins it,
+and passes the same guards as any other change.
+"""
+
+import hmac
+
+import msgspec
+
+from coordinator import errors, limits
+from coordinator.apitypes import base, secrets, stages
+from coordinator.config import secret_references
+from coordinator.domains import accounts
+from coordinator.mic.config import secret_pins
+from coordinator.mic.request import context, idempotency
+from coordinator.mic.rollout import request, submit
+from coordinator.mic.secrets import access, records, revisions
+from coordinator.mic.state import secret_index
+from coordinator.support import wording
+from coordinator.trust import secret_values
+
+
+async def put(ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Put) -> secrets.Stored:
+    """Set a secret, and roll it out if it is in use. Raises `TooLargeError`, `NoSpaceError` or like an apply."""
+    name, options = arguments.name, msgspec.convert(arguments, stages.Options, from_attributes=True)
+    _check(caller, arguments)
+    request.check_options(request.ChangeRequest(source=base.Source(), options=options))
+    async with ctx.component(records.Lock).writing:
+        async with ctx.write_lock:
+            ctx.may_change()
+            active = revisions.active_pins(ctx).get(name)
+            rotation = await _new_version(ctx, caller, arguments, active)
+            number = rotation.version.number
+            if active is None:
+                return await _store_unused(ctx, caller, arguments, rotation)
+        message = f"secret {name}: version {number}" + (
+            f" ({arguments.message})" if arguments.message else ""
+        )
+        # The digest is stored, so it covers the pin in place of the value, which could be guessed from it.
+        without_value = msgspec.structs.replace(arguments, value=rotation.version.pin.encode())
+        change = request.ChangeRequest(
+            source=base.Source(),
+            options=options,
+            message=message,
+            dry_run=arguments.dry_run,
+            digest=idempotency.digest(caller, without_value),
+            rotation=rotation,
+        )
+        applied = await submit.submit(ctx, caller, change)
+    if applied.unchanged and rotation.operations and not arguments.dry_run:
+        raise errors.ConflictError(
+            f"another change has just removed the roles that use {name}", hint="try again"
+        )
+    return secrets.Stored(name, number, applied.unchanged, applied)
+
+
+def _check(caller: context.Caller, arguments: secrets.Put) -> None:
+    access.check(caller, arguments.name)
+    if len(arguments.value) > limits.SECRET_BYTES:
+        raise errors.TooLargeError(
+            f"the value is too large: {len(arguments.value):,} bytes (limit {limits.SECRET_BYTES:,})"
+        )
+    if not arguments.value:
+        raise errors.UsageError("the value is empty", hint="check the command or the file that provides it")
+    overrides = arguments.replace or arguments.at_once or arguments.window
+    if overrides and caller.person.rank < accounts.Rank.ADMINISTRATOR:
+        raise errors.NotAllowedError("only an administrator can use --replace, --now or --window")
+
+
+async def _new_version(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    arguments: secrets.Put,
+    active: secret_references.Reference | None,
+) -> secret_pins.Rotation:
+    """Return the version that has the value, and the writes that store it.
+
+    The current and the newest version are reused, so repeating a request or an aborted rotation adds no version.
+    """
+    stored = await records.load(ctx)
+    secret = stored.get(arguments.name) or secret_index.Secret(arguments.name, 0, ())
+    current = secret.version(secret.current) if active is None else secret.pinned(active.pin)
+    for version in filter(None, (current, *secret.versions[-1:])):
+        payload = await records.payload(ctx, version.pin)
+        if payload is not None and hmac.compare_digest(secret_values.value_of(payload), arguments.value):
+            return secret_pins.Rotation(secret, version)
+    number = 1 + max([0 if active is None else active.version, *(one.number for one in secret.versions)])
+    payload = secret_values.new_payload(arguments.value)
+    fits = b"\0" not in arguments.value and len(arguments.value) <= limits.SECRET_ENVIRONMENT_BYTES
+    pin, key_id = secret_values.pin_of(number, payload), records.newest_key_id(ctx)
+    version = secret_index.Version(number, pin, key_id, len(payload), fits, caller.name, ctx.clock.wall())
+    in_use = {reference.pin for reference in await _live_references(ctx, secret.name)}
+    oldest = secret.versions[: max(0, len(secret.versions) + 1 - limits.SECRET_VERSIONS)]
+    dropped = [one for one in oldest if one != current and one.pin not in in_use]
+    versions = (*(one for one in secret.versions if one not in dropped), version)
+    stored[secret.name] = secret = secret_index.Secret(secret.name, number, versions)
+    _check_quota(stored)
+    operations = (*records.put_payload(ctx, pin, payload), *records.delete_versions(dropped))
+    return secret_pins.Rotation(
+        secret, version, operations if active is None else (*operations, records.put(secret))
+    )
+
+
+def _check_quota(stored: dict[str, secret_index.Secret]) -> None:
+    hint = "remove unused secrets with `tiercast secret rm`"
+    if len(stored) > limits.SECRETS:
+        raise errors.NoSpaceError(f"too many secrets: {len(stored):,} (limit {limits.SECRETS:,})", hint=hint)
+    total = sum(version.stored_bytes for secret in stored.values() for version in secret.versions)
+    if total > limits.SECRETS_TOTAL_BYTES:
+        raise errors.NoSpaceError(
+            f"all versions of all secrets are too large: {total:,} bytes (limit {limits.SECRETS_TOTAL_BYTES:,})",
+            hint=hint,
+        )
+
+
+async def _store_unused(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    arguments: secrets.Put,
+    rotation: secret_pins.Rotation,
+) -> secrets.Stored:
+    """Store a secret that the active revision does not use. `write_lock` must be held."""
+    name, number = rotation.secret.name, rotation.version.number
+    unchanged = not rotation.operations and rotation.secret.current == number
+    if not unchanged and await _live_references(ctx, name):
+        raise errors.ConflictError(
+            f"a revision that is prepared or being rolled out uses the secret {name}",
+            hint="wait until that revision is active, or abort it with `tiercast rollout abort`",
+        )
+    if not (unchanged or arguments.dry_run):
+        index = records.put(msgspec.structs.replace(rotation.secret, current=number))
+        detail = f"secret {name}: version {number}"
+        await ctx.commit(
+            context.Change((*rotation.operations, index), ctx.state, caller=caller, detail=detail)
+        )
+    return secrets.Stored(name, number, unchanged)
+
+
+async def _live_references(
+    ctx: context.RequestContext, name: str
+) -> dict[secret_references.Reference, set[str]]:
+    """Return the versions of a secret that current revisions use, each with the names of its roles."""
+    roles: dict[secret_references.Reference, set[str]] = {}
+    for document in await revisions.live(ctx):
+        for reference, placed in secret_references.users(document):
+            if reference.name == name:
+                roles.setdefault(reference, set()).add(placed.name)
+    return roles
+
+
+async def remove(
+    ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Remove
+) -> secrets.Removed:
+    """Delete a secret with all of its versions. Raises `NotFoundError`, or `RefusedError` if it is in use."""
+    name = arguments.name
+    access.check(caller, name)
+    async with ctx.component(records.Lock).writing, ctx.write_lock:
+        ctx.may_change()
+        if roles := sorted(set().union(*(await _live_references(ctx, name)).values())):
+            raise errors.RefusedError(
+                f"the secret {name} is used by {wording.listing(roles)}",
+                hint="first apply a document in which no role names it",
+            )
+        secret = await _existing(ctx, name)
+        await ctx.commit(
+            context.Change(records.delete(secret), ctx.state, caller=caller, detail=f"secret {name}")
+        )
+    return secrets.Removed(name, len(secret.versions))
+
+
+async def reveal(
+    ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Reveal
+) -> secrets.Value:
+    """Return a value once the request is in the audit log. Raises `NotFoundError`."""
+    name = arguments.name
+    access.check(caller, name)
+    async with ctx.write_lock:
+        ctx.may_change()
+        secret, active = await _existing(ctx, name), revisions.active_pins(ctx).get(name)
+        number = arguments.version or (secret.current if active is None else active.version)
+        version = secret.version(number) if arguments.version or active is None else secret.pinned(active.pin)
+        payload = None if version is None else await records.payload(ctx, version.pin)
+        if payload is None:
+            kept = ", ".join(str(one.number) for one in secret.versions)
+            raise errors.NotFoundError(
+                f"the coordinator does not have version {number} of the secret {name}",
+                hint=f"it keeps: {kept}",
+            )
+        await ctx.commit(
+            context.Change((), ctx.state, caller=caller, detail=f"secret {name}: version {number}")
+        )
+    return secrets.Value(name, number, secret_values.value_of(payload))
+
+
+async def _existing(ctx: context.RequestContext, name: str) -> secret_index.Secret:
+    secret = await records.get(ctx, name)
+    if secret is None:
+        raise errors.NotFoundError(f"the secret {name} does not exist", hint="tiercast secret list")
+    return secret

@@ -1,0 +1,27 @@
+"""Checks the names of secrets, and the part of a caller's permissions that depends on the name."""
+
+import re
+
+from coordinator import errors, role
+from coordinator.domains import accounts, scopes
+from coordinator.mic.request import context
+
+AREA = "secrets"
+_NAME = re.compile(role.SECRET_NAME)
+
+
+def may_see(caller: context.Caller, name: str) -> bool:
+    return scopes.reach_key(caller.person.scopes, AREA, name.encode(), writes=False)
+
+
+def check(caller: context.Caller, name: str) -> None:
+    """Raise `UsageError` if the name is invalid, or `NotAllowedError` if the token may not change the secret."""
+    if _NAME.fullmatch(name) is None:
+        raise errors.UsageError(f"invalid secret name {name[:80]!r}", hint=role.SECRET_NAME_RULE)
+    person = caller.person
+    is_covered = scopes.reach_key(person.scopes, AREA, name.encode(), writes=True)
+    if not is_covered or (not person.scopes and person.rank < accounts.Rank.ADMINISTRATOR):
+        raise errors.NotAllowedError(
+            f"this token has no scope for the secret {name}",
+            hint=f"use a token with the scope {scopes.Scope(AREA, name[: name.rfind('/') + 1])}",
+        )

@@ -1,0 +1,115 @@
+"""Sends secrets to the servers that need them, and records which server has received which secret.
+
+Invariants: a server receives a version only if a distributed revision pins it for one of that server's roles. The
+delivery is in the store before the response leaves, so `known_to` never omits a secret.
+"""
+
+import anyio
+
+from coordinator import errors, limits, names
+from coordinator.apitypes import secrets
+from coordinator.config import secret_references
+from coordinator.mic.request import context
+from coordinator.mic.secrets import records, revisions
+from coordinator.propagation.protocol import objects
+from coordinator.store import commands
+from coordinator.trust import secret_transfer
+
+DELIVERED = b"/private/secrets/delivered/"
+"""Below this prefix, `<server id>/<name>` has the highest version that the server has received."""
+BATCH = limits.STORE_TXN_OPERATIONS // 4
+PAYLOADS_KEPT = 16
+
+
+class _Deliveries:
+    """The record of deliveries. Concurrent requests share one transaction."""
+
+    def __init__(self) -> None:
+        self.payloads: dict[str, bytes] = {}
+        """The most recently requested payloads by pin, so that a rotation reads the store once and not per server."""
+        self.reading = anyio.Lock()
+        self._committed: dict[bytes, int] | None = None
+        self._pending: dict[bytes, int] = {}
+        self._writing = anyio.Lock()
+
+    async def record(self, ctx: context.RequestContext, key: bytes, version: int) -> None:
+        """Return once the store says that the server has at least this version. Raises the errors of a commit."""
+        self._pending[key] = max(version, self._pending.get(key, 0))
+        async with self._writing:
+            if self._committed is None:
+                self._committed = {
+                    item.key: int(item.value) for item in (await ctx.store.scan(DELIVERED)).items
+                }
+            if self._committed.get(key, 0) >= version:
+                if self._pending.get(key, 0) <= self._committed[key]:
+                    self._pending.pop(key, None)
+                return
+            async with ctx.write_lock:
+                batch = {key: max(version, self._pending.pop(key, 0))}
+                while self._pending and len(batch) < BATCH:
+                    other = next(iter(self._pending))
+                    batch[other] = max(self._pending.pop(other), self._committed.get(other, 0))
+                puts = tuple(commands.put(other, b"%d" % number) for other, number in batch.items())
+                await ctx.commit(context.Change(puts, ctx.state))
+            self._committed |= batch
+
+
+async def deliver(ctx: context.RequestContext, _caller: context.Caller, body: bytes) -> secret_transfer.Piece:
+    """Respond to a server's request. Raises `UnauthenticatedError` unless a current server has signed it."""
+    wanted, signer = secret_transfer.read(ctx.deps.cluster, body)
+    server = _authenticated(ctx, wanted.server_id, signer)
+    reference = secret_references.Reference(wanted.name, wanted.pin)
+    documents = await revisions.distributed(ctx)
+    if server.state is not objects.AdmissionState.PLACED or not any(
+        reference in secret_references.of_server(document, server.name) for document in documents
+    ):
+        return secret_transfer.Piece(
+            problem="no role of this server uses this version in the current revision"
+        )
+    deliveries = ctx.component(_Deliveries)
+    payload = await _payload(ctx, deliveries, wanted.pin)
+    if payload is None:
+        return secret_transfer.Piece(
+            problem="the coordinator has lost the value; set it with `tiercast secret put`"
+        )
+    await deliveries.record(ctx, _prefix(server.server_id) + wanted.name.encode(), reference.version)
+    _authenticated(ctx, wanted.server_id, signer)  # it may have been revoked in the meantime
+    return secret_transfer.respond(wanted, payload)
+
+
+def _authenticated(ctx: context.RequestContext, server_id: names.ServerId, signer: str) -> objects.Admission:
+    content = ctx.state.content
+    signed = content.admissions.get(server_id)
+    if (
+        signed is None
+        or server_id in content.trust.content.revoked
+        or not signed.content.key_digest
+        or not signed.content.names_key(signer)
+    ):
+        raise errors.UnauthenticatedError("the request is not signed by a server of this cluster")
+    return signed.content
+
+
+async def _payload(ctx: context.RequestContext, deliveries: _Deliveries, pin: str) -> bytes | None:
+    if pin not in deliveries.payloads:
+        async with deliveries.reading:
+            if pin not in deliveries.payloads and (payload := await records.payload(ctx, pin)) is not None:
+                deliveries.payloads = dict([*deliveries.payloads.items(), (pin, payload)][-PAYLOADS_KEPT:])
+    return deliveries.payloads.get(pin)
+
+
+async def known_to(ctx: context.RequestContext, server_id: names.ServerId) -> tuple[secrets.Known, ...]:
+    """Return every secret that a server has ever received."""
+    prefix = _prefix(server_id)
+    items = (await ctx.store.scan(prefix)).items
+    stored, pins = await records.load(ctx) if items else {}, revisions.active_pins(ctx)
+    known = []
+    for item in items:
+        name, version = item.key.removeprefix(prefix).decode(), int(item.value)
+        current = pins[name].version if name in pins else stored[name].current if name in stored else None
+        known.append(secrets.Known(name, version, is_current=current is not None and version >= current))
+    return tuple(known)
+
+
+def _prefix(server_id: names.ServerId) -> bytes:
+    return DELIVERED + server_id.encode() + b"/"

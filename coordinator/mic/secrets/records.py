@@ -1,0 +1,73 @@
+"""The secrets in the coordinator's store: an index entry for each secret, and an encrypted value for each version.
+
+Invariant: no value reaches the store unencrypted, and the key never does. The key is part of the authority.
+"""
+
+import contextlib
+from collections.abc import Collection
+
+import anyio
+import msgspec
+
+from coordinator import errors
+from coordinator.mic.request import context
+from coordinator.mic.state import chunks, secret_index
+from coordinator.store import commands
+from coordinator.trust import secret_values
+
+VALUES = b"/private/secrets/values/"
+
+
+class Lock:
+    """Serialises changes of the index. Acquire it before `write_lock`, which a rotation does not hold throughout."""
+
+    def __init__(self) -> None:
+        self.writing = anyio.Lock()
+
+
+async def load(ctx: context.RequestContext, prefix: str = "") -> dict[str, secret_index.Secret]:
+    """Return the secrets whose names have this prefix."""
+    items = (await ctx.store.scan(secret_index.PREFIX + prefix.encode(errors="replace"))).items
+    return {secret.name: secret for secret in (secret_index.SECRET.decode(item.value) for item in items)}
+
+
+async def get(ctx: context.RequestContext, name: str) -> secret_index.Secret | None:
+    item = await ctx.store.get(secret_index.PREFIX + name.encode())
+    return None if item is None else secret_index.SECRET.decode(item.value)
+
+
+async def payload(ctx: context.RequestContext, pin: str) -> bytes | None:
+    """Return the decrypted payload of a version, or None if the store lacks it or no known key decrypts it."""
+    data = await chunks.read(ctx.store, _value_prefix(pin))
+    if data is not None:
+        for key in ctx.deps.authority.secret_keys():
+            with contextlib.suppress(errors.DamagedError):
+                return secret_values.decrypt(key, data, pin)
+    return None
+
+
+def newest_key_id(ctx: context.RequestContext) -> str:
+    return secret_values.key_id(ctx.deps.authority.secret_keys()[0])
+
+
+def put_payload(ctx: context.RequestContext, pin: str, data: bytes) -> tuple[commands.Operation, ...]:
+    """Return the writes that store a payload under the newest key."""
+    return chunks.split(
+        _value_prefix(pin), secret_values.encrypt(ctx.deps.authority.secret_keys()[0], data, pin)
+    )
+
+
+def put(secret: secret_index.Secret) -> commands.Operation:
+    return commands.put(secret_index.PREFIX + secret.name.encode(), msgspec.msgpack.encode(secret))
+
+
+def delete_versions(versions: Collection[secret_index.Version]) -> tuple[commands.Operation, ...]:
+    return tuple(commands.delete_prefix(_value_prefix(version.pin)) for version in versions)
+
+
+def delete(secret: secret_index.Secret) -> tuple[commands.Operation, ...]:
+    return (commands.delete(secret_index.PREFIX + secret.name.encode()), *delete_versions(secret.versions))
+
+
+def _value_prefix(pin: str) -> bytes:
+    return VALUES + pin.encode() + b"/"

@@ -1,0 +1,56 @@
+"""Finds the secrets in the revisions that servers run now or may have to run soon."""
+
+import anyio.to_thread
+
+from coordinator import names
+from coordinator.config import expansion, model, secret_references
+from coordinator.mic.request import context
+from coordinator.propagation.protocol import effective
+
+
+class _Expansions:
+    """The other revisions of the target, expanded once however many servers ask about them."""
+
+    def __init__(self) -> None:
+        self.lock = anyio.Lock()
+        self.by_digest: dict[names.Digest, expansion.Expanded] = {}
+
+
+def active_pins(ctx: context.RequestContext) -> dict[str, secret_references.Reference]:
+    """Return the version of each secret that the active revision uses."""
+    return secret_references.newest(ctx.state.expanded) if secret_references.may_be_in(ctx.state.body) else {}
+
+
+async def expanded(ctx: context.RequestContext, revision: int) -> expansion.Expanded | None:
+    """Return the roles of a revision, or None if it is no longer kept."""
+    if revision == ctx.state.version.revision:
+        return ctx.state.expanded
+    body = await ctx.body(revision)
+    return (
+        None if body is None else await anyio.to_thread.run_sync(lambda: expansion.expand(model.decode(body)))
+    )
+
+
+async def distributed(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
+    """Return the active revision, the prepared one, and the one to which an unconfirmed revision reverts."""
+    state, cache = ctx.state, ctx.component(_Expansions)
+    pointers = () if state.content.target is None else effective.others(state.content.target.content)
+    if cache.by_digest.keys() != {pointer.digest for pointer in pointers}:
+        async with cache.lock:
+            known = {}
+            for pointer in pointers:
+                document = cache.by_digest.get(pointer.digest) or await expanded(ctx, pointer.revision)
+                if document is not None:
+                    known[pointer.digest] = document
+            cache.by_digest = known
+    return (state.expanded, *cache.by_digest.values())
+
+
+async def live(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
+    """Return the distributed revisions, and the documents that the rollout in progress may still activate."""
+    latest, result = ctx.state.latest_rollout, list(await distributed(ctx))
+    if latest.documents is not None:
+        result += [await anyio.to_thread.run_sync(expansion.expand, latest.documents.goal)]
+    if latest.in_progress is not None and (base := await expanded(ctx, latest.in_progress.base.revision)):
+        result.append(base)
+    return tuple(result)

@@ -1,0 +1,64 @@
+"""Keeps the stored secrets in line with the active revision and with the coordinator's key."""
+
+import msgspec
+
+from coordinator.config import secret_references
+from coordinator.host import logs
+from coordinator.mic.request import context
+from coordinator.mic.secrets import records, revisions
+from coordinator.mic.state import state
+from coordinator.store import commands
+
+CHECK_KEY_S = 5.0
+
+_LOG = logs.Log("mic")
+
+
+class _Encrypted:
+    """The key with which all values are known to be encrypted."""
+
+    key_id = ""
+
+
+async def on_activation(ctx: context.RequestContext, after: state.State) -> list[commands.Operation]:
+    """Return the writes that record the last version in use of each secret that the next revision stops using."""
+    before = {} if after.expanded is ctx.state.expanded else revisions.active_pins(ctx)
+    unused = before.keys() - secret_references.newest(after.expanded).keys() if before else ()
+    stored = await records.load(ctx) if unused else {}
+    return [
+        records.put(msgspec.structs.replace(stored[name], current=before[name].version))
+        for name in sorted(unused)
+        if name in stored
+        and stored[name].current != before[name].version
+        and stored[name].pinned(before[name].pin)
+    ]
+
+
+async def encrypt_again(ctx: context.RequestContext) -> float:
+    """Encrypt all values with the newest key after a key rotation. Raises the errors of a commit."""
+    encrypted, key_id = ctx.component(_Encrypted), records.newest_key_id(ctx)
+    if encrypted.key_id != key_id:
+        for name, secret in (await records.load(ctx)).items():
+            if any(version.key_id != key_id for version in secret.versions):
+                await _encrypt(ctx, name)
+        encrypted.key_id = key_id
+    return CHECK_KEY_S
+
+
+async def _encrypt(ctx: context.RequestContext, name: str) -> None:
+    async with ctx.component(records.Lock).writing, ctx.write_lock:
+        secret, key_id = await records.get(ctx, name), records.newest_key_id(ctx)
+        if secret is None:
+            return
+        operations: list[commands.Operation] = []
+        versions = list(secret.versions)
+        for index, version in enumerate(secret.versions):
+            payload = await records.payload(ctx, version.pin)
+            if payload is None:
+                _LOG.warning("cannot decrypt a secret with any known key", name=name, version=version.number)
+            else:
+                operations += records.put_payload(ctx, version.pin, payload)
+                versions[index] = msgspec.structs.replace(version, key_id=key_id)
+        if operations:
+            entry = records.put(msgspec.structs.replace(secret, versions=tuple(versions)))
+            await ctx.commit(context.Change((*operations, entry), ctx.state))

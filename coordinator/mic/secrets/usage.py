@@ -1,0 +1,114 @@
+"""The API operations that list secrets and report which servers use which version.
+
+The version that a role uses is derived from its server's last acknowledgement and the revision that it names.
+"""
+
+import collections
+from collections.abc import Iterator
+
+from coordinator import limits, names
+from coordinator.apitypes import secrets
+from coordinator.config import expansion, secret_references
+from coordinator.mic.request import context
+from coordinator.mic.secrets import access, records, revisions
+from coordinator.mic.state import secret_index
+from coordinator.propagation import convergence
+from coordinator.propagation.protocol import messages
+
+Pins = dict[tuple[str, names.RoleName], secret_references.Reference]
+"""The versions on one server, by secret and role."""
+
+
+async def listed(
+    ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Query
+) -> secrets.Listing:
+    """List the secrets, including those that the active revision pins and the store has lost."""
+    stored, pins = (
+        await records.load(ctx, arguments.prefix[: limits.STORE_KEY_BYTES // 8]),
+        revisions.active_pins(ctx),
+    )
+    uses = collections.Counter(
+        reference.name for reference, _placed in secret_references.users(ctx.state.expanded)
+    )
+    rows = []
+    for name in sorted({*stored, *pins}):
+        if not name.startswith(arguments.prefix) or not access.may_see(caller, name):
+            continue
+        secret = stored.get(name) or secret_index.Secret(name, 0, ())
+        version = secret.pinned(pins[name].pin) if name in pins else secret.version(secret.current)
+        number = pins[name].version if name in pins else secret.current
+        kept = tuple(one.number for one in secret.versions)
+        if version is None:
+            rows.append(secrets.Listed(name, number, kept, uses[name], lost=True))
+        else:
+            rows.append(secrets.Listed(name, number, kept, uses[name], version.author, version.created))
+    return secrets.Listing(tuple(rows))
+
+
+async def status(
+    ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Query
+) -> secrets.Status:
+    """Return one row for each secret of each role, with the version that its server last reported."""
+    picture, active = ctx.master.convergence, ctx.state.expanded
+    facts = {asked.name: picture.facts[server] for server, asked in picture.asked.items()}
+    acked = {one.ack.version.revision for one in facts.values() if one.ack is not None}
+    documents = {revision: await revisions.expanded(ctx, revision) for revision in acked if revision}
+    rows: list[secrets.Use] = []
+    for server in {*active.by_server, *facts}:
+        known = facts.get(server)
+        running = documents.get(known.ack.version.revision) if known and known.ack else None
+        rows += _uses(server, known, _pins(active, server), _pins(running, server))
+    visible = (
+        row for row in rows if row.name.startswith(arguments.prefix) and access.may_see(caller, row.name)
+    )
+    return secrets.Status(tuple(sorted(visible, key=lambda row: (row.name, row.server, row.role))))
+
+
+def _pins(expanded: expansion.Expanded | None, server: names.ServerName) -> Pins:
+    roles = () if expanded is None else expanded.by_server.get(server, ())
+    return {
+        (reference.name, placed.name): reference
+        for placed in roles
+        if placed.enabled
+        for reference in secret_references.of_params(placed.params)
+    }
+
+
+def _uses(
+    server: names.ServerName, facts: convergence.Facts | None, wanted: Pins, reported: Pins
+) -> Iterator[secrets.Use]:
+    for key in {*wanted, *reported}:
+        name, role_name = key
+        state, detail = (
+            _progress(facts.ack, role_name) if facts and facts.ack and key in reported else ("pending", "")
+        )
+        version = 0 if state else reported[key].version
+        current = wanted[key].version if key in wanted else 0
+        if not state:
+            state = (
+                "current"
+                if wanted.get(key) == reported[key]
+                else "staged"
+                if _is_ahead(version, current)
+                else "outdated"
+            )
+        yield secrets.Use(
+            name, server, role_name, version, current, state, bool(facts and facts.links), detail
+        )
+
+
+def _is_ahead(version: int, current: int) -> bool:
+    return 0 < current < version
+
+
+def _progress(ack: messages.AckState, role_name: names.RoleName) -> tuple[str, str]:
+    """Return why a role may not run the parameters of the acknowledged revision, or empty strings if it does."""
+    own = next((reported for reported in ack.roles if reported.role == role_name), None)
+    if own is not None:
+        if own.health:  # only a role that runs the wanted parameters reports its health
+            return "", own.detail
+        return ("pending" if own.outcome is messages.Outcome.OK else "failed"), own.detail
+    names_all_problems = 0 < len(ack.roles) < limits.ACK_ROLES
+    if ack.outcome is not messages.Outcome.OK and not names_all_problems:
+        return "unknown", ack.detail
+    return ("", "") if names_all_problems or ack.level >= messages.Level.APPLIED else ("pending", "")

@@ -1,0 +1,110 @@
+"""A server's request for a secret, and the coordinator's response. This module does no I/O.
+
+The server signs the request with the key of its certificate, and the coordinator encrypts the response to that key. A
+relay can neither read the value nor change it, because the server compares the result with the pin in the signed
+document. Large values travel in pieces, so that each request finishes in time on a slow line.
+"""
+
+import msgspec
+from cryptography import exceptions
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from coordinator import errors, limits, names
+from coordinator.trust import authority, certificates, sealing, secret_values
+
+PIECE_BYTES = 64 * 1024  # 2 s at 256 kbit/s, so that a dozen servers can share such a line
+
+
+class Wanted(msgspec.Struct, frozen=True, array_like=True):
+    """The signed part of a request."""
+
+    server_id: names.ServerId
+    public_pem: bytes
+    name: str
+    pin: str
+    offset: int
+
+
+class Request(msgspec.Struct, frozen=True, array_like=True):
+    """The request as it is sent."""
+
+    wanted: Wanted
+    signature: bytes
+
+
+class Piece(msgspec.Struct, frozen=True):
+    """The response: a part of the payload that only the server can decrypt, or the reason why there is none."""
+
+    box: bytes = b""
+    problem: str = ""
+
+
+def read(cluster: names.ClusterId, data: bytes) -> tuple[Wanted, str]:
+    """Return a request and the digest of the key that signed it. Raises `UnauthenticatedError`."""
+    try:
+        request = msgspec.msgpack.decode(data, type=Request)
+        signer = certificates.public_key(request.wanted.public_pem)
+        signer.verify(request.signature, _statement(cluster, request.wanted), ec.ECDSA(hashes.SHA256()))
+    except (
+        msgspec.DecodeError,
+        UnicodeDecodeError,
+        exceptions.InvalidSignature,
+        errors.IdentityError,
+    ) as wrong:
+        raise errors.UnauthenticatedError("the request for a secret has an invalid signature") from wrong
+    return request.wanted, certificates.key_digest(signer)
+
+
+def respond(wanted: Wanted, payload: bytes) -> Piece:
+    """Encrypt the requested piece of a payload to the server."""
+    start = max(0, wanted.offset)
+    return Piece(sealing.sealed(wanted.public_pem, payload[start : start + PIECE_BYTES], _recipient(wanted)))
+
+
+class Download:
+    """The server's side of the transfer of one version. It resumes after a failed request."""
+
+    def __init__(self, name: str, pin: str) -> None:
+        self._name, self._pin = name, pin
+        self._received = b""
+
+    def request(self, identity: authority.Identity) -> bytes:
+        """Return the request for the next piece."""
+        wanted = self._wanted(identity)
+        key = certificates.private_key(identity.key_pem)
+        signature = key.sign(_statement(identity.cluster, wanted), ec.ECDSA(hashes.SHA256()))
+        return msgspec.msgpack.encode(Request(wanted, signature))
+
+    def take(self, identity: authority.Identity, response: bytes) -> bytes | None:
+        """Add a response. Return the verified payload, or None if more pieces follow.
+
+        Raises `NotFoundError` if the coordinator did not send a piece, or `DamagedError` if the data was altered.
+        """
+        try:
+            piece = msgspec.json.decode(response, type=Piece)
+        except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+            raise errors.DamagedError("the coordinator's response cannot be read") from wrong
+        if not piece.box:
+            raise errors.NotFoundError(piece.problem[: limits.DETAIL_CHARACTERS])
+        data = sealing.opened(identity.key_pem, piece.box, _recipient(self._wanted(identity)))
+        payload, self._received = self._received + data, b""
+        if secret_values.pin_of(int(self._pin.partition("-")[0]), payload) == self._pin:
+            return payload
+        if len(data) != PIECE_BYTES or len(payload) > limits.SECRET_BYTES + secret_values.OVERHEAD_BYTES:
+            raise errors.DamagedError("the received value does not match the signed document")
+        self._received = payload
+        return None
+
+    def _wanted(self, identity: authority.Identity) -> Wanted:
+        public_pem = certificates.public_pem(identity.key_pem)
+        return Wanted(identity.server_id, public_pem, self._name, self._pin, len(self._received))
+
+
+def _statement(cluster: names.ClusterId, wanted: Wanted) -> bytes:
+    return msgspec.msgpack.encode(("tiercast/1", "secret", cluster, wanted))
+
+
+def _recipient(wanted: Wanted) -> str:
+    """Bind a piece to its place. The result never equals a server's id, to which the authority's keys are sealed."""
+    return f"{wanted.server_id} secret {wanted.pin} {wanted.offset}"

@@ -1,0 +1,61 @@
+"""Encrypts the values of secrets at rest, and ties a value to its pin. This module does no I/O.
+
+A value travels and is stored as a *payload*: 32 random bytes, the value, and padding (ISO/IEC 7816-4) that hides the
+length of a password. The pin contains a digest of the payload. Everyone who can read the document sees the pin, but cannot test guesses against it without the random bytes.
+"""
+
+import hashlib
+import os
+
+from cryptography import exceptions
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.ciphers import aead
+from cryptography.hazmat.primitives.kdf import hkdf
+
+from coordinator import errors
+
+KEY_BYTES = 32
+SALT_BYTES = 32
+BLOCK_BYTES = 128
+OVERHEAD_BYTES = SALT_BYTES + BLOCK_BYTES
+_NONCE_BYTES = 12
+_DIGEST_CHARACTERS = 32  # 128 bits; forging a value requires a second preimage, not a collision
+
+
+def new_payload(value: bytes) -> bytes:
+    """Return the payload of a new version."""
+    data = os.urandom(SALT_BYTES) + value + b"\x80"
+    return data + bytes(-len(data) % BLOCK_BYTES)
+
+
+def value_of(payload: bytes) -> bytes:
+    return payload[SALT_BYTES : payload.rindex(b"\x80")]
+
+
+def pin_of(version: int, payload: bytes) -> str:
+    """Return the pin by which a document refers to this payload."""
+    return f"{version}-{hashlib.sha256(payload).hexdigest()[:_DIGEST_CHARACTERS]}"
+
+
+def derive_key(seed: bytes) -> bytes:
+    """Derive the coordinator's key for secrets from the seed of its signing key."""
+    return hkdf.HKDF(hashes.SHA256(), KEY_BYTES, None, b"tiercast/1 secrets at rest").derive(seed)
+
+
+def key_id(key: bytes) -> str:
+    """Return a public name for a key."""
+    return hashlib.sha256(b"tiercast/1 secrets key id" + key).hexdigest()[:16]
+
+
+def encrypt(key: bytes, payload: bytes, pin: str) -> bytes:
+    """Encrypt a payload with AES-256-GCM, and bind it to its pin."""
+    nonce = os.urandom(_NONCE_BYTES)
+    return nonce + aead.AESGCM(key).encrypt(nonce, payload, pin.encode())
+
+
+def decrypt(key: bytes, data: bytes, pin: str) -> bytes:
+    """Return the payload. Raises `DamagedError` if the key or the pin differs, or if the data was altered."""
+    try:
+        return aead.AESGCM(key).decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], pin.encode())
+    except (ValueError, exceptions.InvalidTag) as wrong:
+        raise errors.DamagedError("the encrypted secret was altered, or has a different key") from wrong

@@ -1,0 +1,97 @@
+"""Keeps the files of a program that contain secrets in memory-backed storage, and all others on disk.
+
+Each secret is a file in memory. So is each of the program's `files` that contains a value, and `{files}` has a symbolic
+link to it. Both sets are staged and swapped together, so a rotation is checked, reloaded and reverted like any change.
+"""
+
+import contextlib
+import functools
+import pathlib
+import shutil
+from collections.abc import Iterator
+
+from nodeagent.roles.programs import accounts, program_files
+from nodeagent.supervision import memory_directory
+
+PREFIX = "secret:"
+"""Precedes the key of a secret among the wanted files. The name of an ordinary file cannot contain a colon."""
+
+
+class SecretFiles(program_files.Files):
+    """The files of a role that has secrets."""
+
+    def __init__(self, state: pathlib.Path, role: str, server_directory: pathlib.Path) -> None:
+        super().__init__(state, role)
+        self._role, self._server_directory = role, server_directory
+
+    @functools.cached_property
+    def _home(self) -> pathlib.Path:
+        return memory_directory.find(self._server_directory) / self._role
+
+    @functools.cached_property
+    def _memory(self) -> program_files.Files:
+        return program_files.Files(self._home, "current")
+
+    def path_of(self, key: str, trial: pathlib.Path | None = None) -> pathlib.Path:
+        """Return the file of a secret. If `trial` is given, return the one that belongs to that trial directory."""
+        return self._directory_for(trial) / key
+
+    def stage(self, wanted: program_files.Wanted) -> None:
+        self._make(self._memory.directory)
+        self._memory.stage(_in_memory(wanted))
+        super().stage(self._on_disk(wanted))
+
+    def swap(self, wanted: program_files.Wanted) -> None:
+        self._memory.swap(_in_memory(wanted))
+        super().swap(self._on_disk(wanted))
+
+    def changed(self, wanted: program_files.Wanted) -> tuple[str, ...]:
+        in_memory, on_disk = self._memory.changed(_in_memory(wanted)), super().changed(self._on_disk(wanted))
+        return tuple(name for name in wanted if name in on_disk or _memory_name(name) in in_memory)
+
+    @contextlib.contextmanager
+    def trial(self) -> Iterator[pathlib.Path]:
+        with super().trial() as place:
+            try:
+                yield place
+            finally:
+                shutil.rmtree(self._directory_for(place), ignore_errors=True)
+
+    def fill(self, place: pathlib.Path, wanted: program_files.Wanted) -> None:
+        self._make(self._directory_for(place))
+        for name, text in _in_memory(wanted).items():
+            program_files.write(self._directory_for(place) / name, text)
+        super().fill(place, self._on_disk(wanted, place))
+
+    def discard(self) -> None:
+        memory_directory.remove(self._server_directory, self._role)
+
+    def _directory_for(self, trial: pathlib.Path | None) -> pathlib.Path:
+        return self._memory.directory if trial is None else self._memory.directory.with_name(trial.name)
+
+    def _make(self, directory: pathlib.Path) -> None:
+        for path in (self._home.parent, self._home, directory.parent, directory):
+            memory_directory.make(path)
+        if directory.is_relative_to(self._server_directory):
+            accounts.open_path(directory, self._server_directory)
+
+    def _on_disk(
+        self, wanted: program_files.Wanted, trial: pathlib.Path | None = None
+    ) -> program_files.Wanted:
+        directory = self._directory_for(trial)
+        return {
+            name: program_files.Text(b"", link=str(directory / _memory_name(name)))
+            if text.is_secret
+            else text
+            for name, text in wanted.items()
+            if not name.startswith(PREFIX)
+        }
+
+
+def _in_memory(wanted: program_files.Wanted) -> program_files.Wanted:
+    return {_memory_name(name): text for name, text in wanted.items() if text.is_secret}
+
+
+def _memory_name(name: str) -> str:
+    """Return the name of a file in memory. The key of a secret cannot contain a dot, so the names never collide."""
+    return name.removeprefix(PREFIX) if name.startswith(PREFIX) else f"file.{name}"

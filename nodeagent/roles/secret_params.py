@@ -1,0 +1,60 @@
+"""The `secrets` parameter of a program, and the checks that need nothing else. This module is cheap to import."""
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Annotated
+
+import msgspec
+
+from coordinator import limits, role
+from nodeagent.roles import placeholders
+
+PATH, VALUE = "secret", "secret_value"
+"""The kinds of placeholder: `{secret:db}` and `{secret_value:db}`."""
+_KEY = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_-]{0,99}")
+_VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+
+
+class Secret(role.Secret, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A secret of a program. The program always gets it as a file."""
+
+    environment: Annotated[
+        str | None, msgspec.Meta(description="An environment variable that is also set to the value.")
+    ] = None
+
+
+def check(
+    secrets: Mapping[str, Secret], environment: Mapping[str, str], commands: Iterable[tuple[str, ...]]
+) -> None:
+    """Raise `ValueError` if the secrets are invalid, or if a value would appear in a process's arguments."""
+    if len(secrets) > limits.SECRETS_PER_ROLE:
+        raise ValueError(f"too many secrets: {len(secrets)} (limit {limits.SECRETS_PER_ROLE})")
+    variables = set(environment)
+    for key, secret in secrets.items():
+        if _KEY.fullmatch(key) is None:
+            raise ValueError(
+                f"invalid key {key[:80]!r} in secrets: use at most 100 letters, digits, '_' and '-'"
+            )
+        if secret.environment is None:
+            continue
+        if _VARIABLE.fullmatch(secret.environment) is None:
+            raise ValueError(f"secrets.{key}.environment must be the name of a variable, such as DB_PASSWORD")
+        if secret.environment in variables:
+            raise ValueError(f"the environment variable {secret.environment} is set twice")
+        variables.add(secret.environment)
+    for key in (key for command in commands for word in command for key in placeholders.named(word, VALUE)):
+        raise ValueError(
+            f"a command must not contain {{{VALUE}:{key}}}, because every user of the server can see its arguments; "
+            f"pass the file {{{PATH}:{key}}} or an environment variable"
+        )
+
+
+def differ_in_files_only(
+    old: Mapping[str, Secret], new: Mapping[str, Secret], environment: Mapping[str, str]
+) -> bool:
+    """Return whether a running program can get the new secrets, which is impossible for those in its environment."""
+    inserted = {key for text in environment.values() for key in placeholders.named(text, VALUE)}
+    return old.keys() == new.keys() and all(
+        old[key] == new[key] or not (key in inserted or old[key].environment or new[key].environment)
+        for key in new
+    )

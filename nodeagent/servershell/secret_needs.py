@@ -1,0 +1,74 @@
+"""Decides which secrets a server fetches and which it deletes. This is a pure state machine.
+
+Invariants: a secret that a current revision needs, or that a role may fall back to, is never deleted. Every other one
+is deleted after `GRACE_S`. A needed secret is requested until it arrives, and one that keeps failing does not hold up
+the others.
+"""
+
+from collections.abc import Collection
+
+import msgspec
+
+from coordinator.config import secret_references
+from coordinator.support import backoff
+
+GRACE_S = 3.0  # a worker records its last good parameters only after it has received the next revision
+RETRY_MIN_S, RETRY_MAX_S = 0.2, 10.0
+
+
+class Actions(msgspec.Struct, frozen=True):
+    """What to do now."""
+
+    fetch: secret_references.Reference | None
+    delete: frozenset[str]
+    """The pins of the copies to delete."""
+    deadline: float | None
+    """When to decide again, even if nothing has changed."""
+
+
+class Needs:
+    """The retry delays of missing secrets, and the age of unneeded ones."""
+
+    def __init__(self) -> None:
+        self._wanted: frozenset[secret_references.Reference] = frozenset()
+        self._failures: dict[str, tuple[int, float]] = {}
+        """The number of failed attempts and the time of the next one, by pin."""
+        self._unneeded_since: dict[str, float] = {}
+
+    def decide(
+        self,
+        wanted: frozenset[secret_references.Reference],
+        stored: Collection[str],
+        fallback: Collection[str],
+        now: float,
+    ) -> Actions:
+        """`stored` are the pins of the server's copies, and `fallback` those in its roles' last good parameters."""
+        if wanted != self._wanted:  # a revision has arrived, so the connection probably works again
+            self._wanted, self._failures = wanted, {}
+        needed = {reference.pin for reference in wanted}
+        self._unneeded_since = {
+            pin: self._unneeded_since.get(pin, now)
+            for pin in stored
+            if pin not in needed and pin not in fallback
+        }
+        delete = frozenset(pin for pin, since in self._unneeded_since.items() if now >= since + GRACE_S)
+        missing = sorted(
+            (self._failures.get(reference.pin, (0, now))[1], reference)
+            for reference in wanted
+            if reference.pin not in stored
+        )
+        if missing and missing[0][0] <= now:
+            return Actions(missing[0][1], delete, now)
+        deadlines = [due for due, _reference in missing[:1]]
+        if any(pin not in needed and pin not in delete for pin in stored):
+            deadlines.append(now + GRACE_S)
+        return Actions(None, delete, min(deadlines, default=None))
+
+    def failed(self, pin: str, jitter: float, now: float) -> int:
+        """Delay the next request for a secret by a share `jitter` of the backoff. Return the number of failures."""
+        attempts = self._failures.get(pin, (0, now))[0]
+        self._failures[pin] = (
+            attempts + 1,
+            now + jitter * backoff.delay_s(attempts, RETRY_MIN_S, RETRY_MAX_S),
+        )
+        return attempts + 1

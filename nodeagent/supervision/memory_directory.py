@@ -1,0 +1,85 @@
+"""Finds the memory-backed directory in which a server keeps the decrypted secrets of its running programs.
+
+The directory has one subdirectory for each role. All of them belong to the user of the server agent, and other users
+can pass through them but not list them, so the owner and mode of each file decide who can read it.
+"""
+
+import contextlib
+import hashlib
+import os
+import pathlib
+import shutil
+import stat
+from collections.abc import Iterator
+
+BASES = ("/run", "/dev/shm")  # noqa: S108 `_is_own` rejects a directory that someone else has created there
+"""In the order of preference. systemd can delete a user's files in /dev/shm when that user logs out."""
+IN_MEMORY = frozenset({"tmpfs", "ramfs"})
+MODE = 0o711
+
+
+def find(server_directory: pathlib.Path) -> pathlib.Path:
+    """Return the server's directory for secrets, creating it if necessary. Raises `OSError`.
+
+    If the machine has no usable memory-backed file system, the result is `run/secrets/` on the server's disk.
+    """
+    *preferred, on_disk = _candidates(server_directory)
+    for candidate in preferred:
+        with contextlib.suppress(OSError):
+            if _file_system(candidate.parent) in IN_MEMORY:
+                make(candidate)
+                return candidate
+    on_disk.parent.mkdir(mode=0o700, exist_ok=True)
+    make(on_disk)
+    return on_disk
+
+
+def make(directory: pathlib.Path) -> None:
+    """Create a directory that others can only pass through. Raises `OSError` if it is not this user's."""
+    directory.mkdir(mode=0o700, exist_ok=True)
+    if not _is_own(directory):
+        raise PermissionError(f"{directory} belongs to another user")
+    directory.chmod(MODE)
+
+
+def roles(server_directory: pathlib.Path) -> frozenset[str]:
+    """Return the roles that have decrypted files."""
+    return frozenset(path.name for root in _existing(server_directory) for path in root.glob("*"))
+
+
+def remove(server_directory: pathlib.Path, role_name: str) -> None:
+    """Delete the decrypted files of a role."""
+    for root in _existing(server_directory):
+        shutil.rmtree(root / role_name, ignore_errors=True)
+
+
+def remove_all(server_directory: pathlib.Path) -> None:
+    """Delete the directory itself. No program of the server may be running."""
+    for root in _existing(server_directory):
+        shutil.rmtree(root, ignore_errors=True)
+
+
+def _existing(server_directory: pathlib.Path) -> Iterator[pathlib.Path]:
+    return (candidate for candidate in _candidates(server_directory) if _is_own(candidate))
+
+
+def _candidates(server_directory: pathlib.Path) -> list[pathlib.Path]:
+    digest = hashlib.sha256(os.fsencode(server_directory.resolve())).hexdigest()[:16]
+    name = f"tiercast-secrets-{digest}"
+    return [*(pathlib.Path(base, name) for base in BASES), server_directory / "run" / "secrets"]
+
+
+def _is_own(directory: pathlib.Path) -> bool:
+    try:
+        facts = directory.lstat()
+    except OSError:
+        return False
+    return stat.S_ISDIR(facts.st_mode) and facts.st_uid == os.geteuid()
+
+
+def _file_system(directory: pathlib.Path) -> str:
+    """Return the type of the file system that contains a directory; see proc_pid_mounts(5)."""
+    lines = pathlib.Path("/proc/self/mounts").read_text(errors="replace").splitlines()
+    types = {fields[1]: fields[2] for fields in map(str.split, lines)}
+    path = directory.resolve()
+    return next((types[str(place)] for place in (path, *path.parents) if str(place) in types), "")

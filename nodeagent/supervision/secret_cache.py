@@ -1,0 +1,85 @@
+"""A server's encrypted copies of its secrets, in `secrets/`. The server agent writes them, and workers read them.
+
+The copies are encrypted with a key in `identity/` that is independent of the certificate, so a renewal with a new key
+does not affect them.
+"""
+
+import contextlib
+import os
+import pathlib
+import re
+
+import anyio
+
+from coordinator import errors, role
+from coordinator.config import secret_references
+from coordinator.host import disk
+from coordinator.support import masking
+from coordinator.trust import secret_values
+
+DIRECTORY = "secrets/"
+KEY_FILE = "identity/secrets.key"
+POLL_S = 0.05
+_PIN = re.compile(role.SECRET_PIN)
+
+
+class Cache:
+    """The secrets of the server that has this directory."""
+
+    def __init__(self, server_directory: str | pathlib.Path) -> None:
+        self._root = pathlib.Path(server_directory)
+        self._disk = disk.DirectoryDisk(self._root)
+
+    def pins(self) -> frozenset[str]:
+        """Return the pins of all copies, whether or not they are readable."""
+        try:
+            return frozenset(
+                path.name for path in (self._root / DIRECTORY).iterdir() if _PIN.fullmatch(path.name)
+            )
+        except FileNotFoundError:
+            return frozenset()
+
+    def read(self, pin: str) -> bytes | None:
+        """Return a value, or None if its copy is missing or damaged."""
+        with contextlib.suppress(OSError, errors.DamagedError):
+            data = self._disk.read(DIRECTORY + pin) if _PIN.fullmatch(pin) else None
+            if data is not None:
+                return secret_values.value_of(
+                    secret_values.decrypt(self._disk.read(KEY_FILE) or b"", data, pin)
+                )
+        return None
+
+    def write(self, pin: str, payload: bytes) -> None:
+        """Store a verified payload durably. Raises `OSError` or `NoSpaceError`."""
+        key = self._disk.read(KEY_FILE)
+        if key is None or len(key) != secret_values.KEY_BYTES:
+            key = os.urandom(secret_values.KEY_BYTES)
+            self._disk.write(KEY_FILE, key)
+        self._disk.write(DIRECTORY + pin, secret_values.encrypt(key, payload, pin))
+
+    def remove(self, pin: str) -> None:
+        self._disk.remove(DIRECTORY + pin)
+
+    async def wait_for(self, references: frozenset[secret_references.Reference], within_s: float) -> None:
+        """Wait until the server agent has fetched these secrets. Raises `RoleRefusedError`."""
+        deadline = anyio.current_time() + within_s
+        for reference in sorted(references):
+            while self.read(reference.pin) is None:
+                if anyio.current_time() >= deadline:
+                    raise _missing(reference.name, reference.pin)
+                await anyio.sleep(POLL_S)
+
+    def reveal(self, log_path: str, secret: role.Secret) -> bytes:
+        """Return a value for the role that has this log, and mask it in that role's output. Raises `RoleRefusedError`."""
+        value = self.read(secret.pin)
+        if value is None:
+            raise _missing(secret.name, secret.pin)
+        masking.of(log_path).add(value)
+        return value
+
+
+def _missing(name: str, pin: str) -> role.RoleRefusedError:
+    version = f"version {pin.partition('-')[0]} of " if pin else ""
+    return role.RoleRefusedError(
+        role.SECRET_MISSING, f"{version}the secret {name} has not reached this server yet"
+    )
