@@ -236,7 +236,7 @@ def standby_moves(site: Site, active: str, standby: str) -> Writer:
 
 
 def move_without_replication(site: Site, active: str, _standby: str) -> Writer:
-    """Only the database's own connection fails. The migration pauses, and completes after the repair."""
+    """Only the database's own connection fails. The migration stops, and completes after the repair."""
     target = _free_server(site)
     site.places[role_on(site, active)] = target
     rule = [*site.world.inside[target], "ip", "rule"]
@@ -255,7 +255,7 @@ def move_without_replication(site: Site, active: str, _standby: str) -> Writer:
         until(lambda: site.describe().get("failure"), "the handover is abandoned")
         writer.wait_for(active)
         until(
-            lambda: '"paused"' in site.world.run("migration", "-o", "json").out, "the migration pauses", 20.0
+            lambda: '"stopped"' in site.world.run("migration", "-o", "json").out, "the migration stops", 20.0
         )
         subprocess.run([*rule, "del", *selector], check=True)
         subprocess.run([*back, "del", *back_selector], check=True)
