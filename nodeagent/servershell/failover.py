@@ -39,7 +39,7 @@ class Failover:
     """The I/O around `votes.Votes`."""
 
     def __init__(self, layout: settings.Layout, machine: core.Shell, env: driver.DriverEnv, run: int) -> None:
-        self.votes = votes.Votes(layout, run, self._homes)
+        self.votes = votes.Votes(layout, machine.me.server_id, run, self._homes)
         self._layout, self._machine, self._env = layout, machine, env
         self._shared: dict[records.Contact, list[str]] = {}
         """The servers to connect to, each with the sets that are discussed with it."""

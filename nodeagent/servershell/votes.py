@@ -30,19 +30,26 @@ class Stored(msgspec.Struct, frozen=True):
     votes: tuple[records.Vote, ...] = ()
     suspended: frozenset[str] = frozenset()
     """The sets whose grants are written by the decisions of a coordinator of release 0.2.0."""
+    server_id: str = ""
 
 
 class Votes:
     """The participants of one server, by the name of their set."""
 
     def __init__(
-        self, layout: settings.Layout, run: int, homes: Callable[[], Sequence[active_roles.Home]]
+        self,
+        layout: settings.Layout,
+        server_id: names.ServerId,
+        run: int,
+        homes: Callable[[], Sequence[active_roles.Home]],
     ) -> None:
         self.intents: dict[str, succession.Intent] = {}
         self.released: set[names.RoleName] = set()
         """Roles of this server that have left their set, and whose last grant is still on disk."""
         self._layout, self._run, self._homes = layout, run, homes
         self._stored = _load(layout)
+        if self._stored.server_id != server_id:  # the machine has joined again, possibly another system
+            self._stored = Stored(server_id=server_id)
         self._server, self._suspended = self._stored.server, set(self._stored.suspended)
         me, now = names.ServerName(self._server), active_state.now_s()
         self.participants = {
@@ -148,9 +155,8 @@ class Votes:
         return records.encode(reports)
 
     def _content(self) -> Stored:
-        return Stored(
-            self._server, tuple(one.vote for one in self.participants.values()), frozenset(self._suspended)
-        )
+        votes = tuple(participant.vote for participant in self.participants.values())
+        return Stored(self._server, votes, frozenset(self._suspended), self._stored.server_id)
 
     async def _store(self) -> bool:
         content = self._content()

@@ -25,11 +25,11 @@ SETTINGS = records.Settings(
 RECORD = records.Record("group:g", serial=3, settings=SETTINGS, holder=R1, fence=1, alone=True, started=True)
 
 
-def server(root: pathlib.Path) -> votes.Votes:
+def server(root: pathlib.Path, server_id: str = "id2") -> votes.Votes:
     """The agent of n2."""
     layout = settings.Layout(root)
     layout.nodes.mkdir(exist_ok=True)
-    return votes.Votes(layout, 1, lambda: [active_roles.Home("node", ("r2",), stopped=True)])
+    return votes.Votes(layout, server_id, 1, lambda: [active_roles.Home("node", ("r2",), stopped=True)])
 
 
 def report(record: records.Record = RECORD, **vote) -> records.Report:
@@ -46,6 +46,7 @@ async def test_a_promise_is_on_disk_before_it_is_reported(tmp_path: pathlib.Path
     own.from_coordinator("n2", [report(promised=(5, ""))])
     (sent,) = records.decode(await own.reports(["group:g", "unknown"]))
     assert sent.vote == server(tmp_path).participants["group:g"].vote == records.Vote(RECORD, (5, ""))
+    assert server(tmp_path, "after joining again").participants == {}
 
 
 async def test_a_server_that_cannot_store_its_vote_stays_silent(tmp_path: pathlib.Path) -> None:
