@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from coordinator.config import expansion, standby
-from coordinator.propagation.failover import coordinating, older, records, succession, voting
+from coordinator.propagation.failover import coordinating, electorate, older, records, succession, voting
 from nodeagent.roles.programs import duty
 from tests.simulation import standby_runs, standby_world
 from tests.support import builders
@@ -188,7 +188,8 @@ def test_a_switchover_without_replication_is_abandoned(position: bool) -> None:
 
 def test_with_an_older_server_the_coordinator_decides_alone() -> None:
     world = site(3, released=("n2",))
-    assert not world.record.is_site_run
+    fleet = electorate.Fleet({}, {}, world.mic.can_vote)
+    assert electorate.limitation(world.contests["group:g"], world.record, fleet).endswith("runs on n2")
     world.mic_up = False
     world.run(20)
     assert active(world) is None

@@ -296,6 +296,8 @@ def upgrade(seed: int, directory: pathlib.Path) -> rounds.Round:
             site_votes = number in {3, 5}
             active, standby = site.settle(site_votes=site_votes)
             assert active == turns[-1], f"the active instance has changed at stage {number}"
+            if seed % 2 and number < 3:
+                assert "db (an older release of Tiercast runs on" in site.run("status").out
             site.run("switchover", "db", "--yes")
             writer.wait_for(standby)
             site.settle(site_votes=site_votes)

@@ -189,8 +189,8 @@ def _after_steps(record: Record, observed: Observed) -> Decision:
         case steps.Wait(gates) if halting := [gate.closed for gate in gates if gate.halts]:
             return Stop(halting[0])
         case steps.Wait(gates):
-            blocking = sorted({server for gate in gates for server in gate.servers})
-            cause = wording.listing(blocking) or gates[0].closed
+            blocking = sorted({server for gate in gates if not gate.closed for server in gate.servers})
+            cause = gates[0].closed or wording.listing(blocking)
             hint = "to stop waiting for an offline server, apply the document again with `--strand SERVER`"
             return Wait(
                 "migration", f"waiting until {gates[0].text} ({cause})", hint if blocking else "", gates=gates
