@@ -1,4 +1,4 @@
-"""The lease of an active program, from the parameters of its role. Pure."""
+"""Derive the lease of an active program from the parameters of its role. Pure."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -12,7 +12,7 @@ FOR_EVER = "0s"
 
 
 def of_group(params: Mapping[str, Any]) -> str:
-    """The lease of a program in a group, as a duration."""
+    """Return the lease of a program in a group, as a duration such as `30s`."""
     given = params.get("lease")
     if isinstance(given, str):
         return given

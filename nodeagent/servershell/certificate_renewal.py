@@ -1,8 +1,9 @@
-"""Renew the server's own certificate: at half its lifetime, when the CA changes, and on request.
+"""Renew the server's certificate at half of its lifetime, when the CA changes, and on request.
 
-The request goes to MIC through the current parent; meanwhile the server uses the present certificate, even an expired
-one. Law: a new key is stored durably before it is sent, a new certificate before it is used; at every moment the disk
-has one identity that the cluster accepts. Every part of an answer must be verified by the trust stored here.
+The request travels to the coordinator through the current parent. Until the response arrives, the server keeps
+using its current certificate, even if that has expired. A new key is stored durably before it is sent, and a new
+certificate before it is used, so the disk always holds an identity that the system accepts. Every part of a
+response is verified against the locally stored trust.
 """
 
 from collections.abc import Awaitable, Callable
@@ -31,7 +32,9 @@ _LOG = logs.Log("servershell")
 
 
 Ask = Callable[[str, bytes], Awaitable[tuple[str, bytes]]]
-"""Verb and data; returns (code, data) of MIC's answer, with an empty code on success."""
+"""Sends an operation and its data to the coordinator, and returns the code and the data of the response. The code
+is empty on success.
+"""
 
 
 class Renewing:
@@ -61,7 +64,9 @@ class Renewing:
         self._settled_until = 0.0
         self._says_from = 0.0
         self._asked_for = b""
-        """The newest CA at the last renewal: a MIC without its key issues under another one."""
+        """The newest CA at the last renewal. A coordinator that lacks the key of that CA issues the certificate
+        under another CA.
+        """
         self._failures = 0
         self._last_warning = ""
         if self._own is not None:
@@ -144,7 +149,9 @@ class Renewing:
         self._settled_until = self._ground.clock.monotonic() + SETTLED_S
 
     async def _renewed(self, own: credentials.Credentials) -> None:
-        """Raises `TiercastError`, `OSError`; nothing has changed then except a stored key."""
+        """Renew the certificate once. Raises `TiercastError` or `OSError`, in which case nothing has changed
+        except for a stored key.
+        """
         old = own.identity
         key = await anyio.to_thread.run_sync(self._key, old)
         uses = key == old.key_pem
@@ -167,7 +174,7 @@ class Renewing:
         _LOG.info("identity renewed", new_key=not uses, until=int(until), ca=signing.root_id(identity.ca_pem))
 
     def _key(self, old: authority.Identity) -> bytes:
-        """The present key, or a new one that is stored durably when this returns."""
+        """Return the current key, or a new key that has been stored durably."""
         waiting = self._root.read(authority.NEXT_KEY_FILE)
         if waiting is None and self._new_key:
             waiting = certificates.new_key()
@@ -182,22 +189,22 @@ class Renewing:
     async def _send_request(self, request: bytes) -> certificate_renewal.Renewed:
         code, data = await self._ask(requests.RENEW, join_messages.encode(join_messages.Carried("", request)))
         if code:
-            raise errors.UnreachableError(f"MIC answers {code}")
+            raise errors.UnreachableError(f"the coordinator responded with {code}")
         try:
             return msgspec.json.decode(data, type=certificate_renewal.Renewed)
         except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-            raise errors.ProtocolError("MIC's answer cannot be read") from wrong
+            raise errors.ProtocolError("the coordinator's response cannot be read") from wrong
 
     def _checked(
         self, answer: certificate_renewal.Renewed, old: authority.Identity, key: bytes
     ) -> authority.Identity:
-        """Raises `SignatureError`, `DamagedError`, `IdentityError`: a server that relayed the answer may have forged
-        it.
+        """Verify the response, which a relaying server could have forged. Raises `SignatureError`, `DamagedError`
+        or `IdentityError`.
         """
         body = self._machine.intake.keyring.renewed(answer.trust).body
         if answer.ca_pem.strip() not in {root.strip() for root in body.roots}:
-            raise errors.IdentityError("the certificate is of a CA that trust does not name")
+            raise errors.IdentityError("the certificate was issued by a CA that this server does not trust")
         recipient = certificates.belonging(key, answer.certificate_pem, answer.ca_pem)
         if recipient != (old.cluster, old.server_id):
-            raise errors.IdentityError("the certificate is another server's")
+            raise errors.IdentityError("the certificate belongs to another server")
         return authority.Identity(old.server_id, old.cluster, key, answer.certificate_pem, answer.ca_pem)

@@ -1,10 +1,12 @@
-"""The state machine of ServerShell, the root process of a server: follows a parent, runs the nodes of the accepted
-document, forwards the configuration to them, and reports the state of all of them.
+"""The state machine of the server agent. It follows a parent, runs the worker processes of the accepted document,
+forwards the configuration to them, and reports their state.
 
-Order of an apply: store the configuration in the ledger, report `accepted`, stop the nodes that are not needed any
-more, then start the missing ones and send the new parameters to the others. Connection attempts to a parent delay
-none of it. Law: `applied <= accepted`; a node runs the accepted version or its last good parameters; no node stops
-because a parent is unreachable.
+To apply a revision, the agent stores it, reports `accepted`, stops the worker processes that are no longer
+needed, and then starts the missing ones and sends the new parameters to the rest. Attempts to connect to a parent
+delay none of these steps.
+
+The applied version never exceeds the accepted version. A worker process runs either the accepted version or its
+last good parameters, and is never stopped because a parent is unreachable.
 """
 
 from collections.abc import Iterable
@@ -65,8 +67,8 @@ class Shell:
         joined: tuple[hop.Parent, ...],
         floor: names.Version = names.NO_VERSION,
     ) -> None:
-        """`joined` are the addresses in the identity, used last and by servers that are not placed; `floor` is the
-        version that was accepted before, if its body is lost.
+        """`joined` holds the addresses from the server's identity, which are tried last and by unassigned
+        servers. `floor` is the previously accepted version, in case its document was lost.
         """
         self.me = me
         self.crew = node_set.Crew()
@@ -165,14 +167,14 @@ class Shell:
         return (*outputs, *self._report_ack())
 
     def booted(self, boot: int) -> tuple[Output, ...]:
-        """The boot counter has increased: every state is sent again with it."""
+        """Take an increased boot counter, and send every state again with it."""
         self.subscriber.boot = boot
         self._epoch = names.Epoch(boot, self._epoch.seq)
         self._reported = None
         return self._report_ack()
 
     def shows(self, papers: status.Papers, now: float) -> tuple[Output, ...]:
-        """The certificate in use has changed or expired."""
+        """Note that the certificate in use has changed or expired."""
         self._papers, self._now = papers, now
         return self._report_ack()
 
@@ -181,17 +183,19 @@ class Shell:
         return tuple(self._through(self.subscriber.redial(now), now))
 
     def takes(self, objects_: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
-        """Take the signed objects that MIC sent with an answer, like those of an offer."""
+        """Take the signed objects that the coordinator has sent with a response, as if they had been offered."""
         return tuple(self._through(self.intake.offered(_NO_LINK, messages.Offer(objects_, None)), now))
 
     def answer(
         self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
-        """Answer an `Asked`."""
+        """Respond to a request that was output as `Asked`."""
         return tuple(self._through(self.asks.answer(link, ask_id, code, data), now))
 
     def ask(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
-        """Send a request to MIC in this server's own name, with a number above 0; ends in `Answered(number, ...)`."""
+        """Send a request to the coordinator in this server's name. `number` must be positive, and the response is
+        output as `Answered`.
+        """
         owner = requests.Owner(None, number)
         return tuple(self._through(self.asks.ask(owner, self.subscriber.link, verb, "", data, now), now))
 
@@ -207,7 +211,7 @@ class Shell:
         return self.intake.shelf.get(held.digest) if held.stage is prepared_body.Stage.HELD else None
 
     def drained(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
-        """All data written to that link has been sent."""
+        """Note that all data written to this connection has been sent."""
         side = self.below if self.below.owns(link) else self.peers
         return tuple(self._through(side.drained(link, now), now))
 
@@ -303,7 +307,9 @@ class Shell:
                     item.link, item.ack = None, None
 
     def _node_of(self, child: publisher.Child | None) -> node.Node | None:
-        """A node's ack is valid as long as its newest link: a node without a link is not ready."""
+        """Return the worker process behind a connection. Its ack is valid only while its newest connection is
+        open.
+        """
         if child is None or child.hello.kind is not messages.ChildKind.NODE:
             return None
         return self.nodes.get(names.NodeName(child.hello.name))
@@ -311,7 +317,7 @@ class Shell:
     # --- configuration ---------------------------------------------------------------------------------------------
 
     def _changed(self, now: float) -> list[Output]:
-        """A newer object is stored: another target, trust, or the own admission."""
+        """React to a newly stored target, trust or membership record."""
         if self._refused is not None and self._refused[0] <= self.content.version:
             self._refused = None
         self.crew.trust = self.content.trust.raw
@@ -352,7 +358,9 @@ class Shell:
                 return list(self.crew.heard(event, now))
 
     def _retry(self, now: float) -> list[Output]:
-        """Retry here, and in every connected node, which remembers its own refusals."""
+        """Retry what has failed, both here and in every connected worker process, because each remembers its own
+        failures.
+        """
         self.intake.again()
         self.crew.rest(on=False)
         self._refused = None
@@ -364,7 +372,9 @@ class Shell:
         return outputs
 
     def _steer(self, now: float) -> list[Output]:
-        """Take one step; once no unwanted node runs, the wanted ones get the configuration."""
+        """Take one step towards the wanted worker processes, and send them the configuration once no unwanted
+        process is running.
+        """
         step = self.crew.steer(now)
         outputs: list[Output] = list(step.outputs)
         if step.settled and self.below.content is not self.running.content:
@@ -397,7 +407,9 @@ class Shell:
                 return self._answered(request, "not_allowed", b"", now)
 
     def _ordered(self, asked: requests.Asked, fate: permissions.Fate, now: float) -> list[Output]:
-        """A restart is passed on to the node of the role, whose answer goes back."""
+        """Verify a signed order. A restart is forwarded to the role's worker process, which supplies the
+        response.
+        """
         proof = (asked.data, self.intake.keyring, self.me.server_id, self._epoch.boot)
         try:
             if fate is permissions.Fate.DECIDE:
@@ -424,18 +436,20 @@ class Shell:
         return self._through(self.asks.answer(request.link, request.id, code, data), now)
 
     def _overtake(self, data: bytes) -> list[Output]:
-        """Other servers have received a greater boot counter from us and would ignore a smaller one."""
+        """Raise the boot counter, because other servers have seen a higher one from this server and would ignore
+        its acks.
+        """
         if not data.isdigit() or len(data) > _BOOT_DIGITS or int(data) < self._epoch.boot:
             return []
         return self._raise_boot(int(data))
 
     def _raise_boot(self, known: int) -> list[Output]:
-        """The increase is limited: a malicious parent must not exhaust a counter that never falls."""
+        """Raise the boot counter by a limited amount, so that a malicious parent cannot exhaust it."""
         known = min(known, self._epoch.boot + limits.BOOTS_AT_ONCE)
         return [events.RaiseBoot(known)] if known < limits.BOOTS else []
 
     def status(self, now: float) -> status.Status:
-        """The status of this server."""
+        """Return the status of this server."""
         own, verdict, parent = self.admission, self._reported or self._verdict(), self.subscriber.parent
         stale = self.subscriber.stale_since(now)
         state = "unknown" if own is None else own.state.value

@@ -1,4 +1,4 @@
-"""Inputs and outputs of ServerShell's state machine that concern its worker nodes."""
+"""The inputs and outputs of the server agent's state machine that concern its worker processes."""
 
 import msgspec
 
@@ -7,52 +7,52 @@ from coordinator.propagation.protocol import activity
 
 
 class NodeAdopted(msgspec.Struct, frozen=True):
-    """A node that an earlier ServerShell started still runs."""
+    """A worker process that an earlier agent started is still running."""
 
     name: names.NodeName
     process: effects.ProcessId
 
 
 class NodeStarted(msgspec.Struct, frozen=True):
-    """Answers `SpawnNode`: the process runs."""
+    """The outcome of `SpawnNode`: the process is running."""
 
     name: names.NodeName
     process: effects.ProcessId
 
 
 class NodeNotStarted(msgspec.Struct, frozen=True):
-    """Answers `SpawnNode`: the process could not be started."""
+    """The outcome of `SpawnNode`: the process could not be started."""
 
     name: names.NodeName
     detail: str
 
 
 class NodeExited(msgspec.Struct, frozen=True):
-    """A node's process has ended."""
+    """A worker process has exited."""
 
     name: names.NodeName
     exit: effects.Exit
 
 
 class Begin(msgspec.Struct, frozen=True):
-    """After boot, adoption is complete: apply the stored configuration."""
+    """The agent has adopted the running worker processes, and can apply the stored configuration."""
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """A request to retry what was refused or failed."""
+    """A request to retry everything that was rejected or has failed."""
 
 
 class StopNodes(msgspec.Struct, frozen=True):
-    """Stop every node, and then the ServerShell."""
+    """Stop every worker process, and then the agent."""
 
 
 class Rest(msgspec.Struct, frozen=True):
-    """Stop every node and continue without them, until `Retry`."""
+    """Stop every worker process and keep them stopped until `Retry`."""
 
 
 class Refresh(msgspec.Struct, frozen=True):
-    """Restart the nodes that run another program than the ServerShell; with `everything` also those that run roles of
-    users.
+    """Restart the worker processes that run another version than the agent. Those with users' roles are included
+    only with `everything`.
     """
 
     everything: bool
@@ -79,11 +79,15 @@ NodeInput = (
 
 
 class ContentChanged(msgspec.Struct, frozen=True):
-    """The server runs another revision, or a newer object counts here: its addresses or its state may be others."""
+    """The server runs another revision or has stored a newer object, so its addresses or its state may have
+    changed.
+    """
 
 
 class SpawnNode(msgspec.Struct, frozen=True):
-    """Start the node's process; `given_up` is the reason to use its last good parameters, empty for the new ones."""
+    """Start a worker process. If `given_up` is set, it is the reason why the process must use its last good
+    parameters.
+    """
 
     name: names.NodeName
     given_up: str
@@ -101,7 +105,7 @@ class SignalNode(msgspec.Struct, frozen=True):
 
 
 class NodeGone(msgspec.Struct, frozen=True):
-    """The node does not run and is not wanted any more: its directory can be deleted."""
+    """The worker process has exited and is no longer wanted, so its directory can be deleted."""
 
     name: names.NodeName
 
@@ -113,7 +117,9 @@ class RaiseBoot(msgspec.Struct, frozen=True):
 
 
 class TrialBegan(msgspec.Struct, frozen=True):
-    """The server runs an unconfirmed revision from this moment on: store that, so that the time continues."""
+    """The server has begun to run an unconfirmed revision. Store the time, so that the timer survives a restart
+    of the agent.
+    """
 
     version: names.Version
 
@@ -125,7 +131,9 @@ class Renew(msgspec.Struct, frozen=True):
 
 
 class Decided(msgspec.Struct, frozen=True):
-    """MIC's decisions which instances are active: write them down, and answer request `id` of `link`."""
+    """The coordinator's verified message about active instances. Handle it, and respond to request `id` on
+    `link`.
+    """
 
     link: names.LinkId
     id: int
@@ -133,7 +141,7 @@ class Decided(msgspec.Struct, frozen=True):
 
 
 class AllStopped(msgspec.Struct, frozen=True):
-    """Every node has stopped; ServerShell may exit."""
+    """Every worker process has stopped, so the agent may exit."""
 
 
 NodeOutput = (

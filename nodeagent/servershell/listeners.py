@@ -1,7 +1,7 @@
-"""Where ServerShell listens for other servers: at this server's addresses in the document that it runs.
+"""Listen for other servers at this server's addresses in the current document.
 
-Laws: a change of the document takes effect at once; an address that cannot be used, as while another program has its port,
-is tried again every `RETRY_S`.
+A change of the document takes effect immediately. If an address cannot be used, for example because another
+program has the port, it is tried again every `RETRY_S` seconds.
 """
 
 import math
@@ -21,8 +21,8 @@ _LOG = logs.Log("servershell")
 
 
 def addresses(expanded: expansion.Expanded | None, server: names.ServerName) -> tuple[str, ...]:
-    """The present address of the control interface, then former ones, where other servers may still look for this one;
-    none for a server that is not placed.
+    """Return the current address of the control interface, followed by former addresses that other servers may
+    still use. An unassigned server has none.
     """
     if expanded is None or topology.place(expanded.document, server) is None:
         return ()
@@ -31,15 +31,15 @@ def addresses(expanded: expansion.Expanded | None, server: names.ServerName) -> 
 
 
 class Listeners:
-    """The listeners of one ServerShell."""
+    """The listeners of one server agent."""
 
     def __init__(
         self,
         listen: Callable[[str], Awaitable[former_addresses.Listener]],
         wanted: Callable[[], tuple[str, ...]],
     ) -> None:
-        """`listen` takes an address, and raises a `TiercastError` where it cannot listen there; `wanted` returns what
-        `addresses` does.
+        """`listen` opens a listener at an address or raises `TiercastError`. `wanted` returns the result of
+        `addresses`.
         """
         self._listen = listen
         self._wanted = wanted
@@ -48,7 +48,7 @@ class Listeners:
         self._changed = anyio.Event()
 
     def notify(self) -> None:
-        """The wanted addresses may have changed."""
+        """Note that the wanted addresses may have changed."""
         self._changed.set()
 
     async def run(self, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
@@ -61,10 +61,10 @@ class Listeners:
             settled = await self._follow()
 
     async def _follow(self) -> bool:
-        """Listen at the wanted addresses and at no others. An address that stays keeps its links, also as a former one.
+        """Listen at exactly the wanted addresses, and return whether the current address is in use.
 
-        Returns whether the present address is in use; former ones, which the machine may not have any more, are tried once
-        for each change of the addresses.
+        An address that remains wanted keeps its connections. A former address, which the machine may no longer
+        have, is tried once for each change of the addresses.
         """
         self._changed = anyio.Event()
         wanted = self._wanted()

@@ -1,4 +1,6 @@
-"""The server's own view of the configuration for programs on this machine: pure, and encoded once for all of them."""
+"""The server's view of the configuration, for programs on this machine. Pure; the view is encoded once for all
+readers.
+"""
 
 from collections.abc import Mapping
 from typing import Any
@@ -22,9 +24,7 @@ class SeenRole(msgspec.Struct, frozen=True):
 
 
 class Outlook(msgspec.Struct, frozen=True):
-    """The configuration that this server has accepted: revision 0 before the first one; no roles if it places none
-    here.
-    """
+    """The configuration that this server has accepted. The revision is 0 until the server has accepted one."""
 
     generation: int
     revision: int
@@ -67,7 +67,9 @@ def of(
 
 
 def line(outlook: Outlook, document: bytes | None) -> bytes:
-    """One line of JSON; with `document` (canonical JSON) it contains the whole configuration."""
+    """Encode the view as one line of JSON. If `document` is given in canonical JSON, the line also contains the
+    whole configuration.
+    """
     plain = msgspec.json.encode(outlook)
     if document is None:
         return plain + b"\n"

@@ -1,6 +1,7 @@
-"""One worker node as ServerShell sees it: its process, its last ack, and whether it uses its last good parameters.
+"""One worker process as the server agent sees it: the process, its last ack, and whether it uses its last good
+parameters.
 
-The wanted and the running state are separate. An ack is discarded when its process ends.
+The wanted state and the running state are kept separately. An ack is discarded when its process exits.
 """
 
 from coordinator import limits, names
@@ -27,18 +28,18 @@ class Node:
         self.link: names.LinkId | None = None
         """The newest link of the running process; messages over older ones are ignored."""
         self.given_up = ""
-        """Why it must start with its last good parameters; else empty."""
+        """Why the process must start with its last good parameters, or empty if it need not."""
         self.renewed = False
-        """Another configuration has arrived since its process received one."""
+        """Whether a newer configuration has arrived since the process last received one."""
         self.trouble = ""
-        """How its process ended last, while it is unexpectedly down."""
+        """How the process last exited, for as long as it is unexpectedly down."""
         self.silent = ""
-        """Why it was killed as frozen; cleared when it answers again."""
+        """Why the process was killed as unresponsive. Cleared when it responds again."""
         self.restarts = 0
         self.adopted = False
-        """An earlier ServerShell started its process, possibly one of an older release."""
+        """Whether the process was started by an earlier agent, which may have been of an older release."""
         self.outdated = False
-        """Its process must be replaced by one of this release."""
+        """Whether the process must be replaced by one of this release."""
         self._unheard_since: float | None = None
 
     @property
@@ -50,7 +51,9 @@ class Node:
         return silent if self.process.deadline is None else min(self.process.deadline, silent)
 
     def look(self, now: float, stood_still_s: float) -> tuple[machine.Input, ...]:
-        """Inputs for its supervision at this moment; for `stood_still_s` seconds ServerShell itself was not running."""
+        """Return the inputs for the process's supervision. The agent itself was not running for `stood_still_s`
+        seconds.
+        """
         if self.process.state is not machine.State.RUNNING or self.link is not None:
             self._unheard_since = None
         elif self._unheard_since is None:
@@ -64,13 +67,13 @@ class Node:
         return (machine.Tick(),)
 
     def linked(self, link: names.LinkId, ack: messages.AckState | None) -> None:
-        """Its process has connected."""
+        """Note that the process has connected."""
         self.link, self.silent, self._unheard_since = link, "", None
         self.update_ack(ack)
 
     def update_ack(self, ack: messages.AckState | None) -> None:
-        """Store the ack of its roles; that of an older release which does not support their parameters, or leaves
-        references to other roles as they are, is ignored.
+        """Store the ack of the roles. An ack is ignored if it comes from an older release that does not support
+        their parameters or references.
         """
         strange = ack is not None and any(
             role.outcome is messages.Outcome.REFUSED and role.code in UNKNOWN for role in ack.roles
@@ -94,7 +97,7 @@ class Node:
 
     @property
     def older(self) -> bool:
-        """Whether its program runs the active revision only."""
+        """Whether the process is of a release that can run only the active revision."""
         return self.ack is not None and self.ack.speaks < effective.SINCE
 
     @property
@@ -119,12 +122,12 @@ class Node:
         return tuple(o for o in outputs if isinstance(o, machine.Spawn | machine.Signal))
 
     def configured(self) -> None:
-        """Another configuration has arrived: crashes under the old one do not count against it."""
+        """Note a new configuration, against which earlier crashes do not count."""
         self.given_up = ""
         self.renewed = True
 
     def reached(self, version: names.Version) -> messages.Level:
-        """The level that it reports for `version`."""
+        """Return the level that the process reports for `version`."""
         if self.ack is None or self.ack.version != version:
             return messages.Level.ACCEPTED
         return self.ack.level

@@ -153,7 +153,9 @@ def _share_links(directory: pathlib.Path, state: pathlib.Path, roles: list[str])
 
 
 def leave_links(nodes: pathlib.Path, state: pathlib.Path) -> None:
-    """Link what programs have in `state/`, for a ServerShell of version 0.1.0 that may be the next one here."""
+    """Link the programs' files in `state/` into the worker's folder, in case the next agent on this server is of
+    release 0.1.0.
+    """
     for directory in nodes.glob("*@*"):
         with contextlib.suppress(OSError):  # a full disk must not hinder the end of a ServerShell
             _link(directory, state)
@@ -215,7 +217,7 @@ def _take_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None
 
 
 def _listed(directory: pathlib.Path, role: str) -> Collection[str]:
-    """The names of the files that Tiercast wrote for it."""
+    """Return the names of the files that Tiercast wrote for the role."""
     try:
         good = msgspec.json.decode((directory / "last-good" / f"{role}.json").read_bytes(), type=_Good)
         return msgspec.json.decode(good.params.get("files", b"{}"), type=dict[str, msgspec.Raw])

@@ -1,8 +1,8 @@
-"""Restart the nodes of a server with the program of its ServerShell, one after the other. Pure.
+"""Restart a server's worker processes one after the other, so that they run the same version as the agent. Pure.
 
-Nodes continue during a restart of the ServerShell, and so during an upgrade. Law: at most one node is stopped at a
-time, and the next one only once the last is ready again; a node that does not become ready ends the refresh; nodes
-with a `mic` come last.
+Worker processes keep running while the agent restarts, and therefore during an upgrade. A refresh stops at most
+one of them at a time, and stops the next one only when the previous one is ready again. It ends if a process does
+not become ready. Processes that run a coordinator are restarted last.
 """
 
 from collections.abc import Iterable, Mapping
@@ -15,12 +15,12 @@ from nodeagent.supervision import machine
 
 
 def is_outdated(item: node.Node) -> bool:
-    """Whether it runs another program; a node that reports no version runs an older one."""
+    """Whether the worker process runs another version. A process that reports no version runs an older one."""
     return item.ack is not None and item.ack.program != program.VERSION
 
 
 def is_ours(item: node.Node) -> bool:
-    """Whether only the system's own roles run in it: roles of users are restarted on request only."""
+    """Whether the worker process runs only Tiercast's own roles. Users' roles are restarted only on request."""
     return item.planned is not None and all(role.type in model.CORE_TYPES for role in item.planned.roles)
 
 
@@ -37,7 +37,7 @@ class Refresh:
         self._stopping = False
 
     def begin(self, nodes: Mapping[names.NodeName, node.Node], *, everything: bool) -> None:
-        """`everything`: include the nodes that run roles of users."""
+        """Begin a refresh. With `everything`, it includes the worker processes that run users' roles."""
         result = [item for item in nodes.values() if is_outdated(item) and (everything or is_ours(item))]
         self._waiting = [item.name for item in sorted(result, key=lambda item: (_leads(item), item.name))]
 
@@ -46,7 +46,7 @@ class Refresh:
         self._waiting += [name for name in node_names if name not in self._waiting]
 
     def held(self, nodes: Mapping[names.NodeName, node.Node]) -> names.NodeName | None:
-        """The node that must be stopped at this moment."""
+        """Return the worker process that must be stopped now, if there is one."""
         if self._now is None and self._waiting:
             self._now, self._stopping = self._waiting.pop(0), True
         item = None if self._now is None else nodes.get(self._now)

@@ -1,8 +1,8 @@
-"""All worker nodes of a server: compares the nodes that the document wants with those that run, and takes one step at
-a time. Pure.
+"""Compare the worker processes that the document wants with those that are running, and take one step at a time.
+Pure.
 
-It knows neither links nor documents; `core` passes in the plan and the events. Law: a node is stopped only if it is
-known not to be planned, or the server stops; no node starts while an unwanted one still runs.
+`core` passes in the plan and the events. A worker process is stopped only if it is known to be unwanted or if the
+server is stopping, and no process starts while an unwanted one is still running.
 """
 
 from collections.abc import Iterable
@@ -18,7 +18,9 @@ Output = events.SpawnNode | events.SignalNode | events.NodeGone | events.AllStop
 
 
 class Steered(msgspec.Struct, frozen=True):
-    """The outputs of one step; `settled`: no unwanted node runs, and the wanted ones may receive their configuration."""
+    """The outputs of one step. `settled` means that no unwanted process is running, so the wanted ones may
+    receive their configuration.
+    """
 
     outputs: tuple[Output, ...]
     settled: bool
@@ -34,9 +36,11 @@ class Crew:
         """The signed `trust` with which a node starts."""
         self.refresh = node_refresh.Refresh()
         self.chooses = False
-        """The server runs another revision than the active one: nodes of an older release cannot, and are replaced."""
+        """Whether the server runs another revision than the active one. Worker processes of an older release
+        cannot do that, and are replaced.
+        """
         self.waits = False
-        """Which nodes are wanted is not known: those that run go on."""
+        """Whether it is unknown which worker processes are wanted. The running ones then keep running."""
         self._stopping = False
         self._resting = False
         self._looked = 0.0
@@ -83,11 +87,15 @@ class Crew:
         self._stopping = True
 
     def rest(self, *, on: bool) -> None:
-        """Stop every node and keep them stopped, while the ServerShell continues; `on=False` undoes it."""
+        """Stop every worker process and keep it stopped while the agent continues. `on=False` lets them start
+        again.
+        """
         self._resting = on
 
     def look(self, now: float) -> list[Output]:
-        """Check every node for silence; the time in which this process itself did not run is not counted."""
+        """Check whether every worker process is responsive. Time during which the agent itself was not running
+        does not count.
+        """
         past, self._looked = now - self._looked, now
         outputs: list[Output] = []
         for name, item in list(self.nodes.items()):
@@ -166,7 +174,7 @@ class Crew:
         return sorted(free)
 
     def _replace(self, name: names.NodeName, now: float) -> list[Output]:
-        """End its process and start one of this release."""
+        """Stop the worker process and start one of this release."""
         self.nodes[name].adopted = self.nodes[name].outdated = False
         self.nodes[name].ack = None
         outputs: list[Output] = []
@@ -175,7 +183,7 @@ class Crew:
         return outputs
 
     def _settled(self, outputs: list[Output], wanted: frozenset[names.NodeName]) -> Steered:
-        """No unwanted node runs."""
+        """Complete a step in which no unwanted worker process is running."""
         if self._stopping:
             self._stopping = False
             self.began = False

@@ -1,4 +1,4 @@
-"""The metrics of one server: what its ServerShell does, its nodes, its roles, and how often their programs were restarted."""
+"""The metrics of one server: its agent, its worker processes, its roles, and the restarts of their programs."""
 
 import pathlib
 import resource
@@ -19,16 +19,16 @@ _CERTIFICATE = "server_certificate_end_timestamp_seconds"
 
 
 class Machine(msgspec.Struct, frozen=True):
-    """What is read from the machine; None where it cannot be."""
+    """Values that are read from the machine. A value is None if it cannot be read."""
 
     cpu_s: float
     free_bytes: int | None
     memory_bytes: Mapping[int, int]
-    """By process id."""
+    """The resident memory of each process, by process id."""
 
 
 def look(layout: settings.Layout, nodes: tuple[status.NodeStatus, ...]) -> Machine:
-    """Of this process, its nodes, and the disk of its directory."""
+    """Measure the agent, its worker processes, and the disk that holds its directory."""
     used = resource.getrusage(resource.RUSAGE_SELF)
     pids = [procfs.OWN, *(node.pid for node in nodes if node.pid)]
     memory = {pid: size for pid in pids if (size := procfs.memory_bytes(pid, _PAGE_BYTES)) is not None}
@@ -43,7 +43,7 @@ def _free_bytes(root: pathlib.Path) -> int | None:
 
 
 def counts(now: status.Status, histories: Mapping[str, exits.History]) -> measurements.Counts:
-    """What MIC adds up."""
+    """Return the counts that the coordinator adds up over all servers."""
     restarts = {name: known.restarts for name, known in histories.items() if known.restarts}
     return measurements.Counts(restarts, now.certificate_until)
 
@@ -51,42 +51,44 @@ def counts(now: status.Status, histories: Mapping[str, exits.History]) -> measur
 def families(
     now: status.Status, histories: Mapping[str, exits.History], machine: Machine
 ) -> Iterator[measurements.Family]:
-    """All metrics of the server."""
+    """Yield all metrics of the server."""
     value, values = measurements.value, measurements.values
     facts = {"server": now.server, "site": now.site, "state": now.state, "program": now.program}
     yield measurements.labelled("server_info", "This server", [(facts, 1)])
     ready = now.level in {messages.Level.READY.word, messages.Level.RELEASED.word}
     ready = ready and now.outcome == messages.Outcome.OK
-    yield value("server_ready", "Whether everything runs as the accepted revision wants it", ready)
+    yield value("server_ready", "Whether everything is running as the accepted revision specifies", ready)
     revision = now.accepted.rpartition("r")[2]
     yield value("server_revision", "The accepted revision", int(revision) if revision.isdigit() else 0)
-    yield value("server_linked", "Whether there is a link to a parent", bool(now.parent))
+    yield value("server_linked", "Whether the server is connected to a parent", bool(now.parent))
     yield value(
         "server_stale_seconds",
-        "Time since the last sign of life of MIC, where it is too long; else 0",
+        "Time since the coordinator's last heartbeat if that heartbeat is overdue, otherwise 0",
         now.stale_since_s or 0.0,
     )
     if now.certificate_until:
         yield value(_CERTIFICATE, "When the certificate of this server expires", now.certificate_until)
-    yield value("server_cpu_seconds_total", "Processor time of the ServerShell", machine.cpu_s)
+    yield value("server_cpu_seconds_total", "Processor time of the server agent", machine.cpu_s)
     if procfs.OWN in machine.memory_bytes:
         yield value(
-            "server_memory_bytes", "Resident memory of the ServerShell", machine.memory_bytes[procfs.OWN]
+            "server_memory_bytes", "Resident memory of the server agent", machine.memory_bytes[procfs.OWN]
         )
     if machine.free_bytes is not None:
         yield value("server_disk_free_bytes", "Free space for the server's directory", machine.free_bytes)
     yield values(
         "node_up",
-        "Whether a worker node runs",
+        "Whether a worker process is running",
         "node",
         {one.node: one.state == "running" for one in now.nodes},
     )
     unexpected: dict[str, float] = {one.node: one.restarts for one in now.nodes}
-    yield values("node_restarts_total", "Unexpected ends of a worker node", "node", unexpected)
+    yield values("node_restarts_total", "Unexpected exits of a worker process", "node", unexpected)
     memory: dict[str, float] = {
         one.node: machine.memory_bytes[one.pid] for one in now.nodes if one.pid in machine.memory_bytes
     }
-    yield values("node_memory_bytes", "Resident memory of a worker node, without programs", "node", memory)
+    yield values(
+        "node_memory_bytes", "Resident memory of a worker process, excluding its programs", "node", memory
+    )
     yield from _of_roles(now, histories)
 
 
@@ -99,7 +101,7 @@ def _of_roles(now: status.Status, histories: Mapping[str, exits.History]) -> Ite
     )
     yield measurements.labelled(
         "role_restarts_total",
-        "Restarts of a role's program, by the reason of its end",
+        "Restarts of a role's program, by the reason for its exit",
         [
             ({"role": name, "reason": why}, number)
             for name, known in sorted(histories.items())

@@ -1,6 +1,6 @@
-"""Read this server's place from the accepted document: whether it has one, its nodes, and its parents. Pure.
+"""Read this server's place from the accepted document: its worker processes and its parents. Pure.
 
-Law: a server that the document does not name runs no node, and still has parents to connect to.
+A server that the document does not list runs no worker process, but still has parents to connect to.
 """
 
 from coordinator import limits
@@ -9,9 +9,10 @@ from coordinator.propagation.protocol import events, objects
 
 
 def is_placed(own: objects.Admission | None, expanded: expansion.Expanded | None) -> bool:
-    """Whether the document names this server, and the server still has its place.
+    """Whether the document lists this server and the server is still assigned.
 
-    A parked server gets no newer document. Where its disk was put back from a copy, its own one may name it still.
+    An unassigned server receives no newer document. If its disk was restored from a backup, its own document may
+    still list it.
     """
     if own is None or expanded is None or own.state is objects.AdmissionState.PARKED:
         return False
@@ -19,7 +20,7 @@ def is_placed(own: objects.Admission | None, expanded: expansion.Expanded | None
 
 
 def nodes(own: objects.Admission | None, expanded: expansion.Expanded | None) -> tuple[topology.Node, ...]:
-    """The nodes that the document wants on this server."""
+    """Return the worker processes that the document wants on this server."""
     if own is None or expanded is None or not is_placed(own, expanded):
         return ()
     return tuple(topology.nodes(expanded, own.name))
@@ -28,7 +29,9 @@ def nodes(own: objects.Admission | None, expanded: expansion.Expanded | None) ->
 def parents(
     own: objects.Admission | None, expanded: expansion.Expanded | None, joined: tuple[events.Parent, ...]
 ) -> tuple[events.Parent, ...]:
-    """The best first: those of the document, then the addresses of the own admission, then those at which it joined."""
+    """Return the parents in order of preference: those of the document, those of the membership record, and those
+    at which the server joined.
+    """
     result: list[events.Parent] = []
     if expanded is not None:
         placed = own is not None and is_placed(own, expanded)
@@ -48,7 +51,9 @@ def parents(
 def referrals(
     own: objects.Admission | None, expanded: expansion.Expanded | None
 ) -> tuple[objects.ParentAddress, ...]:
-    """Where a server that dials this one can get its next admission: at MIC, or at an IC of this site."""
+    """Return where a connecting server can get its next membership record: from the coordinator, or from a relay
+    of this site.
+    """
     if own is None or expanded is None:
         return ()
     listed = (*topology.coordinator_parents(expanded), *topology.ics(expanded, own.name))

@@ -1,6 +1,8 @@
-"""Says which ports of this machine are held, and by which program, before MIC lets a role start here.
+"""Report which ports of this machine are in use, and by which program, before the coordinator lets a role start
+here.
 
-Run it in a thread: it reads /proc and binds ports for a moment. Without root, programs of other users have no name here.
+Call it in a thread, because it reads /proc and briefly binds ports. Without root, the names of other users'
+programs are unknown.
 """
 
 import contextlib
@@ -16,7 +18,7 @@ _LISTENS = "0A"  # the state of a listening socket in /proc/net/tcp
 
 
 def answer(request: bytes) -> tuple[str, bytes]:
-    """(code, JSON) for a question of MIC."""
+    """Return the code and the JSON response for a request of the coordinator."""
     try:
         asked = msgspec.json.decode(request, type=port_messages.Asked)
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -33,7 +35,9 @@ def _held(asked: port_messages.Asked) -> Iterator[port_messages.Place]:
 
 
 def _holder(port: int) -> str:
-    """`nginx (pid 812)`; empty where it is not to be seen."""
+    """Describe the program that listens on a port, as in `nginx (pid 812)`. Return an empty string if it is not
+    visible.
+    """
     sockets = {f"socket:[{inode}]" for inode in _inodes(port)}
     for process in procfs.processes() if sockets else ():
         with contextlib.suppress(OSError):
@@ -45,7 +49,7 @@ def _holder(port: int) -> str:
 
 
 def _inodes(port: int) -> Iterator[str]:
-    """Of the sockets that listen at this port (proc(5): /proc/net/tcp, fields 2, 4 and 10)."""
+    """Yield the inodes of the sockets that listen on this port (proc(5): /proc/net/tcp, fields 2, 4 and 10)."""
     for table in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):
             for line in (procfs.PROC / "self/net" / table).read_text(encoding="ascii").splitlines()[1:]:

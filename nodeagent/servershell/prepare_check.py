@@ -1,8 +1,8 @@
-"""Find the parts of a prepared configuration that cannot work on this machine, before any of it runs: ports,
-addresses, parameters, and the checks of the role types (commands, directories).
+"""Find the parts of a prepared configuration that cannot work on this machine: ports, addresses, parameters,
+commands and directories.
 
-Run it in a thread: it reads files and binds ports for a moment, and starts nothing. Law: resources that this server's
-current configuration uses are never reported as conflicts; only new and changed roles are checked.
+Call it in a thread, because it reads files and briefly binds ports. It starts nothing and checks only new and
+changed roles. Resources that this server's current configuration uses are never reported as conflicts.
 """
 
 import socket
@@ -98,7 +98,9 @@ def _places(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> list[tup
 
 
 def unbindable(address: str, port: int, *, for_program: bool = False) -> str | None:
-    """Why a program could not listen there; the port is free again at once."""
+    """Return why a program could not listen at this address and port, or None if it could. The port is released
+    immediately.
+    """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_STREAM) as probe:

@@ -1,8 +1,9 @@
-"""Decide which nodes of this server to start and stop: the accepted document against the processes observed.
+"""Decide which worker processes to start and to stop, by comparing the accepted document with the observed
+processes. Pure.
 
-Pure. Nodes that are not needed any more stop first; only when no unwanted node runs, the missing ones start, and the
-others receive their parameters (a role that moved between nodes must not run twice). Law: applying the actions to
-`observed` until there are none leaves exactly `wanted` running; a node whose name did not change is never stopped.
+Unwanted processes stop first, because a role that has moved between processes must not run twice. Only then do
+the missing ones start and the others receive their parameters. Repeating the actions until there are none leaves
+exactly the wanted processes running, and a process whose name has not changed is never stopped.
 """
 
 from collections.abc import Mapping
@@ -26,7 +27,7 @@ class Actions(msgspec.Struct, frozen=True):
 def reconcile(
     wanted: AbstractSet[names.NodeName], observed: Mapping[names.NodeName, machine.State]
 ) -> Actions:
-    """`observed` has the supervision state of every known node."""
+    """Return the next actions. `observed` has the supervision state of every known worker process."""
     unwanted = [name for name in sorted(observed) if name not in wanted]
     running = [name for name in unwanted if observed[name] is not machine.State.STOPPED]
     missing = [

@@ -1,7 +1,8 @@
-"""Which revision of the accepted target this server runs, for itself and for its nodes. Pure.
+"""Choose which revision of the accepted target this server and its worker processes run. Pure.
 
-That is what `effective.running` says, once its body is here. Laws: a server and its nodes run one revision, never a mix; for
-a target without stages and trials, the content is that of the intake, unchanged.
+The choice is that of `effective.running`, as soon as the revision's document is stored here. A server and its
+worker processes always run the same revision. If the target is neither staged nor unconfirmed, its content is
+used unchanged.
 """
 
 from coordinator import names
@@ -15,7 +16,7 @@ class Running:
     """The revision that this server runs."""
 
     def __init__(self, server: names.ServerId, accepted: intake.Intake, floor: names.Version) -> None:
-        """`floor`: the version that was accepted before this start."""
+        """`floor` is the version that was accepted before the agent started."""
         self._floor = floor
         self._server = server
         self._intake = accepted
@@ -27,22 +28,28 @@ class Running:
 
     @property
     def lost(self) -> str:
-        """What is said while nothing is left of the document that this server has run: its nodes go on until it is here
-        again. Else empty.
+        """A message for as long as the document that this server was running is lost, or else an empty string.
+        The worker processes keep running until the document has been fetched again.
         """
         content = self._intake.content
         own = content.admissions.get(self._server)
         may_run = own is None or own.content.state is objects.AdmissionState.PLACED
         is_lost = may_run and content.target is None and self._floor != names.NO_VERSION
-        return "the document is damaged here and is fetched again; what runs goes on" if is_lost else ""
+        return (
+            "the local copy of the document is damaged and is being fetched again; running roles are not affected"
+            if is_lost
+            else ""
+        )
 
     def resume(self, began: effective.Began, machine: str) -> None:
-        """Continue the time of an unconfirmed revision that an earlier ServerShell has stored."""
+        """Resume the timer of an unconfirmed revision that an earlier agent has stored."""
         target = self._intake.content.target
         self.trial.resume(None if target is None else target.content, began, machine)
 
     def choose(self, own: objects.Admission | None, now: float) -> bool:
-        """The accepted objects or the time have changed; returns whether the time of an unconfirmed revision begins."""
+        """Choose again after the accepted objects or the time have changed. Return whether the timer of an
+        unconfirmed revision starts now.
+        """
         content, self.refused = self._intake.content, None
         if content.target is None:
             self.content = content
@@ -70,7 +77,7 @@ class Running:
 
     @property
     def reverted(self) -> str:
-        """Why the previous revision runs again; empty where it does not."""
+        """Why the previous revision is running again, or an empty string if it is not."""
         target = self.content.target
         unconfirmed = None if target is None else target.content.unconfirmed
         if target is None or unconfirmed is None or self.content.runs != unconfirmed.previous:

@@ -1,4 +1,4 @@
-"""The status of a ServerShell (`status`), as JSON; read-only, for MIC and for the local command."""
+"""The status of a server agent, which the coordinator and `tiercast server status` read as JSON."""
 
 import msgspec
 
@@ -25,11 +25,11 @@ class NodeStatus(msgspec.Struct, frozen=True):
     restarts: int
     roles: tuple[RoleStatus, ...]
     program: str = ""
-    """Version of the program that it runs; empty if it does not report one."""
+    """The version of Tiercast that the process runs, or empty if it reports none."""
     outdated: bool = False
-    """It runs another program than the ServerShell."""
+    """Whether the process runs another version than the agent."""
     ours: bool = True
-    """Only the system's own roles run in it."""
+    """Whether the process runs only Tiercast's own roles."""
 
 
 class Papers(msgspec.Struct, frozen=True):
@@ -40,10 +40,12 @@ class Papers(msgspec.Struct, frozen=True):
     public_key: str = ""
     """PEM."""
     until: float = 0.0
-    """Wall second at which it expires."""
+    """When the certificate expires, in seconds since 1970."""
     expired: bool = False
     ahead_minutes: int = 0
-    """How far this machine's clock is ahead of MIC's, in steps of five; 0 if the difference is small."""
+    """How far this machine's clock is ahead of the coordinator's, in steps of five minutes; 0 if the difference
+    is small.
+    """
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -59,9 +61,9 @@ class Status(msgspec.Struct, frozen=True):
     boot: int
     parent: str
     turned_away: str
-    """If there is no parent: the refusal of the last one that was tried."""
+    """If the server has no parent, the reason with which the last parent rejected it."""
     stale_since_s: float | None
-    """Seconds since MIC's last sign of life, if that is too long; else None."""
+    """Seconds since the coordinator's last heartbeat if that heartbeat is overdue, otherwise None."""
     nodes: tuple[NodeStatus, ...]
     certificate_until: float = 0.0
     """Seconds since 1970; 0 if unknown."""
@@ -80,7 +82,7 @@ _HEALTH = {
 
 
 def of_node(item: node.Node) -> NodeStatus:
-    """The status of a node and its roles, from its last ack."""
+    """Return the status of a worker process and its roles, from its last ack."""
     values = {} if item.ack is None else {ack.role: ack for ack in item.ack.roles}
     revision = "" if item.ack is None else str(item.ack.version)
     planned = () if item.planned is None else item.planned.roles

@@ -1,7 +1,9 @@
-"""Follows MIC's signed orders about its store: copy it to this server, or drop what is here of MIC.
+"""Carry out the coordinator's signed orders about its store: copy the store to this server, or delete the local
+copy.
 
-The copy is a process of its own (`coordinator.runtime.store.receive`), which outlives this one and is found again. Laws: an order
-counts once, for this run of the ServerShell; nothing is dropped while a role `mic` runs here or is placed here.
+A separate process (`coordinator.runtime.store.receive`) makes the copy. That process survives a restart of the
+agent, which finds it again. An order is valid once, and only for this run of the agent. Nothing is deleted while
+a `mic` role is running or placed on this server.
 """
 
 import contextlib
@@ -30,20 +32,20 @@ MODULE: Final = "coordinator.runtime.store.receive"
 AGAIN_S: Final = 2.0
 _TRACES: Final = (ORDER, SAID, PROCESS, "store", "store.next", "store.late*", "store.before-*", "store.json", "snapshots",
     "identity/authority", "identity/seed")  # fmt: skip
-"""What MIC leaves on a server, below its directory."""
+"""The files that a coordinator leaves in a server's directory."""
 
 _LOG = logs.Log("servershell")
 
 
 class _Written(msgspec.Struct, frozen=True):
-    """The order's file."""
+    """The content of the order's file."""
 
     address: str
     parents: tuple[tuple[str, int], ...]
 
 
 class StoreOrders:
-    """Those of one server."""
+    """Carries out the store orders of one server."""
 
     def __init__(
         self, layout: settings.Layout, shell: core.Shell, launcher: effects.Launcher, clock: effects.Clock
@@ -56,7 +58,7 @@ class StoreOrders:
         self._turn = anyio.Lock()
 
     async def answer(self, asked: requests.Asked) -> tuple[str, bytes]:
-        """(code, what keeps the copy from its end)."""
+        """Carry out an order. Return a code, and the reason why the copy is not complete yet."""
         shell = self._shell
         try:
             boot = shell.status(self._clock.monotonic()).boot
@@ -81,7 +83,7 @@ class StoreOrders:
         return any(one.type == core_params.MIC for one in (*placed, *(r for p in running for r in p.roles)))
 
     def _process(self) -> effects.ProcessId | None:
-        """The running copy."""
+        """Return the process that is making the copy, if there is one."""
         try:
             data = (self._layout.root / PROCESS).read_bytes()
             process = msgspec.json.decode(data, type=effects.ProcessId)
@@ -90,7 +92,7 @@ class StoreOrders:
         return process if self._launcher.alive(process) else None
 
     def _copy(self, order: orders.StoreOrder) -> bytes:
-        """Start it unless it runs; returns its last word. Raises `OSError`."""
+        """Start the copy unless it is running, and return its last status message. Raises `OSError`."""
         root, running = self._layout.root, self._process()
         written = msgspec.json.encode(_Written(order.address, order.parents))
         if running is not None and (root / ORDER).read_bytes() == written:
@@ -104,8 +106,10 @@ class StoreOrders:
         return said
 
     async def keep(self) -> None:
-        """Go on with a copy whose process has ended, as with the machine: once the group of the store has ended there is
-        no MIC that could order it again, and the next one waits for it.
+        """Resume a copy whose process has exited, for example in a reboot.
+
+        Once the old store members have stopped, no coordinator can repeat the order, and the next coordinator is
+        waiting for this copy.
         """
         while True:
             async with self._turn:

@@ -1,4 +1,6 @@
-"""How long this server took for a revision: until it was stored, until each role was ready, and until all were. Pure."""
+"""Measure how long this server took to store a revision, to make each role ready, and to make all roles ready.
+Pure.
+"""
 
 from collections.abc import Iterator
 
@@ -8,10 +10,12 @@ from coordinator.propagation.protocol import events, messages
 
 
 class Timed(stopwatch.Timed):
-    """The machine of a ServerShell for its driver."""
+    """Wraps the agent's state machine for its driver, and records the times."""
 
     def _ready(self, event: object, outputs: tuple[object, ...]) -> Iterator[tuple[names.Version, str]]:
-        """Roles by the acks of their nodes, everything by the server's own ack."""
+        """Yield what has become ready: each role according to its worker process's ack, and the whole server
+        according to its own ack.
+        """
         ack = stopwatch.ack_in(event)
         for role in () if ack is None else ack.roles:
             if role.level >= messages.Level.READY and role.outcome is messages.Outcome.OK:

@@ -1,9 +1,11 @@
-"""The time of an unconfirmed revision on this server, and which revision of the target runs here. Pure.
+"""The timer of an unconfirmed revision on this server. Pure.
 
-The time counts from the moment when the server takes the revision, on the clock that only rises; changes of the wall clock
-have no effect. It continues over restarts of the ServerShell (`effective.Began` is durable). A restart of the machine ends it: what is
-not known to be in time has expired. Law: without a confirmation, an unconfirmed revision runs at most
-`Unconfirmed.seconds` on a server, and never again until a target confirms it.
+The timer starts when the server takes the revision and uses the monotonic clock, so changes of the wall clock
+have no effect. It survives restarts of the agent, because `effective.Began` is durable. A reboot expires it,
+because the elapsed time is then unknown.
+
+An unconfirmed revision runs for at most `Unconfirmed.seconds` on a server, and does not run again until a target
+confirms it.
 """
 
 from coordinator import names
@@ -12,25 +14,27 @@ from coordinator.propagation.protocol import effective, objects
 
 
 class Trial:
-    """The trial of the newest unconfirmed revision."""
+    """The timer of the newest unconfirmed revision."""
 
     def __init__(self, target: mirror.SignedTarget | None) -> None:
-        """`target` is the stored one: its time has expired unless `resume` shows when it began."""
+        """`target` is the stored target. Its timer counts as expired unless `resume` shows when it started."""
         self._version = names.NO_VERSION
         self._until: float | None = None
         self.expired = False
         self.restarted = False
-        """The time has expired because the machine, or a ServerShell that could not store its begin, restarted."""
+        """Whether the timer has expired because the machine rebooted, or because an agent that could not store
+        the start time restarted.
+        """
         if target is not None and target.content.unconfirmed is not None:
             self._version, self.expired, self.restarted = target.content.version, True, True
 
     @property
     def deadline(self) -> float | None:
-        """When the time expires; None where none is running."""
+        """When the timer expires, or None if it is not running."""
         return self._until
 
     def resume(self, target: objects.Target | None, began: effective.Began, machine: str) -> None:
-        """Continue the time of an earlier ServerShell during the same run of the machine."""
+        """Resume the timer that an earlier agent started since the last boot."""
         known = target is not None and target.unconfirmed is not None and began.version == target.version
         if known and began.machine == machine:
             assert target is not None
@@ -39,7 +43,7 @@ class Trial:
             self.expired = self.restarted = False
 
     def follow(self, target: objects.Target, now: float) -> bool:
-        """Another target is accepted; returns whether a time begins, which must be stored."""
+        """Take a newly accepted target. Return whether a timer has started, whose start must then be stored."""
         unconfirmed = target.unconfirmed
         if unconfirmed is not None and target.version == self._version:
             return False
@@ -49,7 +53,7 @@ class Trial:
         return unconfirmed is not None
 
     def expires(self, now: float) -> bool:
-        """Whether the time expires at this moment; true once."""
+        """Return True once, at the moment when the timer expires."""
         if self._until is None or now < self._until:
             return False
         self._until, self.expired = None, True

@@ -1,9 +1,11 @@
-"""The socket `run/view.sock`, at which programs on this machine read their server's view of the configuration.
+"""Serve the socket `run/view.sock`, from which programs on this machine read their server's view of the
+configuration.
 
-A request is one line of JSON (`{"watch": "view"}`, `{"get": "document"}`), the answer lines of JSON: the current
-view, and with `watch` another one after each change. It needs neither network nor parent. Laws: a slow reader gets
-only the newest view, never a queue; all readers get the same bytes, encoded once; only programs of this user and of
-root are answered.
+A request is one line of JSON, such as `{"watch": "view"}` or `{"get": "document"}`. The response is a line with
+the current view and, for `watch`, another line after each change. No network or parent is needed.
+
+A slow reader receives only the newest view. All readers receive the same bytes, which are encoded once. Only
+programs of the agent's user and of root are served.
 """
 
 import contextlib
@@ -97,7 +99,7 @@ class Window:
             raw = stream.extra(anyio.abc.SocketAttribute.raw_socket)  # noqa: S610 anyio's, no query
             link.unix_peer(raw)
             if self._open > limits.LOCAL_WATCHERS:
-                raise errors.TooLargeError(f"too many programs are looking (have {limits.LOCAL_WATCHERS})")
+                raise errors.TooLargeError(f"too many programs are connected (limit {limits.LOCAL_WATCHERS})")
             request = await _read_request(stream)
         except errors.TiercastError as problem:
             await stream.send(msgspec.json.encode(Refused(problem.message)) + b"\n")

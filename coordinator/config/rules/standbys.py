@@ -16,9 +16,9 @@ def second_servers(judged: rule_input.Scope, collector: findings.Findings) -> No
         if other not in judged.places:
             if not judged.doubt.misnamed and not judged.doubt.names_of("servers"):
                 hint = collector.near(other, judged.places, "place it in `structure`")
-                collector.error("S05", path, f"no server is called {other!r}", hint)
+                collector.error("S05", path, f"there is no server {other!r}", hint)
         elif other == placed.server:
-            collector.error("S05", path, f"{placed.name} runs on {other} already", "name another server")
+            collector.error("S05", path, f"{placed.name} already runs on {other}", "name another server")
     for placed in judged.expanded.seconds:
         _ports(judged, placed, collector)
 
@@ -31,5 +31,5 @@ def _ports(judged: rule_input.Scope, placed: expansion.PlacedRole, collector: fi
         taken = references.port(other.type, other.params)
         if other.name != placed.name and other.running and port is not None and taken == port:
             path = rule_input.written_at(judged, placed, "params", ("standby_on",))
-            message = f"the port {port} on {placed.server} is taken by {other.name}"
-            collector.error("S15", path, message, "every role of a server has ports of its own")
+            message = f"port {port} on {placed.server} is already used by {other.name}"
+            collector.error("S15", path, message, "give each role on a server its own ports")

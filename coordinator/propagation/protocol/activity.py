@@ -24,11 +24,11 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
 
     role: names.RoleName
     mode: str
-    """`active`, `standby` or `stopped`; empty: as before, only its state is asked for."""
+    """`active`, `standby` or `stopped`. If empty, the instance continues as it is and only reports its state."""
     active: str = ""
     """Address of the active instance, for a standby."""
     lease_s: float = 0.0
-    """From the moment `Decisions.heard_s`; 0: until another decision."""
+    """The length of the lease, counted from `Decisions.heard_s`. 0 means until the next decision."""
 
 
 class Active(msgspec.Struct, frozen=True, array_like=True):
@@ -51,7 +51,7 @@ class Decisions(msgspec.Struct, frozen=True, array_like=True):
     """`Answer.at_s` of the last answer; 0 before the first."""
     roles: tuple[Decision, ...]
     followed: tuple[Active, ...] | None = None
-    """All sets to which its programs refer; None: as before."""
+    """The active instance of every set that the server's programs refer to. None leaves them unchanged."""
     reports: bytes | None = None
     """The coordinator's `failover.records.Report` for each set. An agent that reads them ignores `roles`."""
 
@@ -63,7 +63,7 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     mode: str
     """`active`, `standby`, `stopped` or `unknown`."""
     synced_ago_s: float = -1.0
-    """How long ago a standby had everything; negative for never."""
+    """How long ago a standby was last synced; negative if it never was."""
     detail: str = ""
     crashed: bool = False
     """Whether the holder has crashed and has not been restarted yet."""
@@ -84,7 +84,7 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
     """The time by the server's own clock, before it read the states."""
     roles: tuple[Told, ...]
     follows: bool = False
-    """Whether `Decisions.followed` is on its disk."""
+    """Whether the server has stored `Decisions.followed`."""
     reports: bytes | None = None
     """The server's `failover.records.Report` for each set; None from an agent of release 0.2.0."""
 

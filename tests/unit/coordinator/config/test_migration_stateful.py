@@ -216,9 +216,9 @@ def test_the_instance_of_the_structure_is_preferred(on: str, first: str) -> None
 @pytest.mark.parametrize(
     ("params", "rule", "message"),
     [
-        ({"standby_on": "n9"}, "S05", "no server is called 'n9'"),
-        ({"standby_on": "n1"}, "S05", "redis1 runs on n1 already"),
-        ({"standby_on": "c1", "ready": {"tcp": 8443}}, "S15", "the port 8443 on c1 is taken by ws1"),
+        ({"standby_on": "n9"}, "S05", "there is no server 'n9'"),
+        ({"standby_on": "n1"}, "S05", "redis1 already runs on n1"),
+        ({"standby_on": "c1", "ready": {"tcp": 8443}}, "S15", "port 8443 on c1 is already used by ws1"),
         ({"standby": None, "standby_on": "n2"}, "S18", "requires standby"),
         ({"lease": "15s"}, "S18", "lease is too short: 15s (minimum 20s"),
         ({"promote": ["a", "{activ}"]}, "S18", "promote contains the unknown placeholder {activ}"),

@@ -124,7 +124,7 @@ def test_nodes_go_on_while_the_document_that_wants_them_is_lost(made: cluster.Cl
     shell = without_its_document(made, names.Version(1, 1))
     outputs = [*shell.handle(shell_events.Begin(), 0.0), *ticking(shell, 0.0, 30.0)]
     assert signals(outputs) == []
-    assert (shell.status(30.0).state, "damaged here" in shell.status(30.0).detail) == ("placed", True)
+    assert (shell.status(30.0).state, "is damaged" in shell.status(30.0).detail) == ("placed", True)
     shell.intake.shelf.add(made.digest, made.body)
     shell.intake.content = made.own("n1")
     outputs = [*shell._changed(31.0), *ticking(shell, 31.0, 40.0)]

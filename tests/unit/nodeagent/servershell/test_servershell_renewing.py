@@ -257,9 +257,9 @@ async def test_a_mic_without_the_newest_ca_is_asked_once_and_not_for_ever(stand:
         (100.0, ""),
         (-100.0, ""),
         (1800.0, "30 minutes ahead of"),
-        (-7_000.0, "115 minutes behind MIC's"),
-        (86_400.0, "24 hours ahead of MIC's"),
-        (-86_400.0 * 400, "400 days behind MIC's"),
+        (-7_000.0, "115 minutes behind the coordinator's"),
+        (86_400.0, "24 hours ahead of the coordinator's"),
+        (-86_400.0 * 400, "400 days behind the coordinator's"),
     ],
 )
 async def test_a_clock_that_is_minutes_away_from_mics_is_told(
