@@ -95,7 +95,7 @@ SEEN_COMMIT_MAX_S = 5.0  # with 10,000 servers on a busy machine; the next MIC k
 HOLDS = 1_000  # servers and sites in maintenance, and freezes: some 300 KiB in one value of the store
 HOLD_S = 366 * 86400.0  # a longer one is forgotten, not meant
 LEASE_TTL_S = 5.0
-STORE_VALUE_BYTES = 1024 * 1024
+STORE_VALUE_BYTES = 1536 * 1024  # etcd's default limit for a request
 STORE_TXN_BYTES = 48 * 1024 * 1024  # one apply contains a whole document
 STORE_TXN_OPERATIONS = 4096
 STORE_KEY_BYTES = 1024
@@ -112,7 +112,7 @@ STORE_WATCH_BYTES = 64 * 1024 * 1024
 # The users' own keys, below /kv/.
 KV_QUOTA_BYTES = 256 * 1024 * 1024  # keys and values; the configuration's own writes are not counted
 KV_KEYS = 500_000  # each costs about 500 bytes of memory at every member, and a count at MIC
-KV_TXN_BYTES = 1536 * 1024  # what etcd takes; a value may fill STORE_VALUE_BYTES of it
+KV_TXN_BYTES = STORE_VALUE_BYTES + 4096  # the largest value, with its key and a condition
 KV_TXN_OPERATIONS = 128  # what etcd takes
 KV_PAGE_KEYS = 1000
 KV_DELETE_KEYS = 10_000  # by one prefix: about 50 ms in which no other entry is applied
@@ -162,10 +162,10 @@ AUDIT_PAGE = 500
 EVENTS_KEPT = 5_000  # a year of a calm system, some 1 MiB of the store; the active MIC holds them in memory
 AUDIT_LOOKED_AT = 2_000  # entries examined for one answer, about 20 ms
 
-KV_ETCD_ANSWER_BYTES = 16 * 1024 * 1024  # the etcd API has no pages; a larger answer is refused
+KV_ETCD_ANSWER_BYTES = 16 * 1024 * 1024  # a page is cut to this size; a read without a limit is rejected
 KV_ETCD_WATCHES = 1000  # over one stream
-KV_ETCD_STREAMS = 1000  # requests and streams at once, over all connections
-KV_ETCD_CONNECTIONS = 1000  # handshakes included; a descriptor and 30 KiB each
+KV_ETCD_STREAMS = 24_000  # concurrent requests and streams: a watch and a lease on each connection
+KV_ETCD_CONNECTIONS = 12_000  # 10,000 watchers and the writers; up to three descriptors and 30 KiB each
 KV_ETCD_PING_S = 4.0  # clients may ask so often whether the connection lives; etcd lets them every 5 s
 KV_ETCD_IDLE_S = 600.0  # a connection without a request or a stream is closed; etcd clients reconnect
 

@@ -34,6 +34,20 @@ def txn(*operations: commands.Operation, when: tuple[commands.Compare, ...] = ()
     return commands.Txn(when, operations)
 
 
+async def test_a_scan_between_two_keys_counts_what_its_limit_omits(store):
+    await store.commit(txn(*(commands.put(b"/r/%03d" % number, b"v") for number in range(100))))
+    page = await store.scan(b"/r/", limit=2, between=(b"/r/010", b"/r/090"))
+    assert ([item.key for item in page.items], page.more, page.count) == ([b"/r/010", b"/r/011"], True, 80)
+    last = await store.scan(b"/r/", limit=2, between=(b"/r/099", b"/z"))
+    assert (len(last.items), last.more, last.count) == (1, False, 1)
+
+
+async def test_a_value_almost_as_large_as_a_request_to_etcd_is_stored(store):
+    value = bytes(range(256)) * (6 * 1024 - 16)
+    await store.commit(txn(commands.put(b"/large", value)))
+    assert (await store.get(b"/large")).value == value
+
+
 async def said_again_while_in_doubt(store: port.Store, request: commands.Txn) -> port.TxnResult:
     """As a caller does: 4 MiB may take three members on a busy disk longer than they wait for an answer."""
     assert request.request is not None

@@ -23,6 +23,7 @@ SUITES: Final = {
     "standbys-postgresql": "tests.soak.standbys:POSTGRESQL",
     "standbys-upgrade": "tests.soak.standbys:UPGRADE",
     "etcd": "tests.soak.etcd:SUITE",
+    "kubernetes": "tests.soak.kubernetes:SUITE",
     "pysyncobj": "tests.soak.stock_library:SUITE",
     "upgrades": "tests.soak.upgrades:SUITE",
 }
