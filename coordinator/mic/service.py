@@ -1,9 +1,9 @@
-"""The active MIC: publishes to the tree of servers and answers requests. The I/O around `propagation.master`.
+"""The active coordinator, which publishes to the tree of servers, responds to requests and runs the controllers.
 
-It carries out the outputs of the state machine and the requests of people; `high_water_mark` and `startup` decide
-whether it may issue anything, `rollout.transaction` makes the content of a change. It knows no sockets: the role `mic`
-attaches a driver. Laws: it issues nothing without leadership, and nothing while the store is not the newest copy (I1,
-I7); any doubt about its copy of the store ends it, and the next MIC reads the store anew.
+This is the I/O around the state machine `propagation.master`. It has no sockets of its own, because the role
+`mic` attaches a driver. The coordinator commits nothing unless it is the leader and its store is the newest copy
+(invariants I1 and I7). If it has any doubt about that, it steps down, and the next coordinator reads the store
+again.
 """
 
 import contextlib
@@ -40,10 +40,10 @@ from coordinator.support import redaction
 
 RETIRE_LOOK_S = 5.0  # not urgent, and it reads memory only
 BY_LINK = frozenset({ws_certificate.CERTIFICATE, people.ROSTER})
-"""Verbs without a person's token: the link has authenticated the role."""
+"""Operations that need no user's token, because the connection has authenticated the role."""
 SETTLE_LOOK_S = 0.1
-ANSWERED_S = 0.1  # an answer is on its way in a millisecond
-AGAIN_S = 0.5  # for children of a MIC that ends: by then another one, or the same one again, is active
+ANSWERED_S = 0.1  # sending a response takes about a millisecond
+AGAIN_S = 0.5  # disconnected children retry after this time, when a new leader should be available
 
 _LOG = logs.Log("mic")
 
@@ -64,13 +64,16 @@ CONTROLLERS = (
     controllers.Controller("rollout traces", rollout_trace.reconcile),
     controllers.Controller("holds", verbs.expire),
     controllers.Controller("store members", finish.reconcile),
+    controllers.Controller("login attempts", login_attempts.save),
     controllers.Controller("old keys", _retire_keys),
     controllers.Controller("secrets", upkeep.encrypt_again),
 )
 
 
 class _Noticing:
-    """Wraps the state machine for its driver: wakes the tasks that wait for news after every input."""
+    """Wraps the state machine for its driver, and wakes the waiting tasks after each input that changes
+    something.
+    """
 
     def __init__(self, ctx: context.RequestContext) -> None:
         self._ctx = ctx
@@ -96,7 +99,7 @@ class _Noticing:
 
 
 class Mic:
-    """An active MIC; created by `startup.open_mic`."""
+    """An active coordinator. `startup.open_mic` creates it."""
 
     def __init__(self, ctx: context.RequestContext) -> None:
         self.ctx = ctx
@@ -106,18 +109,18 @@ class Mic:
         self._drained = anyio.Event()
         self._reception = authentication.Reception(ctx)
         self.relays: frozenset[names.ServerId] = frozenset()
-        """Servers of the ICs that were linked when this MIC ended."""
+        """The servers whose site relays were connected when this coordinator stepped down."""
         self.active_roles = active_roles.ActiveRoles(ctx)
         self.followers = followers.Followers(ctx, self.active_roles)
 
     @property
     def recovery(self) -> str:
-        """Why nothing can be changed; empty in normal operation."""
+        """Why nothing can be changed, or an empty string in normal operation."""
         return self.ctx.recovery
 
     @property
     def fallen(self) -> errors.TiercastError | None:
-        """The reason why this MIC is ending; None while it is not."""
+        """Why this coordinator is stepping down, or None."""
         return self.ctx.step_down_reason
 
     def attach(self, act: Act) -> None:
@@ -125,7 +128,9 @@ class Mic:
         self.ctx.act = act
         self.ctx.publish()
         wall, now = self.ctx.clock.wall(), self.ctx.clock.monotonic()
-        self.ctx.master.convergence.seen(last_seen.remembered(self.ctx), now, wall, self.ctx.before)
+        self.ctx.master.convergence.seen(
+            last_seen.remembered(self.ctx), now, wall, self.ctx.deps.previous_leader_until
+        )
 
     def perform(self, output: object) -> None:
         """Carry out an output of the state machine that does not concern links."""
@@ -143,7 +148,7 @@ class Mic:
                 raise AssertionError(f"not an output of MIC: {output}")
 
     def _recover(self, version: names.Version, reason: str) -> None:
-        """Issue nothing from here on, nor after a restart."""
+        """Refuse all further changes, also after a restart, until the store has been recovered."""
         if self.ctx.recovery:
             return
         _LOG.error("needs recovery", reason=reason)
@@ -153,13 +158,13 @@ class Mic:
         self.ctx.notifier.notify()
 
     async def drain(self) -> None:
-        """Serve until every linked server has accepted the newest configuration, at most `limits.DRAIN_S`."""
+        """Keep serving until every connected server has the newest configuration, for at most `limits.DRAIN_S`."""
         self.ctx.act(self.ctx.master.drain(self.ctx.clock.monotonic()))
         with anyio.move_on_after(limits.DRAIN_S):
             await self._drained.wait()
 
     async def run(self) -> None:
-        """Run until cancelled. Raises the reason why this MIC must end."""
+        """Run until cancelled, or raise the reason why this coordinator must step down."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._settle)
             tasks.start_soon(self._renew)
@@ -169,7 +174,6 @@ class Mic:
             tasks.start_soon(self._work, tasks)
             tasks.start_soon(self._count)
             tasks.start_soon(self._depart)
-            tasks.start_soon(login_attempts.keep, self.ctx)
             tasks.start_soon(self.active_roles.run)
             tasks.start_soon(self.followers.run)
             for controller in CONTROLLERS:
@@ -182,7 +186,7 @@ class Mic:
         raise problem
 
     def _dismiss(self) -> None:
-        """Close all links at once after losing leadership (I7); the next MIC judges the acks."""
+        """Close all connections immediately after losing the leadership (invariant I7)."""
         children = self.ctx.master.publisher.children.values()
         self.relays = frozenset(child.peer for child in children if child.hello.kind is messages.ChildKind.IC)
         items = self.ctx.master.publisher.say_bye("this coordinator is no longer the leader", AGAIN_S)
@@ -191,7 +195,7 @@ class Mic:
     # --- periodic tasks -------------------------------------------------------------------------------------------
 
     async def _settle(self) -> None:
-        """Wait for the servers of the former MIC: until all are linked, or have had the time for it."""
+        """Wait until all servers have connected to this coordinator, or have had enough time to do so."""
         with anyio.move_on_after(limits.SILENT_S):
             while not returning.all_linked(self.ctx.master.convergence):
                 await self.ctx.notifier.wait()
@@ -200,7 +204,7 @@ class Mic:
         self.ctx.notifier.notify()
 
     async def _renew(self) -> None:
-        """Renew the lease; if that fails in time, this MIC is no longer the active one."""
+        """Keep renewing the leadership lease, and step down if a renewal does not succeed in time."""
         held = self.ctx.office
         while held is not None and self.ctx.step_down_reason is None:
             await anyio.sleep(leadership.RENEW_S)
@@ -221,16 +225,18 @@ class Mic:
                 await anyio.sleep(leadership.RETRY_S)
 
     async def _depart(self) -> None:
-        """End once the store moves, and the caller who made it move has the answer."""
+        """Step down once the store has moved and the request that moved it has its response."""
         while not self.ctx.moving:
             await self.ctx.notifier.changed()
         await anyio.sleep(ANSWERED_S)
         self.ctx.step_down(leadership.MovedError("the store is moving to other members"))
 
     async def _count(self) -> None:
-        """Count how much of their quota the users' keys use."""
+        """Track how much of their quota the users' keys occupy."""
         if self.ctx.kv is not None:
-            with contextlib.suppress(errors.NoQuorumError):  # the store has closed, and this MIC ends
+            with contextlib.suppress(
+                errors.NoQuorumError
+            ):  # the store has closed, so this coordinator is stepping down
                 await self.ctx.kv.usage.follow()
 
     async def _freshen(self) -> None:
@@ -253,8 +259,10 @@ class Mic:
             await store_loss.until_moved(self.ctx, limits.FRESH_S)
 
     async def _see(self) -> None:
-        """Save the state of servers a second after a change, or when the rollout has ended; never while a new one
-        begins to spread. Later where there are so many servers that it would take a good part of MIC's time.
+        """Save the state of the servers a second after it changes, or as soon as a rollout ends.
+
+        The delay grows with the number of servers, so that saving takes only a small share of the coordinator's
+        time.
         """
         watcher, rest_s = last_seen.Watcher(self.ctx), limits.SEEN_COMMIT_S
         while True:
@@ -272,7 +280,7 @@ class Mic:
                 _LOG.warning("server states not saved", reason=problem.message)
                 await anyio.sleep(
                     limits.SEEN_COMMIT_S
-                )  # an error of the store ends this MIC elsewhere; here it is only skipped
+                )  # a lasting error of the store makes the coordinator step down elsewhere
 
     async def _work(self, tasks: anyio.abc.TaskGroup) -> None:
         while True:
@@ -315,7 +323,7 @@ class Mic:
         self.ctx.publish_owed()
 
     async def _of_role(self, verb: str, child: children.Child | None, data: bytes) -> tuple[str, bytes]:
-        """Answer a web role or a domain centre, authenticated by its link."""
+        """Respond to a web role or a domain centre, which its connection has authenticated."""
         try:
             if verb == ws_certificate.CERTIFICATE:
                 return "", msgspec.json.encode(ws_certificate.issue(self.ctx, child, data))
@@ -327,7 +335,7 @@ class Mic:
     async def answered(
         self, verb: str, over: str | None, data: bytes, entry: document_pair.Entry | None = None
     ) -> tuple[str, bytes]:
-        """(code, JSON) for one request; never raises."""
+        """Handle one request, and return the error code and the JSON response. This never raises."""
         try:
             return "", msgspec.json.encode(
                 await self._handle(verb, over, data, entry or document_pair.Entry())
@@ -368,9 +376,10 @@ class Mic:
         over: str | None = messages.ChildKind.WS,
         certified: str = "",
     ) -> _Answer:
-        """Run the request as the owner of the token, if the permission table allows it; audits a refusal.
+        """Run a request as the owner of its token if the permission table allows that, and audit a denial.
 
-        Without a token, `certified` is the id of the one for which the caller has shown a certificate. Raises `TiercastError`.
+        If the caller presented a client certificate instead, `certified` is the id of its token. Raises
+        `TiercastError`.
         """
         arrived = self.ctx.clock.monotonic()
         caller = context.Caller(
@@ -391,7 +400,7 @@ class Mic:
             raise
 
     async def _proven(self, verb: permissions.Proven, data: bytes) -> msgspec.Struct:
-        """Answer a machine whose request contains its own proof; a refusal is audited as one of an unknown caller."""
+        """Respond to a machine whose request carries its own proof. A denial is audited without a user name."""
         carried = join_messages.carried(data)
         caller = context.Caller("", carried.source[: limits.NAME_CHARACTERS], verb, "")
         try:
@@ -402,8 +411,8 @@ class Mic:
 
 
 def _entry(child: children.Child | None) -> document_pair.Entry:
-    """The ws through which a request came. The link has authenticated its server, and the role can misreport only its
-    own name.
+    """Return the web role through which a request came. Its server is authenticated, but the role states its own
+    name.
     """
     if child is None or child.hello.kind is not messages.ChildKind.WS:
         return document_pair.Entry()

@@ -1,4 +1,6 @@
-"""Starts an active MIC on a store: acquires leadership and checks the store, or serves read-only and reports why."""
+"""Starts the coordinator on a store. It either becomes the leader, or serves read-only and reports that the store
+needs recovery.
+"""
 
 import contextlib
 import math
@@ -40,10 +42,10 @@ class Memory(msgspec.Struct, frozen=True):
 
 
 async def open_mic(means: context.Dependencies, store: port.Store, memory: Memory) -> service.Mic:
-    """Acquire leadership over the store, or find that it needs recovery.
+    """Become the leader, or find that the store needs recovery.
 
-    Raises `HeldError` where another MIC is active, `NoSpaceError`, what the store raises, `DamagedError`,
-    `SignatureError`, `DeposedError`.
+    Raises `HeldError` if another coordinator is the leader. Also raises `NoSpaceError`, `DamagedError`,
+    `SignatureError`, `DeposedError` and the errors of the store.
     """
     past = await state.load(store, means.cluster)
     first = None if memory.seed is None else bootstrap.content(memory.seed, means.cluster)
@@ -56,11 +58,10 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Memor
         assert first is not None
         await _plant(held, memory.seed, first, means.clock.wall())
         _LOG.info("seed taken", version=str(first.version))
-    past = await state.load(store, means.cluster)  # again: the former MIC may have written until now
+    past = await state.load(store, means.cluster)  # the previous leader may have written until just now
     assert past is not None
     await _remember(memory.mark, past.content, held)
-    ctx = context.RequestContext(means, store, held, past, "")
-    ctx.mark = memory.mark
+    ctx = context.RequestContext(means, store, held, past, "", mark=memory.mark)
     _check_key(ctx)
     await compatibility_mode.settle(ctx)
     await login_attempts.recall(ctx)
@@ -82,9 +83,7 @@ async def _serve_previous(ctx: context.RequestContext) -> None:
 async def _remember(
     mark: high_water_mark.HighWater, content: mirror.Content, held: leadership.Office
 ) -> None:
-    """Raise the high-water mark, or release leadership again. Raises `NoSpaceError`, and `OSError` on other disk
-    errors.
-    """
+    """Raise the high-water mark, or give up the leadership if that fails. Raises `NoSpaceError` or `OSError`."""
     try:
         await anyio.to_thread.run_sync(mark.raise_to, high_water_mark.mark_of(content))
     except OSError as problem:
@@ -99,14 +98,14 @@ async def _remember(
 
 
 async def _keep(held: leadership.Office) -> None:
-    """Renew the lease: on a slow machine, reading the store takes most of its time. Raises `DeposedError`."""
+    """Renew the lease, because reading the store can use up most of it on a slow machine. Raises `DeposedError`."""
     if math.isfinite(held.left_s):
         with contextlib.suppress(errors.NoQuorumError, errors.NoSpaceError, errors.UnknownOutcomeError):
-            await held.renew()  # MIC tries again while it runs
+            await held.renew()  # the running coordinator tries again
 
 
 def _check_key(ctx: context.RequestContext) -> None:
-    """Raises `IdentityError` where children would not trust this server's key."""
+    """Raise `IdentityError` if the servers would not trust this server's signing key."""
     body = ctx.state.content.trust.content
     if ctx.signer.key_id not in {key.id for key in body.keys}.difference(body.retired):
         raise errors.IdentityError(
@@ -128,19 +127,15 @@ def _recovering(
         past = state.unloaded(mirror.Content(content.trust), None)
     if past is None:
         raise errors.NeedsRecoveryError(reason, hint="see `tiercast store recover`")
-    ctx = context.RequestContext(means, store, None, past, reason)
-    ctx.fallback = None if memory.seed is None else memory.seed.token
-    ctx.mark = memory.mark
+    token = None if memory.seed is None else memory.seed.token
+    ctx = context.RequestContext(means, store, None, past, reason, mark=memory.mark, fallback=token)
     return service.Mic(ctx)
 
 
 async def _plant(
     held: leadership.Office, first: bootstrap.Seed, content: mirror.Content, wall: float
 ) -> None:
-    """Write the first revision in one transaction, where there is none.
-
-    Its rollout starts now: before the first MIC, no server had been asked to run anything.
-    """
+    """Write the first revision in one transaction, unless the store already has one."""
     assert content.target is not None
     assert content.record is not None
     document = model.decode(first.body)

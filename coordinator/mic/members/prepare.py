@@ -32,6 +32,16 @@ Wanted = Mapping[names.ServerName, str]
 """The address of each future member by its server."""
 
 
+class _Orders:
+    """Numbers the orders about the store that this coordinator sends, so that a server can ignore an outdated one."""
+
+    _sent = 0
+
+    def next_number(self) -> int:
+        self._sent += 1
+        return self._sent
+
+
 class _Present(msgspec.Struct, frozen=True):
     """The members now."""
 
@@ -259,10 +269,10 @@ def _runs_mic(ctx: context.RequestContext, server: names.ServerId) -> bool:
 
 
 async def _own(ctx: context.RequestContext, move: moves.Move, seat: seats.Seat) -> str:
-    if len(move.members) == 1 or ctx.copies is None or move.external:
+    if len(move.members) == 1 or ctx.deps.copies is None or move.external:
         return ""
     try:
-        await ctx.copies.answer_knocks(seat.address)
+        await ctx.deps.copies.answer_knocks(seat.address)
     except errors.UnreachableError as problem:
         return problem.message
     return ""
@@ -283,7 +293,7 @@ def _standing(status: port.StoreStatus, member: port.MemberStatus | None) -> str
 
 
 async def _copying(ctx: context.RequestContext, seat: seats.Seat) -> str:
-    said = None if ctx.copies is None else ctx.copies.taking(seat.server)
+    said = None if ctx.deps.copies is None else ctx.deps.copies.taking(seat.server)
     if said is None:
         return await order(ctx, seat.server, seat.address) or "is starting to copy the store"
     if said.trouble:
@@ -305,8 +315,9 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
     ack = unplaced.ack(ctx, server)
     if ack is None:
         return "has not reported its state yet"
-    ctx.orders += 1
-    number = orders.Number(ctx.state.version.generation, ctx.may_change().term, ctx.orders)
+    number = orders.Number(
+        ctx.state.version.generation, ctx.may_change().term, ctx.component(_Orders).next_number()
+    )
     known = sorted(
         topology.coordinator_parents(ctx.state.expanded), key=lambda one: one.server != ctx.deps.server
     )

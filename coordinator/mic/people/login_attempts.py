@@ -4,10 +4,8 @@ The counts are one small value that is written shortly after a failed attempt an
 leader knows all attempts except those of the last `KEEP_S` seconds, up to `login_limits.KEPT_MOST` entries.
 """
 
-import anyio
 import msgspec
 
-from coordinator import errors
 from coordinator.domains import login_limits
 from coordinator.host import logs
 from coordinator.mic.request import context
@@ -34,19 +32,19 @@ async def recall(ctx: context.RequestContext) -> None:
     ctx.password_workers.tries.restore(login_limits.Kept(kept.spent, kept.entered), now, ago_s)
 
 
-async def keep(ctx: context.RequestContext) -> None:
-    """Save the login attempts for as long as this coordinator is the leader."""
-    written = ctx.password_workers.tries.marks
-    while ctx.office is not None and ctx.step_down_reason is None:
-        await anyio.sleep(KEEP_S)
-        marks = ctx.password_workers.tries.marks
-        if marks == written or ctx.recovery:
-            continue
-        try:
-            await _write(ctx)
-            written = marks
-        except errors.TiercastError as problem:
-            _LOG.warning("could not save the login attempts", reason=problem.message)
+class _Saved:
+    """The number of login attempts that had been counted when they were last saved."""
+
+    marks = 0
+
+
+async def save(ctx: context.RequestContext) -> float:
+    """Save the login attempts if there are new ones, and return the seconds until the next check."""
+    saved, marks = ctx.component(_Saved), ctx.password_workers.tries.marks
+    if marks != saved.marks:
+        await _write(ctx)
+        saved.marks = marks
+    return KEEP_S
 
 
 async def _write(ctx: context.RequestContext) -> None:

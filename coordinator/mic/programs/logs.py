@@ -18,6 +18,12 @@ WAIT_S = 6.0  # below `context.ASK_S`, after which an answer is given up
 WAITING = 16  # a connection allows 64 concurrent requests; additional followers get an immediate response
 
 
+class Followers:
+    """Counts the requests for logs that are waiting for new lines at their servers."""
+
+    waiting = 0
+
+
 async def read(
     ctx: context.RequestContext, caller: context.Caller, request: programs.ReadLog
 ) -> programs.LogView:
@@ -26,13 +32,15 @@ async def read(
     """
     place = places.find(ctx, caller, request.role, request.on)
     _check_rank(ctx, caller, place)
-    wait_s = min(request.wait_s, WAIT_S) if request.follow and ctx.following < WAITING else 0.0
+    wait_s = (
+        min(request.wait_s, WAIT_S) if request.follow and ctx.component(Followers).waiting < WAITING else 0.0
+    )
     wanted = msgspec.structs.replace(request, on="", wait_s=max(0.0, wait_s))
-    ctx.following += wait_s > 0
+    ctx.component(Followers).waiting += wait_s > 0
     try:
         code, data = await ctx.ask(place.server_id, requests.LOG, msgspec.json.encode(wanted))
     finally:
-        ctx.following -= wait_s > 0
+        ctx.component(Followers).waiting -= wait_s > 0
     if code == requests.NO_LOG and request.follow and (request.after or _runs_there(ctx, place)):
         # The log was deleted or renamed, or the program has not started yet. Its next output creates the log.
         return programs.LogView(place.role, place.server, (), request.after, more=False, lost=False)

@@ -1,9 +1,9 @@
-"""The context of MIC's request handlers: the history in memory, the tree of servers, and the commit that changes
-both.
+"""The core that all request handlers and controllers of the coordinator share: the state in memory, the tree of
+servers, and the commit that changes both.
 
-Law: a commit writes the store first, then the high-water mark outside it, then memory, then publishes; a caller whose
-change was confirmed finds it in all of them. One change at a time: `write_lock` is held from reading the base to the
-commit.
+A commit writes the store, then the high-water mark, then the state in memory, and then publishes. `write_lock`
+must be held from reading the state until the commit. State that only one module needs belongs in a component of
+that module; see `RequestContext.component`.
 """
 
 import contextlib
@@ -17,7 +17,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import effects, errors, limits, names, role
-from coordinator.config import document_pair, expansion, model
+from coordinator.config import document_pair, model
 from coordinator.domains import accounts, password_workers
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.state import (
@@ -42,15 +42,15 @@ from coordinator.store import commands, port
 from coordinator.support import redaction
 from coordinator.trust import authority, passwords, signing
 
-_DETAIL_BYTES = 480  # with every other field at its longest an entry stays below limits.AUDIT_ENTRY_BYTES
+_DETAIL_BYTES = 480  # keeps an audit entry below limits.AUDIT_ENTRY_BYTES
 ASK_S = 10.0  # the caller's request times out after 30 s
-BODIES_SERVED = 4  # bases of deltas: the active one and those before it
+BODIES_SERVED = 4  # documents kept as bases for deltas: the active one and its predecessors
 _Component = TypeVar("_Component")
 _Authority = authority.Authority  # from Python 3.14 on, a field hides the module of its name
 
 
 class Dependencies(msgspec.Struct, frozen=True):
-    """The dependencies that MIC gets from its process."""
+    """What the coordinator receives from the process that it runs in."""
 
     cluster: names.ClusterId
     server_id: names.ServerId
@@ -63,6 +63,14 @@ class Dependencies(msgspec.Struct, frozen=True):
     password_cost: passwords.Cost = passwords.Cost()
     server_compatible: Callable[[], bool] = lambda: False
     """Returns whether this server is in the compatibility mode, which its environment can turn on."""
+    save_authority: Callable[[_Authority], None] = lambda _authority: None
+    """Saves a newer certificate authority on this machine. The store has an encrypted copy in any case."""
+    lineage: port.Lineage | None = None
+    """Detects whether the store has lost data, if its backend can."""
+    copies: moves.Copies | None = None
+    """Serves copies of the store to its future members."""
+    previous_leader_until: float = 0.0
+    """The wall-clock time until which the previous coordinator is known to have been the leader."""
 
 
 class Caller(msgspec.Struct, frozen=True):
@@ -73,34 +81,35 @@ class Caller(msgspec.Struct, frozen=True):
     verb: str
     request: str
     person: accounts.Person = accounts.NOBODY
-    """The account; some verbs check its rank, domain and scopes beyond the permission table."""
+    """The user's account. Some operations check its role, domain and scopes in addition to the permission table."""
     digest: str = ""
-    """sha256 of the request, for the audit; empty where the request contains a secret."""
+    """The SHA-256 digest of the request for the audit log, or an empty string if the request contains a secret."""
     trace: str = ""
     """The `traceparent` of the request."""
     arrived: float = 0.0
-    """Monotonic second at which it came; 0 for changes that MIC makes by itself."""
+    """The monotonic time at which the request arrived, or 0 if the coordinator acts on its own."""
     entry: document_pair.Entry = document_pair.Entry()
-    """How the request reached MIC; a change must not remove that access."""
+    """How the request reached the coordinator. A change must not remove that path."""
 
 
 class Change(msgspec.Struct, frozen=True):
-    """One transaction, and the history after it."""
+    """One transaction, and the state that results from it."""
 
     operations: tuple[commands.Operation, ...]
     after: state.State
     compare: tuple[commands.Compare, ...] = ()
     caller: Caller | None = None
-    """The audited caller; None for changes that MIC makes by itself."""
+    """The caller to record in the audit log, or None if the coordinator acts on its own."""
     detail: str = ""
     publish: bool = False
-    """Whether children see a difference, or other servers are asked for acks."""
+    """Whether the change must be sent to the servers."""
 
 
 class Notifier:
-    """Wakes the tasks that wait for a change of the state.
+    """Wakes the tasks that wait for the state to change.
 
-    While a revision spreads, hundreds of reports arrive that only count more servers: they wake `wait` alone.
+    During a rollout, hundreds of reports arrive that only change the counts. These wake `wait`, but not
+    `changed`.
     """
 
     def __init__(self) -> None:
@@ -108,14 +117,14 @@ class Notifier:
         self._anything: anyio.Event | None = None
 
     def notify(self) -> None:
-        """The document, the rollout's state, the office or the like is another one."""
+        """Announce a significant change, such as a new revision, a new rollout state or a loss of leadership."""
         change, self._change = self._change, None
         if change is not None:
             change.set()
         self.progressed()
 
     def progressed(self) -> None:
-        """Servers have reported, and the rollout is in the same state as before."""
+        """Announce reports from servers that have not changed the state of the rollout."""
         anything, self._anything = self._anything, None
         if anything is not None:
             anything.set()
@@ -138,18 +147,12 @@ class Notifier:
 
 
 class RequestContext:
-    """The state of an active MIC, shared by all requests."""
+    """The shared core of the active coordinator."""
 
-    following = 0
-    """Requests for logs that wait at their servers."""
-    lineage: port.Lineage | None = None
-    """Tells whether the store has lost anything; None where its engine cannot."""
-    copies: moves.Copies | None = None
-    """Those that the store gives to future members."""
     moving = False
-    """The store moves: nothing is issued any more, and this MIC ends once its callers have their answers."""
-    orders = 0
-    """Sent about the store under this term; each has a greater number than those before."""
+    """The store is moving to other members. The coordinator commits nothing more, and steps down after its last
+    responses.
+    """
     log: kept_events.Log | None = None
     """Events that are kept, once they are read."""
     instances: Mapping[tuple[names.ServerName, names.RoleName], str] = types.MappingProxyType({})
@@ -157,15 +160,18 @@ class RequestContext:
     instance_waits: Mapping[str, str] = types.MappingProxyType({})
     """By set of instances, why another one is not active yet."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 each part of the startup state by name
         self,
         deps: Dependencies,
         store: port.Store,
         held: leadership.Office | None,
         past: state.State,
         recovery: str,
+        *,
+        mark: high_water_mark.HighWater | None = None,
+        fallback: accounts.TokenRecord | None = None,
     ) -> None:
-        """`held` is None exactly where `recovery` gives the reason why nothing may be issued."""
+        """`held` is None if and only if `recovery` gives a reason why nothing may be changed."""
         self.deps = deps
         self.store = store
         self.office = held
@@ -174,8 +180,6 @@ class RequestContext:
         self.write_lock = anyio.Lock()
         self.notifier = Notifier()
         self.book = event_log.Book()
-        self.laid_out: tuple[expansion.Expanded, Any] | None = None
-        """The index of the active document that `placement_index` has computed."""
         self.password_workers = password_workers.PasswordWorkers(deps.password_cost, deps.random)
         self.rollout_progress = rollout_progress.Progress()
         self.rollout_progress.follow(past.latest_rollout.in_progress, deps.clock)
@@ -185,20 +189,18 @@ class RequestContext:
         self.master = master.Master(deps.cluster, deps.server_id, self.served(), self.bodies)
         self.act: Callable[[Iterable[object]], None] = _nowhere
         self.settled = False
-        """Whether the servers of the former MIC are linked, or have had time for it; before that, none counts as absent."""
-        self.before = 0.0
-        """Wall second until which the MIC before this one was in office, as far as this is known."""
+        """Whether the servers have had time to connect to this coordinator. Until then, no server counts as
+        offline.
+        """
         self.step_down_reason: errors.TiercastError | None = None
-        """The reason why this MIC must end."""
-        self.owed = False
-        """A committed change that is published after its request has been answered."""
-        self.fallback: accounts.TokenRecord | None = None
-        """The first administrator's token, where the store has lost it."""
-        self.mark: high_water_mark.HighWater | None = None
-        self.keep: Callable[[authority.Authority], None] = _forgotten
-        """Makes a newer authority durable on this machine."""
+        """Why this coordinator must step down."""
+        self.mark = mark
+        """Records the latest revision outside the store, so that an outdated store is noticed."""
+        self.fallback = fallback
+        """The first administrator's token, if the store has lost it."""
+        self._publication_is_owed = False
         self.kv = None if held is None else transactions.Keyspace(store, held, deps.clock, self.write_lock)
-        """Writes the users' keys; None without leadership."""
+        """Writes the users' keys. It is None if this coordinator is not the leader."""
         self._components: dict[type, Any] = {}
         self._numbers = 0
         self._answers: dict[int, Callable[[str, bytes], None]] = {}
@@ -231,7 +233,9 @@ class RequestContext:
 
     @property
     def master_domain(self) -> str:
-        """The domain whose administrators configure the system; where no document is active, that of `init`."""
+        """The domain whose administrators configure the system. Without an active document, it is the domain from
+        `server init`.
+        """
         named = self.state.document.general.master_domain
         return named or ("" if self.fallback is None else self.fallback.domain)
 
@@ -244,8 +248,8 @@ class RequestContext:
         return self.deps.authority.signer()
 
     def rekey(self, held: authority.Authority) -> None:
-        """Replace the authority; it is saved before it signs anything."""
-        self.keep(held)
+        """Replace the certificate authority, saving it before it signs anything."""
+        self.deps.save_authority(held)
         self.deps = msgspec.structs.replace(self.deps, authority=held)
         self.__dict__.pop("signer", None)
 
@@ -259,7 +263,7 @@ class RequestContext:
         return master.Served(past.content, past.expanded, past.rollout, request, excused)
 
     async def document(self, revision: int) -> model.Document | None:
-        """The document of a revision; None where it has been pruned."""
+        """Return the document of a revision, or None if it has been pruned."""
         data = await self.body(revision)
         return None if data is None else model.decode(data)
 
@@ -281,7 +285,9 @@ class RequestContext:
 
     @property
     def queues(self) -> dict[str, float]:
-        """How many wait: changes for their turn, requests to servers for an answer, logins for a worker."""
+        """The number of changes waiting for the write lock, of open requests to servers, and of logins in
+        progress.
+        """
         return {
             "changes": self.write_lock.statistics().tasks_waiting,
             "servers": len(self._answers),
@@ -297,22 +303,26 @@ class RequestContext:
         return (target is not None and target.content.compatible) or self.deps.server_compatible()
 
     def may_change(self) -> leadership.Office:
-        """Raises `NeedsRecoveryError`, `NoCoordinatorError`."""
+        """Return the leadership under which a change may be committed. Raises `NeedsRecoveryError` or
+        `NoCoordinatorError`.
+        """
         if self.recovery or self.office is None:
             raise high_water_mark.refuse(self.recovery)
         if self.step_down_reason is not None:
             raise errors.NoCoordinatorError(
-                f"this MIC is ending: {self.step_down_reason.message}", hint="try again"
+                f"this coordinator is stepping down: {self.step_down_reason.message}", hint="try again"
             )
         if self.moving:
-            raise errors.NoCoordinatorError("MIC moves to another server", hint="try again in a few seconds")
+            raise errors.NoCoordinatorError(
+                "the coordinator is moving to another server", hint="try again in a few seconds"
+            )
         return self.office
 
     async def commit(self, change: Change) -> None:
-        """Commit the change to the store, then update everything else; `write_lock` must be held. Raises what
-        `Office.commit` raises, and `NoSpaceError`.
+        """Commit a change to the store, then update the state in memory. The caller must hold `write_lock`.
 
-        After an `UnknownOutcomeError` this MIC ends.
+        Raises `NoSpaceError` and what `Office.commit` raises. After an `UnknownOutcomeError`, this coordinator
+        steps down.
         """
         held = self.may_change()
         operations = change.operations
@@ -335,7 +345,7 @@ class RequestContext:
                 self.notifier.notify()  # wakes requests that follow the audit
 
     async def audit_refusal(self, caller: Caller, code: str, detail: str) -> None:
-        """Audit a refused change."""
+        """Record a rejected change in the audit log."""
         async with self.write_lock:
             operations = self._audited(caller, code, detail)
             past = msgspec.structs.replace(self.state, audit_next=self.state.audit_next + 1)
@@ -360,7 +370,9 @@ class RequestContext:
             await anyio.to_thread.run_sync(self.mark.prepare, mark)
 
     async def expect_revision(self) -> None:
-        """Write beforehand what the next revision will need outside the store, so that no child waits for that write."""
+        """Prepare the high-water mark of the next revision in advance, so that an apply does not wait for that
+        write.
+        """
         async with self.write_lock:
             content = self.state.content
             if content.target is None or self.recovery or self.step_down_reason is not None:
@@ -368,32 +380,34 @@ class RequestContext:
             version, target = content.version, content.numbers.target
             following = names.Version(version.generation, max(self.state.records) + 1)
             after = names.Serial(target.generation, target.seq + 1)
-            with contextlib.suppress(errors.NoSpaceError):  # the next change says so
+            with contextlib.suppress(errors.NoSpaceError):  # the next change reports it
                 await self._prepare_mark(high_water_mark.Mark(following, after))
 
     async def _issued(self, past: state.State, revision: int) -> state.State:
-        """Update memory and mark after a commit. If that fails, memory is behind the store and this MIC must end."""
+        """Raise the high-water mark after a commit. If that fails, the memory is behind the store, so this
+        coordinator steps down.
+        """
         if past.content.target == self.state.content.target:
             return past
         try:
             if self.mark is not None:
                 await anyio.to_thread.run_sync(self.mark.raise_to, high_water_mark.mark_of(past.content))
-                if self.recovery:  # found while this was committed: it must not look settled by that
+                if self.recovery:  # detected during the commit, and the new mark must not hide it
                     newer = high_water_mark.outdated(past.content, past.content.version, self.recovery)
                     await anyio.to_thread.run_sync(self.mark.raise_to, newer)
         except Exception as wrong:
             problem = errors.UnknownOutcomeError(
-                f"it is in the store, and MIC could not note that outside it: {redaction.reason(wrong)}",
-                hint="look with `tiercast history` before trying again",
+                f"the change was committed, but the coordinator could not record it on its own disk: {redaction.reason(wrong)}",
+                hint="check `tiercast history` before you try again",
             )
             self.step_down(problem)
             raise problem from wrong
         return msgspec.structs.replace(past, target_mod=revision)
 
     def publish(self) -> None:
-        """Publish the present history to the tree of servers."""
+        """Send the current state to the tree of servers."""
         if self.moving:
-            return  # only once the new members of the store have everything
+            return  # the new members publish it once they have the whole store
         past, now = self.state, self.clock.monotonic()
         if past.body and past.content.digest not in self.bodies:
             self.bodies.add(past.content.digest, past.body)
@@ -406,19 +420,23 @@ class RequestContext:
         self.act(self.master.serve(self.served(), now))
         self.notifier.notify()
 
+    def publish_after_response(self) -> None:
+        """Postpone the publication of the last commit, because it may end the connection that carries the response."""
+        self._publication_is_owed = True
+
     def publish_owed(self) -> None:
-        """Publish a postponed change: the caller's own link may end by it, so it was answered first."""
-        if self.owed:
-            self.owed = False
+        """Publish a change that `publish_after_response` has postponed."""
+        if self._publication_is_owed:
+            self._publication_is_owed = False
             self.publish()
 
     def moves(self) -> None:
-        """The store moves by what was committed last."""
+        """Record that the last commit moves the store to other members."""
         self.moving = True
         self.notifier.notify()
 
     def step_down(self, problem: errors.TiercastError) -> None:
-        """Step down: nothing is changed from here on, and the role `mic` ends this MIC."""
+        """Stop changing anything. The role `mic` then ends this coordinator."""
         if self.step_down_reason is None:
             self.step_down_reason = problem
         if self.office is not None:
@@ -428,13 +446,15 @@ class RequestContext:
     # --- requests to servers --------------------------------------------------------------------------------------
 
     async def ask(self, server: names.ServerId, verb: str, request: bytes = b"") -> tuple[str, bytes]:
-        """(code, data) of a server's answer; the code is empty on success."""
+        """Send a request to a server, and return the error code and the data of its response. The code is empty
+        on success.
+        """
         return await self._request(
             lambda number, now: self.master.ask(number, server, verb, request, now),
         )
 
     async def ask_relay(self, link: names.LinkId, verb: str, request: bytes = b"") -> tuple[str, bytes]:
-        """As `ask`, to an IC itself."""
+        """Send a request to a site relay, like `ask`."""
         return await self._request(
             lambda number, now: self.master.ask_relay(number, link, verb, now, request)
         )
@@ -458,7 +478,7 @@ class RequestContext:
         return result[0] if result else (requests.TIMED_OUT, b"")
 
     def answered(self, number: int, code: str, data: bytes) -> None:
-        """The answer to an `ask`, from the tree."""
+        """Deliver a response to the `ask` that is waiting for it."""
         taken = self._answers.pop(number, None)
         if taken is not None:
             taken(code, data)
@@ -471,10 +491,6 @@ def _cut(detail: str) -> str:
 def _nowhere(outputs: Iterable[object]) -> None:
     """Ignore outputs before a driver is attached."""
     assert not tuple(outputs)
-
-
-def _forgotten(_held: authority.Authority) -> None:
-    """Does nothing, where there is no place to save it: the store has an encrypted copy."""
 
 
 Means, News = Dependencies, Notifier  # their names in 0.2.0

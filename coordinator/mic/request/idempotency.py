@@ -1,6 +1,7 @@
-"""Detects repeated requests by their id and a digest of their content, so that a change is made once.
+"""Detects repeated requests, so that a change is made only once.
 
-Law: the same caller, id and content get the first answer again; the same id with other content is refused.
+A request with the same caller, idempotency key and content gets the first response again. A request that reuses a
+key with different content is rejected.
 """
 
 import hashlib
@@ -17,14 +18,16 @@ PREPARATIONS_KEPT = 16
 
 
 def digest(caller: context.Caller, request: msgspec.Struct) -> str:
-    """Digest of verb and content; empty where the request has no id."""
+    """Return the digest of the operation and its content, or an empty string if the request has no idempotency
+    key.
+    """
     if not caller.request:
         return ""
     return hashlib.sha256(digests.request(caller.verb, request)).hexdigest()
 
 
 def reused(what: str) -> errors.ReusedKeyError:
-    """`what` names the first request's effect."""
+    """Return the error for a reused key. `what` describes the effect of the first request."""
     return errors.ReusedKeyError(
         f"this idempotency key was already used for a different request ({what})",
         hint="use a new Idempotency-Key for each request",
@@ -32,8 +35,8 @@ def reused(what: str) -> errors.ReusedKeyError:
 
 
 def activation(ctx: context.RequestContext, caller: context.Caller, request: str) -> records.Rollout | None:
-    """The rollout that the same request of the same caller started before. Raises `ReusedKeyError` where it was
-    another request.
+    """Return the rollout that an earlier attempt of this request started. Raises `ReusedKeyError` if the content
+    differs.
     """
     for rollout in ctx.state.rollouts.values():
         if not caller.request or (rollout.request, rollout.author) != (caller.request, caller.name):
@@ -47,7 +50,7 @@ def activation(ctx: context.RequestContext, caller: context.Caller, request: str
 def preparation(
     ctx: context.RequestContext, caller: context.Caller, request: str
 ) -> records.Preparation | None:
-    """What the same request prepared or withdrew before. Raises as `activation` does."""
+    """Return what an earlier attempt of this request prepared or withdrew. Raises like `activation`."""
     for earlier in ctx.state.preparations:
         if not caller.request or (earlier.request, earlier.author) != (caller.request, caller.name):
             continue
@@ -60,8 +63,8 @@ def preparation(
 def remembered(
     current: state.State, caller: context.Caller, request: str, version: names.Version, digest: names.Digest
 ) -> tuple[tuple[commands.Operation, ...], state.State]:
-    """The record that `preparation` finds later; the last `PREPARATIONS_KEPT` stay. `past` is the state before the
-    change.
+    """Return the write and the state that let `preparation` find this request. The last `PREPARATIONS_KEPT` are
+    kept.
     """
     if not request:
         return (), current

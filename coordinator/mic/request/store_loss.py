@@ -1,6 +1,7 @@
-"""Whether the store under an active MIC has lost what it acknowledged, by its members and by what servers have seen.
+"""Detects whether the store has lost writes that it had acknowledged, by comparing it with what its members and
+the servers have seen.
 
-Law: it is asked as long as MIC is in office; without a quorum nothing is said of a loss, and nothing is changed either.
+Without a quorum no loss is reported, but nothing can be changed then either.
 """
 
 from collections.abc import Callable
@@ -12,17 +13,17 @@ from coordinator.mic.request import context
 from coordinator.propagation.protocol import objects
 from coordinator.store import port
 
-LOOK_S = 1.0  # reads memory; the store is asked only where something does not fit
+LOOK_S = 1.0  # the check reads memory, and queries the store only after a mismatch
 
 
 async def watch(at: context.RequestContext, recover: Callable[[names.Version, str], None]) -> None:
-    """Until cancelled; `recover` is told of a loss once."""
-    while at.lineage is not None and not at.recovery:
+    """Check the store until cancelled, and call `recover` once if it has lost data."""
+    while at.deps.lineage is not None and not at.recovery:
         seen = [port.Point(one.group, one.index, one.term) for one in at.master.signs.points]
         try:
-            lost = await at.lineage.lost(seen)
+            lost = await at.deps.lineage.lost(seen)
         except errors.TiercastError:
-            lost = ()  # asked again
+            lost = ()  # the next check tries again
         if lost:
             recover(at.state.version, lost[0])
             return
@@ -30,17 +31,19 @@ async def watch(at: context.RequestContext, recover: Callable[[names.Version, st
 
 
 def point(at: context.RequestContext) -> objects.StorePoint | None:
-    """For a sign of life."""
-    now = None if at.lineage is None else at.lineage.point()
+    """Return the store's current position, for a heartbeat."""
+    now = None if at.deps.lineage is None else at.deps.lineage.point()
     return None if now is None else objects.StorePoint(now.group, now.index, now.term)
 
 
 async def until_moved(at: context.RequestContext, most_s: float) -> None:
-    """So long, or until what was written since is worth another sign: servers are to know of it within seconds."""
-    begun, before = at.clock.monotonic(), None if at.lineage is None else at.lineage.revision
+    """Wait for up to `most_s`, or until the store has advanced, so that servers learn its position within
+    seconds.
+    """
+    begun, before = at.clock.monotonic(), None if at.deps.lineage is None else at.deps.lineage.revision
     while True:
         await anyio.sleep(limits.HEARTBEAT_S)
-        if at.lineage is not None and at.lineage.revision != before:
+        if at.deps.lineage is not None and at.deps.lineage.revision != before:
             return
         if at.clock.monotonic() - begun >= most_s - limits.HEARTBEAT_S / 2:
             return

@@ -268,7 +268,7 @@ class Transaction:
         if self._moves_store:
             ctx.moves()
         elif self._removes_entry:
-            ctx.owed = True
+            ctx.publish_after_response()
 
 
 def _removes_entry(expanded: expansion.Expanded, caller: context.Caller) -> bool:

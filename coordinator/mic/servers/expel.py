@@ -83,7 +83,7 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
             detail = f"server {seat.name} ({seat.server_id}) leaves"
             change = revoke.change(ctx, seat.server_id, named, detail)
             await ctx.commit(msgspec.structs.replace(change, publish=False))
-            ctx.owed = True
+            ctx.publish_after_response()
         return left
 
 

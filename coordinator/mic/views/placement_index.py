@@ -37,14 +37,21 @@ def on(ctx: context.RequestContext, server: names.ServerName) -> Laid:
     return _known(ctx)[1].get(server, _NOTHING)
 
 
+class _Cache:
+    """The index of the active document."""
+
+    expanded: expansion.Expanded | None = None
+    index: tuple[Sequence[Laid], Mapping[names.ServerName, Laid]] = ((), {})
+
+
 def _known(ctx: context.RequestContext) -> tuple[Sequence[Laid], Mapping[names.ServerName, Laid]]:
     expanded = ctx.state.expanded
-    if ctx.laid_out is None or ctx.laid_out[0] is not expanded:
+    cache = ctx.component(_Cache)
+    if cache.expanded is not expanded:
         places = sorted((site, server) for server, site in topology.places(expanded.document).items())
         every = [_laid(expanded, site, server) for site, server in places]
-        ctx.laid_out = expanded, (every, {laid.server: laid for laid in every})
-    result: tuple[Sequence[Laid], Mapping[names.ServerName, Laid]] = ctx.laid_out[1]
-    return result
+        cache.expanded, cache.index = expanded, (every, {laid.server: laid for laid in every})
+    return cache.index
 
 
 def _laid(expanded: expansion.Expanded, site: names.SiteName, server: names.ServerName) -> Laid:

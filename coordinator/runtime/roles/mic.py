@@ -340,13 +340,13 @@ class MicRole:
             context.clock,
             context.random,
             server_compatible=lambda: compatibility.on_server(context.server_directory, default=from_0_1),
+            save_authority=functools.partial(authority.Authority.save, disk=here.root),
+            lineage=store if isinstance(store, port.Lineage) else None,
+            copies=self._move.copies,
+            previous_leader_until=self._office.until,
         )
         served = await startup.open_mic(means, store, _memory(here, context))
-        served.ctx.before = self._office.until
-        served.ctx.lineage = store if isinstance(store, port.Lineage) else None
-        served.ctx.keep = functools.partial(authority.Authority.save, disk=here.root)
         await self._silence("this coordinator is becoming the leader")
-        served.ctx.copies = self._move.copies
         self._move.copies.active = True
         made = driver.Driver(served.machine, here.ground(context), served.perform)
         await self._listen(made, functools.partial(served.answered, join_messages.JOIN, permissions.DOOR))

@@ -252,7 +252,7 @@ def planned_by(
     try:
         return plan.requested(client, named, rollout or {}).as_(base.Planned)
     except errors.TiercastError as error:
-        if not rollout or api_client.code_of(error) != errors.UsageError.code:
+        if not rollout or not _is_unknown_field(error):
             raise
     return plan.requested(client, named, {}).as_(base.Planned)
 
@@ -287,12 +287,14 @@ def agrees(
     return True
 
 
-def _for_an_older_system(ask: api_client.Ask, refused: errors.TiercastError) -> api_client.Ask | None:
-    """Return the request without the optional field that an older coordinator rejected, or None if there is none.
+def _is_unknown_field(error: errors.TiercastError, field: str = "") -> bool:
+    """Return whether an older coordinator rejected a field. Released versions say so only in the text of the error."""
+    return isinstance(error, api_client.ProblemError) and f"unknown field `{field}" in error.message
 
-    Released coordinators name the field only in the text of the error.
-    """
-    field = next((name for name in _UNSAID if f"unknown field `{name}`" in refused.message), "")
+
+def _for_an_older_system(ask: api_client.Ask, refused: errors.TiercastError) -> api_client.Ask | None:
+    """Return the request without the optional field that an older coordinator rejected, or None if there is none."""
+    field = next((name for name in _UNSAID if _is_unknown_field(refused, f"{name}`")), "")
     if not field:
         return None
     request = msgspec.json.decode(ask.body)
@@ -479,7 +481,7 @@ class Change:
                     continue
                 lost = error if code == "unknown_outcome" else lost
                 if lost is None or code not in _AGAIN:
-                    if "unknown field `" in error.message and isinstance(error, api_client.ProblemError):
+                    if _is_unknown_field(error):
                         error.hint = (
                             f"the coordinator runs an older version; omit that option, or {api_client.OLDER}"
                         )

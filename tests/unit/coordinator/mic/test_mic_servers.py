@@ -241,8 +241,8 @@ def test_the_next_mic_counts_an_absence_from_the_end_of_the_one_before() -> None
         office = world.clock.wall()
         world.clock.now += 7.0
         remembered = startup.Memory(high_water_mark.HighWater(world.disk), world.seed, world.ledger)
-        next_one = await startup.open_mic(world.means, world.store, remembered)
-        next_one.ctx.before = office
+        deps = msgspec.structs.replace(world.means, previous_leader_until=office)
+        next_one = await startup.open_mic(deps, world.store, remembered)
         next_one.attach(mic_world.Tree(world, next_one).act)
         _, status = await world.ask(next_one, Verb.STATUS, base.Status(details=True))
         assert 6.9 < status["sites"][0]["servers"][0]["since_s"] < 7.1

@@ -76,9 +76,9 @@ async def test_whoever_takes_its_own_ws_away_is_answered_before_that_is_publishe
     served, _ = await world.open()
     entry = document_pair.Entry(document_pair.Through(mic_world.C1, names.RoleName("gone")))
     code, _ = await apply_by(world, served, document(second=True), entry)
-    assert (code, served.ctx.owed) == ("", True)
+    assert (code, served.ctx.master.served.content is served.ctx.state.content) == ("", False)
     served.ctx.publish_owed()
-    assert served.ctx.owed is False
+    assert served.ctx.master.served.content is served.ctx.state.content
 
 
 # --- the socket -------------------------------------------------------------------------------------------------------

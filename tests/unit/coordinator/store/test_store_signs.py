@@ -1,6 +1,7 @@
 """Servers as witnesses: what they have seen of MIC's store is shown to parents, and a store that lacks it is not written to."""
 
 import anyio
+import msgspec
 import pytest
 
 from coordinator import errors, names
@@ -62,7 +63,7 @@ class Lineage:
 async def test_a_server_that_has_seen_more_of_the_store_ends_all_changes() -> None:
     world = mic_world.World()
     mic, tree = await world.open()
-    mic.ctx.lineage = Lineage()
+    mic.ctx.deps = msgspec.structs.replace(mic.ctx.deps, lineage=Lineage())
     tree.connect(mic_world.FIRST)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(mic.run)
