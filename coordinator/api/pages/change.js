@@ -132,10 +132,11 @@ function carrying(draft, who, asked, ahead) {
   let key = ""; // of a request whose answer was lost: sent again, it is not done twice
 
   const verdict = () => (planned.verdict === "refused" && planned.steps?.length ? STEPS : planned.verdict);
+  const onlySource = () => verdict() === "unchanged" && planned.findings?.some((finding) => finding.rule === "S01");
   const allowed = () => {
-    const may = Boolean(planned) && who.role === "administrator" && ["direct", STEPS].includes(verdict());
+    const may = Boolean(planned) && who.role === "administrator" && (["direct", STEPS].includes(verdict()) || onlySource());
     apply.disabled = !may;
-    prepare.disabled = !may || verdict() === STEPS;
+    prepare.disabled = !may || verdict() !== "direct";
   };
   const stale = () => {
     if (planned) show(told, h("p", { class: "quiet" }, "The text has changed: plan again."));

@@ -12,9 +12,10 @@ import msgspec
 
 from coordinator import errors, names, role
 from coordinator.apitypes import base
-from coordinator.config import addresses, expansion, findings, model, reading, validation
+from coordinator.config import equivalence, expansion, findings, model, reading, validation
 from coordinator.config.changes import rendering
 from coordinator.host import compatibility
+from coordinator.mic.config import kept_source
 from coordinator.mic.request import context, rollout
 from coordinator.mic.state import chunks, keys, records
 from coordinator.support import wording
@@ -47,6 +48,8 @@ class Prepared(msgspec.Struct, frozen=True):
     warnings: tuple[base.Fault, ...]
     texts: tuple[records.Text, ...]
     """The uploaded files; empty where there are none."""
+    has_new_source: bool = False
+    """The document is the active one, but the files replace its `tiercast/2` source, so they need a revision."""
 
 
 def faults(
@@ -111,12 +114,54 @@ def _check_names(called: Sequence[str]) -> None:
 
 
 async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared:
-    """The document named by `source`, as `as_written_now`. Raises `InvalidError`, `NotFoundError`, `UsageError`."""
-    ready = as_written_now(ctx, await _named(ctx, source))
+    """Return the valid document that a request refers to. Raises `InvalidError`, `NotFoundError`, `UsageError`."""
+    ready = await _named(ctx, source)
+    if len(ready.body) < INLINE_BYTES:
+        ready = as_written_now(ctx, ready)
+    else:
+        ready = await anyio.to_thread.run_sync(as_written_now, ctx, ready)
+    ready = await _compared_with_source(ctx, ready, is_revision=bool(source.revision))
     if not ctx.compatible:
         return ready
     warnings = await anyio.to_thread.run_sync(_compatibility_warnings, ready.document)
+    if warnings and not source.revision and kept_source.is_source(ready.texts):
+        raise InvalidError(
+            "the document uses placeholders that are not filled in while the compatibility mode is on",
+            faults([msgspec.structs.replace(warning, severity="error") for warning in warnings]),
+        )
     return msgspec.structs.replace(ready, warnings=(*ready.warnings, *faults(warnings)))
+
+
+async def _compared_with_source(
+    ctx: context.RequestContext, ready: Prepared, *, is_revision: bool
+) -> Prepared:
+    """Note whether the files replace the current source, and warn if a flat document would replace it."""
+    is_source = kept_source.is_source(ready.texts)
+    replaced = 0 if is_source else await kept_source.last_source_revision(ctx)
+    if ready.digest != ctx.state.content.digest and replaced:
+        return with_warning(
+            ready,
+            f"this flat document replaces the {model.SOURCE_SCHEMA} source of revision {replaced}",
+            f"to keep its templates and variables, edit the output of `tiercast show {replaced} --document` instead",
+        )
+    may_replace = is_source or (replaced and is_revision and ready.texts)
+    if (
+        not may_replace
+        or ready.digest != ctx.state.content.digest
+        or not kept_source.differ(await kept_source.current(ctx), ready.texts)
+    ):
+        return ready
+    if ctx.state.latest_rollout.in_progress is not None:
+        message = "only the source text differs, and it cannot be stored while a rollout is in progress"
+        return with_warning(ready, message, "apply it again afterwards")
+    message = "only the source text differs; an apply stores it as a new revision and restarts nothing"
+    return with_warning(msgspec.structs.replace(ready, has_new_source=True), message, "")
+
+
+def with_warning(ready: Prepared, message: str, hint: str) -> Prepared:
+    """Add a warning about the source of a document."""
+    warning = findings.Finding("S01", "warning", ("schema",), message, hint)
+    return msgspec.structs.replace(ready, warnings=(*ready.warnings, *faults([warning])))
 
 
 def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
@@ -138,8 +183,8 @@ def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
 
 
 def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:
-    """With the addresses of the active document as that writes them: another notation is no change."""
-    document = addresses.kept(ctx.state.document, ready.document)
+    """Return the document in the notation of the active one, so that another notation is not a change."""
+    document = equivalence.kept(ctx.state.document, ready.document, (file.text for file in ready.texts))
     if document is ready.document:
         return ready
     body = model.canonical(document)
@@ -202,7 +247,7 @@ async def kept_revision(ctx: context.RequestContext, revision: int) -> Prepared:
             f"there is no revision {revision}, or it is no longer kept", hint="tiercast history"
         )
     document = await anyio.to_thread.run_sync(model.decode_by_parts, body)
-    return Prepared(document, body, model.digest(body), (), ())
+    return Prepared(document, body, model.digest(body), (), await kept_source.of_revision(ctx, revision))
 
 
 async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
@@ -226,9 +271,9 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
     result = await anyio.to_thread.run_sync(validation.validate, document, ctx.catalogue)
     if findings.invalid(result):
         raise InvalidError(f"revision {revision} is no longer valid", faults(result))
-    files = await texts(ctx, keys.document(revision))
-    kept = tuple(records.Text(file.name, file.text) for file in files)
-    return Prepared(document, body, model.digest(body), faults(result), kept)
+    return Prepared(
+        document, body, model.digest(body), faults(result), await kept_source.of_revision(ctx, revision)
+    )
 
 
 def of_document(document: model.Document, files: tuple[records.Text, ...] = ()) -> Prepared:

@@ -8,7 +8,7 @@ from coordinator import errors, names
 from coordinator.apitypes import base, kv, views
 from coordinator.config import model
 from coordinator.config import schema as document_schema
-from coordinator.mic.config import document_source, revision_changes
+from coordinator.mic.config import document_source, kept_source, revision_changes
 from coordinator.mic.request import context, idempotency, long_poll, rollout
 from coordinator.mic.state import chunks, keys, records
 from coordinator.propagation.protocol import objects
@@ -201,9 +201,10 @@ def _draft(draft: records.Draft) -> base.DraftView:
 
 async def _files(ctx: context.RequestContext, revision: int) -> tuple[base.File, ...]:
     """The uploaded files; the canonical form of a document that was not uploaded."""
-    files = await document_source.texts(ctx, keys.document(revision))
+    is_active = revision == ctx.state.version.revision
+    files = await (kept_source.current(ctx) if is_active else kept_source.of_revision(ctx, revision))
     if files:
-        return files
+        return tuple(base.File(file.name, file.text) for file in files)
     body = await ctx.body(revision)
     if body is None:
         return ()

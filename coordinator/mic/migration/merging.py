@@ -9,9 +9,9 @@ import functools
 import msgspec
 
 from coordinator import errors
-from coordinator.config import validation
+from coordinator.config import equivalence, validation
 from coordinator.config.migration import merge
-from coordinator.mic.config import document_source, plan, revision_traces
+from coordinator.mic.config import document_source, kept_source, plan, revision_traces
 from coordinator.mic.request import context
 from coordinator.mic.state import leadership, migrations, rollout_record, rollout_store
 from coordinator.support import wording
@@ -39,8 +39,20 @@ async def merged(
     if error := next((finding for finding in found if finding.severity == "error"), None):
         raise OverlapError(f"its current step would be invalid with this change: {error.message}")
     after = _updated(documents, migration, result)
-    if after.goal == requested.document:
+    is_source = kept_source.is_source(requested.texts)
+    if after.goal == requested.document or (
+        is_source
+        and await plan.beside(
+            requested, functools.partial(equivalence.same_system, after.goal, requested.document)
+        )
+    ):
         after = msgspec.structs.replace(after, texts=requested.texts)
+    elif is_source:
+        requested = document_source.with_warning(
+            requested,
+            "this source lacks the change that the migration is making, so the result of the migration will have no source",
+            "apply your complete source again when the migration has finished",
+        )
     if result.active == requested.document:
         return after, requested
     return after, msgspec.structs.replace(

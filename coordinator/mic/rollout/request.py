@@ -63,7 +63,9 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_unchanged(self) -> bool:
-        return self.plan.verdict == "unchanged"
+        """Whether there is nothing to commit. A new source for the active document still needs a revision."""
+        stores_source = self.document.has_new_source and not self.request.prepare_only
+        return self.plan.verdict == "unchanged" and not stores_source
 
     @property
     def repeats_running(self) -> bool:
@@ -121,7 +123,7 @@ def check_options(request: ChangeRequest) -> None:
 
 def policy_of(request: ChangeRequest, document: document_source.Prepared) -> rollout_record.Policy:
     """Combine the options of the request with the `rollout` section of the document. The request takes precedence."""
-    if request.is_rollback or request.prepare_only:
+    if request.is_rollback or request.prepare_only or document.has_new_source:
         return rollout_record.Policy()
     options, settings = request.options, rollout_settings.of(document.document)
     stages, lenient = options.stages, options.stages_default

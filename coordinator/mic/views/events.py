@@ -8,11 +8,12 @@ from collections.abc import Set as AbstractSet
 
 import anyio
 import anyio.to_thread
+import msgspec
 
 from coordinator import errors, names
 from coordinator.apitypes import base, views
 from coordinator.config.changes import diff, excerpt
-from coordinator.mic.config import document_source, plan
+from coordinator.mic.config import document_source, kept_source, plan
 from coordinator.mic.request import context, long_poll, rollout
 from coordinator.mic.state import event_log
 from coordinator.mic.views import status
@@ -99,10 +100,15 @@ async def differ(ctx: context.RequestContext, _caller: context.Caller, request: 
     old, old_name = await _document(ctx, request.old)
     new, new_name = await _document(ctx, request.new)
 
+    are_sources = kept_source.is_source(old.texts) and kept_source.is_source(new.texts)
+    source_differs = are_sources and kept_source.differ(old.texts, new.texts)
+
     def told() -> excerpt.Told:
-        return excerpt.difference(
-            diff.difference(old.document, new.document, ctx.catalogue), full=request.full
-        )
+        difference = diff.difference(old.document, new.document, ctx.catalogue)
+        if source_differs:
+            change = diff.Change("source", kept_source.joined(old.texts), kept_source.joined(new.texts))
+            difference = msgspec.structs.replace(difference, settings=(change, *difference.settings))
+        return excerpt.difference(difference, full=request.full)
 
     result = await plan.beside(max(old, new, key=lambda prepared: len(prepared.body)), told)
     return views.Differs(
@@ -110,7 +116,7 @@ async def differ(ctx: context.RequestContext, _caller: context.Caller, request: 
         new=new_name,
         old_digest=old.digest,
         new_digest=new.digest,
-        same=old.digest == new.digest,
+        same=old.digest == new.digest and not source_differs,
         text=result.text,
         difference=result.data,
         left_out=result.left_out,

@@ -99,7 +99,8 @@ def _edited(
                 f"the active revision changed from {active.version} to {planned.base} while you were editing",
                 hint=f"see what changed: tiercast diff {active.version.revision} {planned.base.revision}",
             )
-        if planned.verdict == "unchanged":
+        has_new_source = any(finding.rule == "S01" for finding in planned.findings)
+        if planned.verdict == "unchanged" and not has_new_source:
             console.message(
                 f"nothing to apply: your edit does not change the configuration; your text is saved in {texts.folder}"
             )

@@ -1,0 +1,67 @@
+"""Finds the files that a revision was written as, so that a `tiercast/2` source survives generated revisions.
+
+A revision stores its uploaded files. The steps of a migration have none, so they borrow the source of another revision.
+"""
+
+from collections.abc import Sequence
+
+from coordinator.config import equivalence
+from coordinator.mic.request import context
+from coordinator.mic.state import chunks, keys, records
+
+Texts = tuple[records.Text, ...]
+
+
+def is_source(texts: Sequence[records.Text]) -> bool:
+    """Return whether the files are a `tiercast/2` document."""
+    return equivalence.is_source(file.text for file in texts)
+
+
+def differ(old: Sequence[records.Text], new: Sequence[records.Text]) -> bool:
+    """Compare the contents of files. Their names depend on the working directory of the command, so they do not count."""
+    return sorted(file.text for file in old) != sorted(file.text for file in new)
+
+
+def joined(texts: Sequence[records.Text]) -> str:
+    """Return the files as one text, for a comparison by lines."""
+    return "---\n".join(file.text for file in sorted(texts, key=lambda file: file.name))
+
+
+async def _stored(ctx: context.RequestContext, revision: int) -> Texts:
+    data = await chunks.read(ctx.store, keys.document(revision))
+    return () if data is None else records.TEXTS.decode(data)
+
+
+async def of_revision(ctx: context.RequestContext, revision: int) -> Texts:
+    """Return the revision's own files, or else the source of the newest earlier revision with the same digest."""
+    known = ctx.state.records
+    if (texts := await _stored(ctx, revision)) or revision not in known:
+        return texts
+    for earlier in sorted(known, reverse=True):
+        is_same = earlier < revision and known[earlier].digest == known[revision].digest
+        if is_same and (texts := await _stored(ctx, earlier)):
+            return texts if is_source(texts) else ()
+    return ()
+
+
+async def current(ctx: context.RequestContext) -> Texts:
+    """Return the files that the next change should start from. During a migration, that is the source it is heading for."""
+    latest = ctx.state.latest_rollout
+    record = latest.in_progress
+    if record is not None and record.migration is not None and latest.documents is not None:
+        texts = latest.documents.texts
+        if record.migration.back:
+            base = ctx.state.records.get(record.base.revision)
+            is_intact = base is not None and base.digest == record.migration.before
+            texts = await of_revision(ctx, record.base.revision) if is_intact else ()
+        if is_source(texts):
+            return texts
+    return await of_revision(ctx, ctx.state.version.revision)
+
+
+async def last_source_revision(ctx: context.RequestContext) -> int:
+    """Return the newest revision with files, up to the active one, if its files are a source. Otherwise return 0."""
+    for revision in sorted(ctx.state.records, reverse=True):
+        if revision <= ctx.state.version.revision and (texts := await _stored(ctx, revision)):
+            return revision if is_source(texts) else 0
+    return 0

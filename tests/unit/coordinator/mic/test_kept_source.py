@@ -1,0 +1,126 @@
+"""The coordinator keeps a `tiercast/2` source through unchanged applies, rollbacks, stages and migrations."""
+
+import msgspec
+import pytest
+
+from coordinator import names
+from coordinator.apitypes import base, migration, views
+from coordinator.config import model
+from tests.support import builders, mic_world
+
+pytestmark = pytest.mark.anyio
+
+FLAT = builders.bent(lambda plain: None)
+
+
+def source(address="10.2.0.11", note="", greeting="", **server):
+    """The flat document as a source in which the address of n1 is a variable."""
+    plain = msgspec.json.decode(model.canonical(FLAT))
+    plain |= {"schema": "tiercast/2", "variables": {"n1": address, "note": note}}
+    plain["servers"]["n1"]["interfaces"]["lan"] = "{var:n1}"
+    plain["servers"]["n1"] |= server
+    if greeting:
+        plain["roles"]["web1"]["params"]["environment"] = {"GREETING": greeting}
+    return msgspec.json.format(msgspec.json.encode(plain), indent=1).decode()
+
+
+def files(text):
+    return base.Source(files=(base.File("system.json", text),))
+
+
+class System:
+    """A coordinator with two connected servers that run the flat document."""
+
+    async def begin(self):
+        self.world = mic_world.World()
+        self.served, self.tree = await self.world.open()
+        self.served.ctx.settled = True
+        await self.world.apply(self.served, FLAT)
+        self.servers = (mic_world.FIRST, await self.world.enroll(self.served, "n1"))
+        for server in self.servers:
+            self.tree.connect(server)
+        await self.settle()
+        return self
+
+    async def ask(self, verb, request):
+        code, answer = await self.world.ask(self.served, verb, request)
+        assert code == "", answer
+        return answer
+
+    async def apply(self, text, **options):
+        return await self.ask(base.Verb.APPLY, base.Apply(source=files(text), **options))
+
+    async def plan(self, text):
+        return await self.ask(base.Verb.PLAN, base.Plan(source=files(text)))
+
+    async def settle(self):
+        for _ in range(5):
+            for server in self.servers:
+                self.tree.ack(server)
+            await mic_world.reconcile(self.served)
+
+    async def text(self):
+        (file,) = (await self.ask(base.Verb.SHOW, base.Show(document=True)))["files"]
+        return file["text"]
+
+    @property
+    def state(self):
+        return self.served.ctx.state
+
+
+@pytest.mark.parametrize("options", [{}, {"stages": ("1", "rest")}])
+async def test_an_equivalent_source_is_unchanged_and_is_stored_once(options):
+    system = await System().begin()
+    planned, digest = await system.plan(source()), system.state.content.digest
+    assert (planned["verdict"], planned["findings"][0]["rule"]) == ("unchanged", "S01")
+    assert not (await system.apply(source(), **options))["unchanged"]
+    assert (await system.text(), system.state.content.digest) == (source(), digest)
+    assert (await system.apply(source()))["unchanged"]
+
+
+async def test_diff_shows_and_a_rollback_restores_the_source():
+    system = await System().begin()
+    await system.apply(source(note="first"))
+    first = system.state.version.revision
+    await system.apply(source(note="second"))
+    difference = await system.ask(base.Verb.DIFF, views.Diff(old=base.Source(revision=first)))
+    assert not difference["same"]
+    assert '+  "note": "second"' in difference["text"]
+    await system.ask(base.Verb.ROLLBACK, base.Rollback(to=first))
+    assert await system.text() == source(note="first")
+
+
+async def test_a_flat_document_does_not_replace_the_source_silently():
+    system = await System().begin()
+    await system.apply(source())
+    assert (await system.apply(model.canonical(FLAT).decode()))["unchanged"]
+    assert await system.text() == source()
+    changed = model.canonical(FLAT).decode().replace("acme.example", "acme.test")
+    assert [finding["rule"] for finding in (await system.plan(changed))["findings"]] == ["S01"]
+
+
+async def test_a_migration_keeps_its_source_and_a_change_made_to_it():
+    system = await System().begin()
+    await system.apply(source("10.2.0.99"), steps=-1)
+    assert system.state.document.servers[names.ServerName("n1")].former
+    assert await system.text() == source("10.2.0.99")
+    of_the_step = source("10.2.0.99", greeting="hi", former={"lan": ["10.2.0.11"]})
+    assert any(
+        warning.startswith("S01") for warning in (await system.apply(of_the_step, dry_run=True))["warnings"]
+    )
+    await system.apply(source("10.2.0.99", greeting="hi"))
+    await system.settle()
+    assert system.state.latest_rollout.in_progress is None
+    assert await system.text() == source("10.2.0.99", greeting="hi")
+
+
+async def test_a_cancelled_migration_returns_to_the_earlier_source():
+    system = await System().begin()
+    await system.apply(source())
+    await system.settle()
+    await system.apply(source("10.2.0.99"), steps=-1)
+    await system.ask(base.Verb.MIGRATE, migration.Act(act="cancel"))
+    assert await system.text() == source()
+    await system.settle()
+    assert system.state.latest_rollout.in_progress is None
+    assert await system.text() == source()
