@@ -23,10 +23,10 @@ Fact = Callable[[context.RequestContext, model.Document], Awaitable[Mapping[str,
 
 async def _instances(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
     """`stateful.redis1@n2` is `synced`, and `stateful.redis1` says why another one is not active yet."""
-    modes = {stateful.fact(role, server): mode for (server, role), mode in ctx.instances.items()}
     board = ctx.component(failover.Board)
+    modes = {stateful.fact(role, server): mode for (server, role), mode in board.instances.items()}
     failures = {stateful.failure(name): reason for name in board.sets if (reason := board.failure(name))}
-    return modes | failures | {stateful.reason(name): why for name, why in ctx.instance_waits.items()}
+    return modes | failures | {stateful.reason(name): why for name, why in board.waits.items()}
 
 
 FACTS: tuple[Fact, ...] = (_instances, prepare.fact, ways_in.fact, free_ports.fact)

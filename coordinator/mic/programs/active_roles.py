@@ -121,8 +121,8 @@ class ActiveRoles:
                 waits[name] = reason
             if name in contests and (reason := electorate.limitation(contests[name], record, fleet)):
                 limitations[name] = (contests[name].site, reason)
-        if (instances, waits, limitations) != (ctx.instances, ctx.instance_waits, board.limitations):
-            ctx.instances, ctx.instance_waits, board.limitations = instances, waits, limitations
+        if (instances, waits, limitations) != (board.instances, board.waits, board.limitations):
+            board.instances, board.waits, board.limitations = instances, waits, limitations
             ctx.master.convergence.index += 1
             ctx.notifier.notify()
 

@@ -78,7 +78,7 @@ def _described(
         failure=ctx.component(failover.Board).failure(record.name),
         fence=record.fence,
         voters=tuple(voter for voter in record.settings.voters if voter != records.COORDINATOR),
-        waits=ctx.instance_waits.get(standby.name_of(found), "") if instances else "",
+        waits=ctx.component(failover.Board).waits.get(standby.name_of(found), "") if instances else "",
     )
 
 
@@ -86,5 +86,5 @@ def _instances(ctx: context.RequestContext, found: expansion.PlacedRole) -> Iter
     """Yield the instances of the role's standby group, in order."""
     contest = standby.contest_of(ctx.state.expanded, found)
     for one in () if contest is None else contest.instances:
-        does = ctx.instances.get((one.server, one.role), "unknown")
+        does = ctx.component(failover.Board).instances.get((one.server, one.role), "unknown")
         yield programs.Instance(one.role, one.server, does)

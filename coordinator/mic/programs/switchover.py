@@ -31,7 +31,10 @@ async def switch(
             f"the coordinator does not know yet which instance of {asked.group} is active", hint="try again"
         )
     record, view = ctx.component(failover.Board).sets[contest.name]
-    states = {one: ctx.instances.get((one.server, one.role), activity.UNKNOWN) for one in contest.instances}
+    states = {
+        one: ctx.component(failover.Board).instances.get((one.server, one.role), activity.UNKNOWN)
+        for one in contest.instances
+    }
     active = next((one for one in contest.instances if states[one] == activity.ACTIVE), None)
     others = _targets(contest, active, asked)
     to = _forced_target(ctx, others) if asked.force else _synced_target(ctx, contest, active, others, states)
@@ -57,7 +60,7 @@ async def switch(
 def _is_settled(ctx: context.RequestContext, contest: standby.Contest, asked: programs.Switchover) -> bool:
     """Whether waiting is pointless, because a suitable standby is ready or none is about to be."""
     named = [one for one in contest.instances if asked.to in {"", one.role, one.server}]
-    states = {ctx.instances.get((one.server, one.role), "") for one in named}
+    states = {ctx.component(failover.Board).instances.get((one.server, one.role), "") for one in named}
     if asked.force:
         return states != {""}
     return succession.SYNCED in states or not states & {activity.STANDBY, activity.STOPPED}
@@ -111,9 +114,14 @@ def _targets(
 
 
 def _forced_target(ctx: context.RequestContext, others: list[standby.Instance]) -> standby.Instance:
-    reachable = [one for one in others if (one.server, one.role) in ctx.instances]
+    reachable = [one for one in others if (one.server, one.role) in ctx.component(failover.Board).instances]
     if reachable:
-        return min(reachable, key=lambda one: ctx.instances[one.server, one.role] != succession.SYNCED)
+        return min(
+            reachable,
+            key=lambda one: (
+                ctx.component(failover.Board).instances[one.server, one.role] != succession.SYNCED
+            ),
+        )
     raise errors.RefusedError(
         f"the coordinator cannot reach {others[0]}",
         hint=f"on {others[0].server}, run `tiercast server promote {others[0].role}`",
@@ -129,7 +137,7 @@ def _synced_target(
 ) -> standby.Instance:
     name = standby.title(contest.name)
     if active is None:
-        reason = ctx.instance_waits.get(contest.name, "")
+        reason = ctx.component(failover.Board).waits.get(contest.name, "")
         to = next((one for one in others if states[one] != activity.UNKNOWN), others[0])
         raise errors.RefusedError(
             f"no instance of {name} is known to be active" + (f": {reason}" if reason else ""),

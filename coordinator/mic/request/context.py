@@ -8,8 +8,7 @@ that module; see `RequestContext.component`.
 
 import contextlib
 import functools
-import types
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
 import anyio
@@ -155,10 +154,6 @@ class RequestContext:
     """
     log: kept_events.Log | None = None
     """Events that are kept, once they are read."""
-    instances: Mapping[tuple[names.ServerName, names.RoleName], str] = types.MappingProxyType({})
-    """What each instance of a program with standbys does: `active`, `synced`, `standby`, `stopped` or `unknown`."""
-    instance_waits: Mapping[str, str] = types.MappingProxyType({})
-    """By set of instances, why another one is not active yet."""
 
     def __init__(  # noqa: PLR0913 each part of the startup state by name
         self,

@@ -18,11 +18,15 @@ class Pending(msgspec.Struct, frozen=True):
 
 
 class Board(msgspec.Struct):
-    """Shared between `programs.active_roles` and the handlers. All mappings are keyed by the name of the set."""
+    """Shared between `programs.active_roles` and the handlers. Mappings other than `instances` are keyed by the name of the set."""
 
     sets: dict[str, tuple[records.Record, succession.View]] = {}
     limitations: dict[str, tuple[names.SiteName | None, str]] = {}
     """The site of a group whose active instance stops if it loses the coordinator, and the reason."""
+    waits: dict[str, str] = {}
+    """Why no other instance of a set is active yet."""
+    instances: dict[tuple[names.ServerName, names.RoleName], str] = {}
+    """The state of each instance, by server and role: `active`, `synced`, `standby`, `stopped` or `unknown`."""
     requests: dict[str, Pending] = {}
     retries: set[str] = set()
     """The sets whose failed move is to be tried again."""

@@ -42,7 +42,7 @@ async def served() -> tuple[mic_world.World, service.Mic]:
 
 
 def do(mic: service.Mic, redis1: str, redis2: str) -> None:
-    mic.ctx.instances = {
+    mic.ctx.component(failover.Board).instances = {
         ("n1", "redis1"): redis1, ("n2", "redis2"): redis2, ("n1", "moved1"): "active", ("n2", "moved1"): "synced",
     }  # fmt: skip
     for name, role in (("group:cache", "redis1"), ("moved1", "moved1")):
