@@ -1,0 +1,209 @@
+"""Reads a tar archive, a zip archive or a wheel as an artifact.
+
+No path from an archive is ever opened. The content of each member goes into a scratch file that is named after its
+digest, and the paths exist only in the manifest, which `manifest.check` validates.
+"""
+
+import bz2
+import gzip
+import hashlib
+import lzma
+import os
+import pathlib
+import stat
+import tarfile
+import zipfile
+import zlib
+from collections.abc import Callable, Mapping
+from typing import IO, Any
+
+import msgspec
+
+from coordinator import errors
+from coordinator.artifacts import manifest, sources
+from coordinator.artifacts.manifest import Entry, Kind
+from coordinator.support import artifact_limits, units, zstd
+
+_READ_BYTES = 1024 * 1024
+_TAR_HEADER_BYTES = 2 * 1024 * 1024  # tarfile holds the extended headers of a member in memory
+_DECOMPRESSORS: Mapping[bytes, Callable[[IO[bytes]], Any]] = {
+    b"\x1f\x8b": gzip.open,
+    b"BZh": bz2.open,
+    b"\xfd7zXZ\0": lzma.open,
+    b"\x28\xb5\x2f\xfd": zstd.ZstdFile,
+}
+_ZIP_MAGIC = (b"PK\x03\x04", b"PK\x05\x06")
+_ZIP_UNIX, _ZIP_ENCRYPTED, _ZIP_UTF8 = 3, 0x1, 0x800
+_DAMAGE = (
+    *(tarfile.TarError, zipfile.BadZipFile, gzip.BadGzipFile, zlib.error, lzma.LZMAError, zstd.ZstdError),
+    *(EOFError, ValueError, NotImplementedError, RecursionError),
+)
+
+
+def read(
+    path: pathlib.Path, scratch: pathlib.Path, progress: sources.Progress = sources.no_progress
+) -> sources.Source:
+    """Unpack an archive into the empty folder `scratch`. Raises `UsageError`, `TooLargeError` or `OSError`."""
+    if not stat.S_ISREG(path.stat().st_mode):
+        raise errors.UsageError(f"{path} is not a file, so it cannot be unpacked", hint="leave out --unpack")
+    with path.open("rb") as file:
+        size = os.fstat(file.fileno()).st_size
+        members = _Members(scratch, size, lambda: progress(file.tell(), size))
+        magic = file.read(8)
+        file.seek(0)
+        try:
+            if magic.startswith(_ZIP_MAGIC):
+                _read_zip(file, members)
+            else:
+                opener = next((how for start, how in _DECOMPRESSORS.items() if magic.startswith(start)), None)
+                _read_tar(file if opener is None else opener(file), members)
+        except (*_DAMAGE, OSError) as error:
+            if isinstance(error, OSError) and error.errno is not None:
+                raise
+            raise errors.UsageError(
+                f"{path} is damaged, incomplete, or not a tar or zip archive",
+                hint="--unpack reads zip files, wheels, and tar files with gzip, bzip2, xz, zstd or no compression",
+            ) from error
+    folder = os.fsencode(scratch)
+    return sources.Source(
+        manifest.of(members.entries.values()), lambda entry: b"%s/%s" % (folder, entry.content.hex().encode())
+    )
+
+
+class _Members:
+    """Collects the members of an archive. As in tar and unzip, a later member replaces one with the same path."""
+
+    def __init__(self, scratch: pathlib.Path, archive_bytes: int, on_progress: Callable[[], None]) -> None:
+        self.entries: dict[bytes, Entry] = {}
+        self._scratch = scratch
+        self._archive_bytes = archive_bytes
+        self._on_progress = on_progress
+        self._count = 0
+        self._total_bytes = 0
+
+    def announce(self, name: bytes, size: int) -> bytes:
+        """Check a member before it is read, and return its normalised path, which is empty for the top folder."""
+        self._count += 1
+        self._total_bytes += size
+        manifest.check_size(self._count, self._total_bytes)
+        if self._total_bytes > max(
+            artifact_limits.ARCHIVE_RATIO_FROM_BYTES, artifact_limits.ARCHIVE_RATIO * self._archive_bytes
+        ):
+            raise errors.TooLargeError(
+                f"the archive's compression ratio is too high: with {manifest.quoted(name)}, "
+                f"{units.written_size(self._archive_bytes)} expand to {units.written_size(self._total_bytes)} "
+                f"(limit {artifact_limits.ARCHIVE_RATIO}:1)",
+                hint="if you trust the archive, unpack it yourself and upload the folder",
+            )
+        return _normalised(name)
+
+    def add(self, entry: Entry) -> None:
+        if entry.path or entry.kind is not Kind.FOLDER:
+            manifest.check_path(entry.path)
+            self.entries[entry.path] = entry
+
+    def add_file(self, path: bytes, mode: int, content: IO[bytes]) -> None:
+        digest, size, incoming = hashlib.sha256(), 0, self._scratch / "incoming"
+        with incoming.open("wb") as copy:
+            while data := content.read(_READ_BYTES):
+                digest.update(data)
+                size += copy.write(data)
+                self._on_progress()
+        incoming.replace(self._scratch / digest.hexdigest())
+        self.add(Entry(path, Kind.FILE, mode & manifest.PERMISSIONS, size, digest.digest()))
+
+
+def _normalised(name: bytes) -> bytes:
+    if name.startswith(b"/"):
+        manifest.check_path(name)
+    path = b"/".join(part for part in name.split(b"/") if part not in {b"", b"."})
+    if path:
+        manifest.check_path(path)
+    return path
+
+
+class _Budgeted:
+    """A stream that yields only as many bytes as the member that is being read may have."""
+
+    def __init__(self, stream: IO[bytes]) -> None:
+        self._stream = stream
+        self.left = _TAR_HEADER_BYTES
+        self.position = 0
+
+    def read(self, size: int) -> bytes:
+        data = self._stream.read(size)
+        self.left -= len(data)
+        self.position += len(data)
+        if self.left < 0:
+            raise tarfile.ReadError("oversized header")
+        return data
+
+
+def _read_tar(stream: IO[bytes], members: _Members) -> None:
+    budgeted: Any = _Budgeted(stream)
+    with tarfile.open(fileobj=budgeted, mode="r|", encoding="utf-8") as archive:
+        for member in archive:
+            budgeted.left = member.size + _TAR_HEADER_BYTES
+            _add_tar_member(archive, member, members)
+        # tarfile takes a damaged or missing header for the end, and stops before the checksum of the compression.
+        assert archive.fileobj is not None
+        budgeted.left = artifact_limits.ARCHIVE_RATIO_FROM_BYTES
+        while padding := archive.fileobj.read(_READ_BYTES):
+            if padding.strip(b"\0"):
+                raise tarfile.ReadError("data after the end")
+        if budgeted.position < archive.offset + tarfile.BLOCKSIZE:
+            raise tarfile.ReadError("no end marker")
+
+
+def _add_tar_member(archive: tarfile.TarFile, member: tarfile.TarInfo, members: _Members) -> None:
+    path = members.announce(member.name.encode(errors="surrogateescape"), max(0, member.size))
+    target = member.linkname.encode(errors="surrogateescape")
+    if member.isdir():
+        members.add(Entry(path, Kind.FOLDER, member.mode & manifest.PERMISSIONS))
+    elif member.issym():
+        members.add(Entry(path, Kind.LINK, manifest.LINK_MODE, 0, target))
+    elif member.islnk():
+        original = None if target.startswith(b"/") else members.entries.get(os.path.normpath(target))
+        if original is None or original.kind is Kind.FOLDER:
+            raise errors.UsageError(
+                f"the hard link {manifest.quoted(path)} points to {manifest.quoted(target)}, "
+                "which is not a file in the archive"
+            )
+        members.add(msgspec.structs.replace(original, path=path))
+    elif member.isreg() and (content := archive.extractfile(member)) is not None:
+        members.add_file(path, member.mode, content)
+    else:
+        raise sources.special_file(path)
+
+
+def _read_zip(file: IO[bytes], members: _Members) -> None:
+    with zipfile.ZipFile(file) as archive:
+        listed = [
+            (member, members.announce(_zip_name(member), member.file_size)) for member in archive.infolist()
+        ]
+        for member, path in listed:
+            if member.flag_bits & _ZIP_ENCRYPTED:
+                raise errors.UsageError(
+                    f"{manifest.quoted(path)} is encrypted",
+                    hint="unpack the archive yourself and upload the folder",
+                )
+            mode = member.external_attr >> 16 if member.create_system == _ZIP_UNIX else 0
+            if stat.S_ISDIR(mode) or _zip_name(member).endswith(b"/"):
+                members.add(Entry(path, Kind.FOLDER, mode & manifest.PERMISSIONS or manifest.FOLDER_MODE))
+                continue
+            with archive.open(member) as content:
+                if stat.S_ISLNK(mode):
+                    target = content.read(artifact_limits.ARTIFACT_PATH_BYTES + 1)
+                    members.add(Entry(path, Kind.LINK, manifest.LINK_MODE, 0, target))
+                elif stat.S_IFMT(mode) in {0, stat.S_IFREG}:
+                    members.add_file(path, mode & manifest.PERMISSIONS or manifest.FILE_MODE, content)
+                else:
+                    raise sources.special_file(path)
+
+
+def _zip_name(member: zipfile.ZipInfo) -> bytes:
+    """Return a member's name. Unix tools store names as they are, and some Windows tools use backslashes."""
+    if member.create_system == _ZIP_UNIX:
+        return member.filename.encode("utf-8" if member.flag_bits & _ZIP_UTF8 else "cp437")
+    name = member.filename.replace("\\", "/")
+    return (f"/{name}" if name[1:3] == ":/" else name).encode()

@@ -1,0 +1,270 @@
+"""Imports artifacts into a store, exports them from it, and verifies them.
+
+These functions read whole artifacts and hold their manifests in memory. Long-running processes call them through
+`worker`. All of them can raise `OSError`.
+"""
+
+import os
+import pathlib
+import shutil
+import stat
+from collections.abc import Callable
+
+import msgspec
+
+from coordinator import errors
+from coordinator.artifacts import manifest, pack, sources, store
+from coordinator.artifacts.manifest import Entry, Kind
+from coordinator.support import syscalls
+
+_INODE_BYTES = 4096  # what a file or folder occupies at least on common file systems
+_WRITE_BITS = 0o222
+_TOP = Entry(b"", Kind.FOLDER, manifest.FOLDER_MODE)
+
+
+class Summary(msgspec.Struct, frozen=True):
+    files: int = 0
+    size_bytes: int = 0
+
+
+def summary(entries: manifest.Manifest) -> Summary:
+    return Summary(manifest.file_count(entries), manifest.size_bytes(entries))
+
+
+def load(artifacts: store.Store, digest: str) -> sources.Source:
+    """Return a stored artifact, without reading its files. Raises `DamagedError`."""
+    try:
+        encoded = (artifacts.folder(digest) / store.MANIFEST).read_bytes()
+    except OSError as error:
+        if errors.lacking(error):
+            raise
+        encoded = b""
+    if manifest.digest(encoded) != digest:
+        raise errors.DamagedError("the artifact's list of files is missing or has been modified")
+    return sources.in_folder(artifacts.files(digest), manifest.decode(encoded))
+
+
+def verify(artifacts: store.Store, digest: str) -> Summary:
+    """Compare an artifact with its manifest, and mark it as verified or not. Raises `DamagedError`."""
+    try:
+        source = load(artifacts, digest)
+        _compare(source)
+    except errors.DamagedError:
+        artifacts.mark(digest, verified=False)
+        raise
+    artifacts.mark(digest, verified=True)
+    return summary(source.entries)
+
+
+def _compare(source: sources.Source) -> None:
+    for entry in source.entries:
+        if not _matches(source, entry):
+            raise errors.DamagedError(f"{manifest.quoted(entry.path)} is missing or has been modified")
+
+
+def _matches(source: sources.Source, entry: Entry) -> bool:
+    place = source.locate(entry)
+    try:
+        mode = os.lstat(place).st_mode
+    except OSError:
+        return False
+    match entry.kind:
+        case Kind.FOLDER:
+            return stat.S_ISDIR(mode)
+        case Kind.LINK:
+            return stat.S_ISLNK(mode) and os.readlink(place) == entry.content  # noqa: PTH115 pathlib would normalise the target
+        case Kind.FILE:
+            return mode == stat.S_IFREG | _protected(entry) and pack.is_intact(source, entry)
+
+
+def export_pack(artifacts: store.Store, digest: str, base: str = "") -> pathlib.Path:
+    """Return the path of an intact pack of an artifact in the store's cache, and write the pack if necessary.
+
+    `base` is the receiver's version. Raises `DamagedError` or `DamagedBaseError` after marking the damaged artifact as
+    unverified.
+    """
+    try:
+        pack.check(artifacts.pack(digest, base))
+    except (FileNotFoundError, pack.DamagedPackError):
+        artifacts.pack(digest, base).unlink(missing_ok=True)
+    else:
+        return artifacts.pack(digest, base)
+    scratch = artifacts.new_scratch()
+    try:
+        with (scratch / "pack").open("wb") as output:
+            pack.write(output, load(artifacts, digest), _load_base(artifacts, base))
+            output.flush()
+            os.fsync(output.fileno())
+        return (scratch / "pack").replace(artifacts.pack(digest, base))
+    except pack.DamagedBaseError:
+        artifacts.mark(base, verified=False)
+        raise
+    except (errors.DamagedError, FileNotFoundError, IsADirectoryError, NotADirectoryError):
+        verify(artifacts, digest)
+        raise
+    finally:
+        store.remove_tree(scratch)
+
+
+def _load_base(artifacts: store.Store, base: str) -> sources.Source | None:
+    try:
+        return load(artifacts, base) if base else None
+    except errors.DamagedError as error:
+        raise pack.DamagedBaseError(f"the previous version is damaged: {error.message}") from error
+
+
+def import_pack(artifacts: store.Store, path: pathlib.Path, digest: str, name: str) -> Summary:
+    """Store the artifact in a pack, or repair the stored copy. Raises `DamagedPackError`, `DamagedBaseError`,
+    `NoSpaceError`, and the errors of `manifest.check`.
+    """
+    pack.check(path)
+    scratch, base_digest = artifacts.new_scratch(), ""
+    try:
+        with path.open("rb") as file:
+            reader = pack.Reader(file, digest)
+            base_digest = reader.header.base
+            base = _load_base(artifacts, base_digest)
+            entries = reader.entries(base)
+            new_bytes = manifest.size_bytes(
+                tuple(pack.new_files(entries, () if base is None else base.entries))
+            )
+            store.check_space(scratch, new_bytes + _INODE_BYTES * len(entries))
+            _write_files(reader, sources.in_folder(scratch / store.FILES, entries), base, _link_or_copy)
+        (scratch / store.MANIFEST).write_bytes(manifest.encode(entries))
+        (scratch / store.NAME).write_text(name, encoding="utf-8")
+        (scratch / store.UNVERIFIED).touch()
+        _put_in_place(artifacts, digest, scratch, entries)
+    except pack.DamagedBaseError:
+        artifacts.condemn(base_digest)
+        raise
+    finally:
+        store.remove_tree(scratch)
+    return summary(entries)
+
+
+def extract_pack(path: pathlib.Path, digest: str, scratch: pathlib.Path, folder: pathlib.Path) -> Summary:
+    """Write the artifact in a pack without a base to a folder, with its original modes. Raises `DamagedError`.
+
+    The files are verified in `scratch`, a new folder on the same file system, before they are moved.
+    """
+    with path.open("rb") as file:
+        reader = pack.Reader(file, digest)
+        entries = reader.entries(None)
+        _write_files(reader, sources.in_folder(scratch, entries), None, shutil.copyfile)
+    folder.mkdir(exist_ok=True)
+    for child in store.listing(scratch):
+        child.rename(folder / child.name)
+    target = sources.in_folder(folder, entries)
+    for entry in reversed(entries):
+        if entry.kind is not Kind.LINK:
+            os.chmod(target.locate(entry), entry.mode)  # noqa: PTH101 paths are bytes
+    return summary(entries)
+
+
+def _write_files(
+    reader: pack.Reader,
+    target: sources.Source,
+    base: sources.Source | None,
+    duplicate: Callable[[bytes, bytes], object],
+) -> None:
+    """Create the entries below a new folder. The files are write-protected, and the folders are not yet."""
+    in_base = (
+        {} if base is None else {entry.content: entry for entry in base.entries if entry.kind is Kind.FILE}
+    )
+    written: dict[bytes, Entry] = {}
+    for entry in (_TOP, *target.entries):
+        place = target.locate(entry)
+        if entry.kind is Kind.FOLDER:
+            os.mkdir(place)  # noqa: PTH102 paths are bytes
+        elif entry.kind is Kind.LINK:
+            os.symlink(entry.content, place)  # noqa: PTH211 as above
+        elif entry.size and entry.content in written:
+            _reuse(target, written[entry.content], (entry, place), duplicate)
+        elif entry.size and base is not None and entry.content in in_base:
+            _check_base(base, in_base[entry.content])
+            _reuse(base, in_base[entry.content], (entry, place), duplicate)
+        else:
+            _receive(reader, entry, place, base)
+            written[entry.content] = entry
+
+
+def _receive(reader: pack.Reader, entry: Entry, place: bytes, base: sources.Source | None) -> None:
+    try:
+        with open(place, "xb") as output:  # noqa: PTH123 paths are bytes
+            reader.copy(entry, output)
+            os.fchmod(output.fileno(), _protected(entry))
+    except pack.DamagedPackError:
+        if base is not None:  # a patch that is applied to a modified file looks like a damaged patch
+            for old in base.entries:
+                _check_base(base, old)
+        raise
+
+
+def _check_base(base: sources.Source, entry: Entry) -> None:
+    if entry.kind is Kind.FILE and not pack.is_intact(base, entry):
+        raise pack.DamagedBaseError(
+            f"{manifest.quoted(entry.path)} of the previous version has been modified"
+        )
+
+
+def _reuse(
+    source: sources.Source,
+    original: Entry,
+    new: tuple[Entry, bytes],
+    duplicate: Callable[[bytes, bytes], object],
+) -> None:
+    (entry, place), origin = new, source.locate(original)
+    if original.size != entry.size:
+        raise pack.DamagedPackError(f"{manifest.quoted(entry.path)} does not have the announced size")
+    has_same_mode = os.lstat(origin).st_mode == stat.S_IFREG | _protected(entry)
+    (duplicate if has_same_mode else shutil.copyfile)(origin, place)
+    os.chmod(place, _protected(entry))  # noqa: PTH101 paths are bytes
+
+
+def _link_or_copy(origin: bytes, place: bytes) -> None:
+    try:
+        os.link(origin, place)
+    except OSError:  # the file system has no hard links, or the file has too many
+        shutil.copyfile(origin, place)
+
+
+def _protected(entry: Entry) -> int:
+    """Return the mode of an entry in a store: readable for the owner, and writable for nobody."""
+    return (entry.mode | (0o500 if entry.kind is Kind.FOLDER else 0o400)) & ~_WRITE_BITS
+
+
+def _put_in_place(
+    artifacts: store.Store, digest: str, scratch: pathlib.Path, entries: manifest.Manifest
+) -> None:
+    folder = artifacts.folder(digest)
+    installed = sources.in_folder(artifacts.files(digest), entries)
+    scratch.chmod(store.PASSABLE)
+    if artifacts.files(digest).is_dir():
+        _repair(installed, sources.in_folder(scratch / store.FILES, entries))
+        (scratch / store.MANIFEST).replace(folder / store.MANIFEST)
+        (scratch / store.NAME).replace(folder / store.NAME)
+    else:
+        store.remove_tree(folder)
+        syscalls.syncfs(scratch)
+        scratch.rename(folder)
+    for entry in (_TOP, *entries):
+        if entry.kind is Kind.FOLDER:
+            mode = _protected(entry) | (0 if artifacts.read_only else stat.S_IWUSR)
+            os.chmod(installed.locate(entry), mode)  # noqa: PTH101 paths are bytes
+    artifacts.mark(digest, verified=True)
+    syscalls.syncfs(folder)
+
+
+def _repair(installed: sources.Source, fresh: sources.Source) -> None:
+    """Replace only the damaged entries, because a program may be running from the folder."""
+    store.unprotect(pathlib.Path(os.fsdecode(installed.locate(_TOP))))
+    for entry in installed.entries:
+        if _matches(installed, entry):
+            continue
+        place = pathlib.Path(os.fsdecode(installed.locate(entry)))
+        if entry.kind is Kind.FOLDER or place.is_dir():
+            store.remove_tree(place)
+        if entry.kind is Kind.FOLDER:
+            place.mkdir()
+        else:
+            os.replace(fresh.locate(entry), place)  # noqa: PTH105 paths are bytes

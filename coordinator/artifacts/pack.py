@@ -1,0 +1,313 @@
+"""Packs: one file that turns an artifact that the receiver has (the base), or nothing, into another artifact.
+
+A pack consists of `MAGIC`, a `Header`, `Block` records, and the SHA-256 digest of all that, which is the pack's id.
+The header has the manifest as a zstd patch against the base's manifest. The blocks have the content that the base
+lacks, in the order of the manifest, as zstd patches against the base's most similar files.
+
+Invariant: `Reader` checks the manifest against the expected digest before it returns it, and every file against
+the manifest. A pack can therefore come from an untrusted place.
+"""
+
+import hashlib
+import os
+import pathlib
+import re
+from collections.abc import Iterator, Sequence
+from typing import IO, Annotated, TypeVar
+
+import msgspec
+
+from coordinator import errors
+from coordinator.artifacts import manifest, messages, sources
+from coordinator.artifacts.manifest import Entry, Kind
+from coordinator.support import artifact_limits, zstd
+
+MAGIC = b"tiercast-pack/1\n"
+ID_BYTES = 32
+LEVEL = 9
+SMALL_BYTES = 1024 * 1024  # files share a block until it has this size, which is within zstd's reach at LEVEL
+BLOCK_BYTES = 32 * 1024 * 1024
+DRIFT_BYTES = 16 * 1024 * 1024  # how far content may move within a large file and still be found in the base
+_REFERENCE_BYTES = BLOCK_BYTES + 2 * DRIFT_BYTES
+_RECORD_BYTES = artifact_limits.ARTIFACT_MANIFEST_BYTES + SMALL_BYTES
+_LENGTH_BYTES = 4
+_WINDOW_LOG_MIN, _WINDOW_LOG_MAX = 10, 28
+_PREFIX_BYTES_MIN = 8  # zstd's minimum
+_VERSION = re.compile(rb"[0-9a-f]{8,}|[0-9]+(?:\.[0-9]+)*")
+
+_Count = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
+_Range = tuple[_Count, _Count, _Count]
+_Record = TypeVar("_Record")
+
+
+class Header(msgspec.Struct, frozen=True, array_like=True):
+    digest: str
+    base: messages.Base
+    """The digest of the base, or an empty string."""
+    size: Annotated[int, msgspec.Meta(ge=0, le=artifact_limits.ARTIFACT_MANIFEST_BYTES)]
+    patch: bytes
+
+
+class Block(msgspec.Struct, frozen=True, array_like=True):
+    size: Annotated[int, msgspec.Meta(ge=1, le=BLOCK_BYTES)]
+    reference: tuple[_Range, ...]
+    """The parts of the base that the patch refers to, each as (index in its manifest, offset, length)."""
+    patch: bytes
+
+
+class DamagedPackError(errors.DamagedError):
+    """The pack is damaged, or is not the pack of the expected artifact."""
+
+    code = "damaged_pack"
+
+
+class DamagedBaseError(errors.DamagedError):
+    """A file of the base differs from the base's manifest."""
+
+    code = "damaged_base"
+
+
+def new_files(entries: manifest.Manifest, base: manifest.Manifest) -> Iterator[Entry]:
+    """Yield the files whose content a pack contains: the first one of each content that the base lacks."""
+    known = {entry.content for entry in base if entry.kind is Kind.FILE}
+    for entry in entries:
+        if entry.kind is Kind.FILE and entry.size and entry.content not in known:
+            known.add(entry.content)
+            yield entry
+
+
+def identity(path: pathlib.Path) -> str:
+    """Return the id that a pack states. Raises `OSError`."""
+    with path.open("rb") as file:
+        file.seek(-ID_BYTES, os.SEEK_END)
+        return file.read().hex()
+
+
+def check(path: pathlib.Path) -> None:
+    """Raise `DamagedPackError` unless the pack's content matches its id."""
+    digest, left = hashlib.sha256(), path.stat().st_size - ID_BYTES
+    with path.open("rb") as file:
+        while left > 0 and (data := file.read(min(left, SMALL_BYTES))):
+            digest.update(data)
+            left -= len(data)
+        if file.read() != digest.digest():
+            raise DamagedPackError("the transferred data does not match its checksum")
+
+
+# --- writing ----------------------------------------------------------------------------------------------------------
+
+
+def write(
+    output: IO[bytes],
+    source: sources.Source,
+    base: sources.Source | None = None,
+    progress: sources.Progress = sources.no_progress,
+) -> None:
+    """Write a pack. Raises `DamagedError` if a file differs from the manifest, `DamagedBaseError` or `OSError`."""
+    encoded, old = manifest.encode(source.entries), b"" if base is None else manifest.encode(base.entries)
+    header = Header(
+        manifest.digest(encoded), manifest.digest(old) if old else "", len(encoded), _patch(encoded, old)
+    )
+    checksum = hashlib.sha256()
+    for part in _parts(header, _blocks(source, base, progress)):
+        checksum.update(part)
+        output.write(part)
+    output.write(checksum.digest())
+
+
+def _parts(header: Header, blocks: Iterator[Block]) -> Iterator[bytes]:
+    yield MAGIC
+    for records in ((header,), blocks):
+        for record in map(msgspec.msgpack.encode, records):
+            yield len(record).to_bytes(_LENGTH_BYTES, "big")
+            yield record
+
+
+def _blocks(
+    source: sources.Source, base: sources.Source | None, progress: sources.Progress
+) -> Iterator[Block]:
+    files = tuple(new_files(source.entries, () if base is None else base.entries))
+    similar, done, total = _Similar(base), 0, manifest.size_bytes(files)
+    data, reference = bytearray(), list[_Range]()
+
+    def block() -> Block:
+        result = Block(len(data), tuple(reference), _patch(data, _read_reference(base, reference)))
+        data.clear()
+        reference.clear()
+        return result
+
+    for entry in files:
+        if data and entry.size > SMALL_BYTES:
+            yield block()
+        for offset, piece in _pieces(source, entry):
+            data += piece
+            reference += similar.ranges(entry, offset, len(piece))
+            done += len(piece)
+            if (
+                len(data) + sum(length for _, _, length in reference) >= 2 * SMALL_BYTES
+                or entry.size > SMALL_BYTES
+            ):
+                yield block()
+                progress(done, total)
+    if data:
+        yield block()
+
+
+def _pieces(source: sources.Source, entry: Entry) -> Iterator[tuple[int, bytes]]:
+    digest, size = hashlib.sha256(), 0
+    with open(source.locate(entry), "rb") as file:  # noqa: PTH123 paths are bytes
+        while size < entry.size and (piece := file.read(min(BLOCK_BYTES, entry.size - size))):
+            digest.update(piece)
+            yield size, piece
+            size += len(piece)
+    if (size, digest.digest()) != (entry.size, entry.content):
+        raise errors.DamagedError(f"{manifest.quoted(entry.path)} has been modified")
+
+
+class _Similar:
+    """Finds the file of the base that a new file has probably been derived from."""
+
+    def __init__(self, base: sources.Source | None) -> None:
+        self._base = base
+        self._verified: set[int] = set()
+        self._indexes: dict[tuple[int, bytes], int] = {}
+        for index, entry in enumerate(() if base is None else base.entries):
+            if entry.kind is Kind.FILE and entry.size:
+                self._indexes.update(dict.fromkeys(_likenesses(entry.path), index))
+
+    def ranges(self, entry: Entry, offset: int, length: int) -> list[_Range]:
+        """Return the part of the base against which a piece of a file is compressed, if there is one."""
+        if self._base is None:
+            return []
+        index = next((self._indexes[key] for key in _likenesses(entry.path) if key in self._indexes), None)
+        if index is None:
+            return []
+        old = self._base.entries[index]
+        if index not in self._verified and not is_intact(self._base, old):
+            raise _damaged_base(old)
+        self._verified.add(index)
+        drift = min(DRIFT_BYTES, entry.size + SMALL_BYTES)
+        start, end = max(0, offset - drift), min(old.size, offset + length + drift)
+        return [(index, start, end - start)] if start < end else []
+
+
+def _likenesses(path: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the keys of a path, best first: itself, without version numbers and hashes, and the file name alone."""
+    return enumerate((path, _VERSION.sub(b"0", path), path.rpartition(b"/")[2]))
+
+
+def _patch(data: bytes | bytearray, reference: bytes) -> bytes:
+    parameter = zstd.CompressionParameter
+    reach = min(_WINDOW_LOG_MAX, max(_WINDOW_LOG_MIN, (len(data) + len(reference)).bit_length()))
+    options: dict[int, int] = {parameter.compression_level: LEVEL, parameter.window_log: reach}
+    if len(reference) > 2 * SMALL_BYTES:
+        options[parameter.enable_long_distance_matching] = 1
+    compressor = zstd.ZstdCompressor(options=options, zstd_dict=_prefix(reference))
+    return compressor.compress(data, zstd.ZstdCompressor.FLUSH_FRAME)
+
+
+def _prefix(reference: bytes) -> tuple[zstd.ZstdDict, int] | None:
+    return zstd.ZstdDict(reference, is_raw=True).as_prefix if len(reference) >= _PREFIX_BYTES_MIN else None
+
+
+def _read_reference(base: sources.Source | None, ranges: Sequence[_Range]) -> bytes:
+    parts = []
+    for index, offset, length in ranges:
+        if base is None or index >= len(base.entries) or base.entries[index].kind is not Kind.FILE:
+            raise DamagedPackError("the transferred data refers to a file that does not exist")
+        try:
+            with open(base.locate(base.entries[index]), "rb") as file:  # noqa: PTH123 paths are bytes
+                parts.append(os.pread(file.fileno(), length, offset))
+        except OSError as error:
+            if errors.lacking(error):
+                raise
+            raise _damaged_base(base.entries[index]) from error
+    return b"".join(parts)
+
+
+def is_intact(source: sources.Source, entry: Entry) -> bool:
+    """Return whether a file has the content that the manifest states. Raises `OSError` if a resource is exhausted."""
+    place = source.locate(entry)
+    try:
+        return os.path.isfile(place) and sources.file_digest(place) == entry.content  # noqa: PTH113 paths are bytes
+    except OSError as error:
+        if errors.lacking(error):
+            raise
+        return False
+
+
+def _damaged_base(entry: Entry) -> DamagedBaseError:
+    return DamagedBaseError(f"{manifest.quoted(entry.path)} of the previous version has been modified")
+
+
+# --- reading ----------------------------------------------------------------------------------------------------------
+
+
+class Reader:
+    """Reads a pack from its start. All methods raise `DamagedPackError`."""
+
+    def __init__(self, file: IO[bytes], digest: str) -> None:
+        """`digest` is that of the artifact that the pack must contain."""
+        self._file = file
+        self._base: sources.Source | None = None
+        self._block = memoryview(b"")
+        if file.read(len(MAGIC)) != MAGIC:
+            raise DamagedPackError(
+                "the transferred data is not an artifact in a format that this version reads"
+            )
+        self.header = self._record(Header)
+        if self.header.digest != digest:
+            raise DamagedPackError("the transferred data belongs to another artifact")
+
+    def entries(self, base: sources.Source | None) -> manifest.Manifest:
+        """Return the verified manifest. `base` must be the artifact that `header.base` names."""
+        self._base = base
+        old = b"" if base is None else manifest.encode(base.entries)
+        encoded = _apply(self.header.patch, old, self.header.size)
+        if manifest.digest(encoded) != self.header.digest:
+            raise DamagedPackError("the artifact's list of files does not match its digest")
+        entries = manifest.decode(encoded)
+        if manifest.encode(entries) != encoded:
+            raise DamagedPackError("the artifact's list of files is not in its canonical form")
+        return entries
+
+    def copy(self, entry: Entry, output: IO[bytes]) -> None:
+        """Write the content of the next of the `new_files`."""
+        digest, left = hashlib.sha256(), entry.size
+        while left:
+            if not self._block:
+                self._block = memoryview(self._next_block())
+            piece, self._block = self._block[:left], self._block[left:]
+            digest.update(piece)
+            output.write(piece)
+            left -= len(piece)
+        if digest.digest() != entry.content:
+            raise DamagedPackError(f"{manifest.quoted(entry.path)} does not match its digest")
+
+    def _next_block(self) -> bytes:
+        block = self._record(Block)
+        if sum(length for _, _, length in block.reference) > _REFERENCE_BYTES:
+            raise DamagedPackError("the transferred data refers to too much of the previous version")
+        return _apply(block.patch, _read_reference(self._base, block.reference), block.size)
+
+    def _record(self, kind: type[_Record]) -> _Record:
+        length = int.from_bytes(self._file.read(_LENGTH_BYTES), "big")
+        try:
+            return msgspec.msgpack.decode(
+                self._file.read(length) if length <= _RECORD_BYTES else b"", type=kind
+            )
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise DamagedPackError("the transferred data cannot be read") from error
+
+
+def _apply(patch: bytes, reference: bytes, size: int) -> bytes:
+    options: dict[int, int] = {zstd.DecompressionParameter.window_log_max: _WINDOW_LOG_MAX}
+    try:
+        data = zstd.ZstdDecompressor(zstd_dict=_prefix(reference), options=options).decompress(
+            patch, size + 1
+        )
+    except zstd.ZstdError as error:
+        raise DamagedPackError("the transferred data cannot be decompressed") from error
+    if len(data) != size:
+        raise DamagedPackError("the transferred data does not have the announced size")
+    return data

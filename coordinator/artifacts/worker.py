@@ -1,0 +1,95 @@
+"""Runs the functions of `content` in a child process with a low priority.
+
+Patches and manifests need up to a few hundred MiB and seconds of CPU time. A child process returns that memory when
+it exits, and never delays the heartbeats of its parent.
+"""
+
+import os
+import pathlib
+import signal
+import sys
+from typing import Literal
+
+import msgspec
+
+from coordinator import errors
+from coordinator.artifacts import content, pack, store
+from coordinator.support import redaction, syscalls
+
+NICENESS = 10
+_ERRORS = (
+    *(pack.DamagedPackError, pack.DamagedBaseError, errors.DamagedError),
+    *(errors.NoSpaceError, errors.TooLargeError, errors.UsageError),
+)
+
+
+class Task(msgspec.Struct, frozen=True):
+    action: Literal["import", "export", "verify"]
+    digest: str
+    base: str = ""
+    pack_id: str = ""
+    """For `import`, the complete pack among the store's partial files."""
+    name: str = ""
+
+
+class _Result(msgspec.Struct, frozen=True):
+    summary: content.Summary = content.Summary()
+    code: str = ""
+    message: str = ""
+
+
+def perform(artifacts: store.Store, task: Task) -> content.Summary:
+    """Perform a task in this process. Raises the errors of the functions in `content`."""
+    match task.action:
+        case "import":
+            return content.import_pack(artifacts, artifacts.partial(task.pack_id), task.digest, task.name)
+        case "verify":
+            return content.verify(artifacts, task.digest)
+        case "export":
+            content.export_pack(artifacts, task.digest, task.base)
+    return content.Summary()
+
+
+async def run(artifacts: store.Store, task: Task) -> content.Summary:
+    """Perform a task in a child process, which is killed if the caller is cancelled. Raises `TiercastError`."""
+    import anyio  # noqa: PLC0415 the child starts in half the time without it
+
+    request = msgspec.msgpack.encode((os.fsencode(artifacts.root), artifacts.read_only, task))
+    try:
+        child = await anyio.run_process([sys.executable, "-P", "-m", __name__], input=request, check=False)
+    except OSError as error:
+        raise translated(error) from error
+    if child.returncode:
+        cause = child.stderr.decode(errors="replace").strip().rpartition("\n")[2][:200]
+        raise errors.TiercastError(
+            f"the process that handles artifacts ended with status {child.returncode}{cause and f': {cause}'}"
+        )
+    result = msgspec.msgpack.decode(child.stdout, type=_Result)
+    if result.code:
+        raise next((kind for kind in _ERRORS if kind.code == result.code), errors.TiercastError)(
+            result.message
+        )
+    return result.summary
+
+
+def translated(error: OSError) -> errors.TiercastError:
+    """Convert a disk error into an error that can be reported."""
+    if errors.lacking(error) == "disk_full":
+        return errors.NoSpaceError("the disk is full")
+    return errors.TiercastError(f"cannot store the artifact: {redaction.reason(error)}")
+
+
+def _main() -> None:
+    syscalls.signal_on_parent_exit(signal.SIGKILL)
+    os.nice(NICENESS)
+    root, read_only, task = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=tuple[bytes, bool, Task])
+    try:
+        result = _Result(perform(store.Store(pathlib.Path(os.fsdecode(root)), read_only), task))
+    except (errors.TiercastError, OSError) as error:
+        problem = translated(error) if isinstance(error, OSError) else error
+        result = _Result(code=problem.code, message=problem.message)
+    sys.stdout.buffer.write(msgspec.msgpack.encode(result))
+
+
+if __name__ == "__main__":
+    _main()
