@@ -1,0 +1,154 @@
+"""The artifacts of one process, with the background jobs that fetch, verify and pack them.
+
+Invariant: at most one job runs for each artifact and for each pack, however many callers need it.
+"""
+
+import functools
+import math
+import shutil
+from collections.abc import Awaitable, Callable, Coroutine, Hashable
+from typing import Any
+
+import anyio
+import anyio.to_thread
+
+from coordinator import errors
+from coordinator.artifacts import content, messages, retention, store, worker
+from coordinator.hop.artifacts import download
+from coordinator.host import logs
+from coordinator.support import redaction
+
+WORKERS = 2  # child processes at a time, so that one large artifact does not delay all others
+PACK_UNUSED_S = 7 * 24 * 3600.0  # a site may be offline for days in the middle of a download
+PACK_CRAMPED_S = 3600.0  # while less than a tenth of the disk is free
+SCRATCH_S = 6 * 3600.0  # no import or export takes this long
+IDLE_SCRATCH_S = 10.0  # without a job, anything in the scratch folder was left by a killed process
+
+_LOG = logs.Log("artifacts")
+
+Spawn = Callable[[Callable[[], Coroutine[Any, Any, None]]], object]
+
+
+class Job:
+    """Background work that several callers can wait for."""
+
+    def __init__(self) -> None:
+        self.scope = anyio.CancelScope()
+        self.family: str | None = None
+        """For a fetch, the application whose stored versions may be the base."""
+        self.error: errors.TiercastError | None = None
+        self.download: download.Download | None = None
+        self._ended = anyio.Event()
+
+    @property
+    def progress(self) -> messages.Progress:
+        return messages.Progress() if self.download is None else self.download.machine.progress
+
+    def end(self) -> None:
+        self._ended.set()
+
+    async def wait(self, timeout_s: float = math.inf) -> bool:
+        """Wait for the job to end, and return whether it has."""
+        with anyio.move_on_after(timeout_s):
+            await self._ended.wait()
+        return self._ended.is_set()
+
+
+class Depot:
+    """A store and its jobs. `spawn` runs a coroutine function in the background."""
+
+    def __init__(
+        self, artifacts: store.Store, uplink: download.Uplink, spawn: Spawn, work: download.Work = worker.run
+    ) -> None:
+        self.store = artifacts
+        self.uplink = uplink
+        self.spawn = spawn
+        self._work = work
+        self._workers = anyio.Semaphore(WORKERS)
+        self._jobs: dict[Hashable, Job] = {}
+
+    def start(self, key: Hashable, action: Callable[[Job], Awaitable[object]]) -> Job:
+        """Return the running job with this key, or start one. A `TiercastError` becomes the job's `error`."""
+        if key not in self._jobs:
+            job = self._jobs[key] = Job()
+            self.spawn(functools.partial(self._run, key, job, action))
+        return self._jobs[key]
+
+    async def _run(self, key: Hashable, job: Job, action: Callable[[Job], Awaitable[object]]) -> None:
+        try:
+            with job.scope:
+                await action(job)
+        except (errors.TiercastError, OSError) as error:
+            job.error = worker.translated(error) if isinstance(error, OSError) else error
+            _LOG.warning("cannot process an artifact", reason=job.error.message)
+        finally:
+            del self._jobs[key]
+            job.end()
+
+    async def perform(self, task: worker.Task) -> content.Summary:
+        """Perform a task on the store once a worker is free. Raises `TiercastError`."""
+        async with self._workers:
+            return await self._work(self.store, task)
+
+    def fetch(self, digest: str, name: str, for_s: float = math.inf) -> Job:
+        """Verify the stored copy of an artifact, and download the artifact if that copy is missing or damaged.
+
+        The job is cancelled after `for_s` seconds unless this method is called again. A later job resumes its download.
+        """
+        job = self.start(digest, functools.partial(self._fetch, digest, name))
+        job.scope.deadline, job.family = anyio.current_time() + for_s, retention.family(name)
+        return job
+
+    async def _fetch(self, digest: str, name: str, job: Job) -> None:
+        if self.store.folder(digest).exists():
+            try:
+                await self.perform(worker.Task("verify", digest))
+            except errors.DamagedError as error:
+                _LOG.warning(
+                    "a stored artifact is damaged and will be repaired", artifact=name, reason=error.message
+                )
+            else:
+                return
+        bases = retention.bases(await anyio.to_thread.run_sync(self.store.held), digest, name)
+        job.download = download.Download(
+            self.store,
+            self.uplink,
+            lambda _store, task: self.perform(task),
+            messages.Want(digest, name, bases),
+        )
+        await job.download.run()
+
+    def pack(self, digest: str, base: str) -> Job:
+        """Make the pack that turns `base` into an artifact, unless an intact one is cached."""
+        return self.start((digest, base), lambda _job: self.perform(worker.Task("export", digest, base)))
+
+    async def tidy(self, unused: Callable[[tuple[store.Held, ...]], list[str]]) -> None:
+        """Remove old packs, and the artifacts that `unused` selects. Errors are logged."""
+        if not self.store.root.is_dir():
+            return
+        now = self.uplink.clock.wall()
+        try:
+            held = await anyio.to_thread.run_sync(self.store.held)
+            for digest in set(unused(held)) - self._bases(held):
+                if digest not in self._jobs:
+                    self.store.mark(digest, verified=False)
+                    await self.start(digest, functools.partial(self._remove, digest)).wait()
+            scratch_before = now - SCRATCH_S if self._jobs else now - IDLE_SCRATCH_S
+            await anyio.to_thread.run_sync(self.store.expire, now - self._pack_lifetime_s(), scratch_before)
+        except OSError as error:
+            _LOG.warning("cannot remove unused artifacts", reason=redaction.reason(error))
+
+    def _bases(self, held: tuple[store.Held, ...]) -> set[str]:
+        """Return the versions that a download may be patching. On a full disk, the space is worth more."""
+        families = {job.family for job in self._jobs.values() if not job.progress.failure}
+        return {one.digest for one in held if retention.family(one.name) in families}
+
+    def _pack_lifetime_s(self) -> float:
+        if self.store.read_only and not self._jobs:
+            return 0.0  # the server has everything that it needs
+        usage = shutil.disk_usage(self.store.root)
+        return PACK_CRAMPED_S if usage.free < usage.total // 10 and not self._jobs else PACK_UNUSED_S
+
+    async def _remove(self, digest: str, _job: Job) -> None:
+        await anyio.to_thread.run_sync(self.store.remove, digest)
+        _LOG.info("removed an unused artifact", digest=digest)

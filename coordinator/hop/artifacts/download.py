@@ -1,0 +1,193 @@
+"""Performs the outputs of a `transfer.Download` with a real connection and a real disk."""
+
+import collections
+import contextlib
+from collections.abc import Awaitable, Callable, Sequence
+from typing import IO, Final
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from coordinator import effects, errors
+from coordinator.artifacts import content, messages, pack, store, transfer, worker
+from coordinator.hop import link, store_stream
+from coordinator.host import logs
+from coordinator.support import endpoints
+
+SERVICE: Final = store_stream.Service(messages.PREFACE, 2 * messages.CHUNK_BYTES, 15.0)
+
+_LOG = logs.Log("artifacts")
+
+Address = tuple[str, int]
+Work = Callable[[store.Store, worker.Task], Awaitable[content.Summary]]
+
+
+class Route(msgspec.Struct, frozen=True):
+    """Where a process can currently fetch artifacts, and its proof that it may."""
+
+    admission: bytes
+    preferred: Sequence[Address]
+    fallback: Sequence[Address] = ()
+
+
+class Uplink(msgspec.Struct, frozen=True):
+    """What a process needs in order to connect to its sources."""
+
+    own: link.Own
+    local_address: str | None
+    route: Callable[[], Route]
+    clock: effects.Clock
+
+
+async def connect(uplink: Uplink, address: Address) -> store_stream.Stream:
+    """Open an artifact connection. Raises `UnreachableError` or `IdentityError`."""
+    try:
+        stream = await store_stream.dial(*address, uplink.own, uplink.local_address, SERVICE)
+    except errors.UnreachableError as error:
+        raise errors.UnreachableError(f"cannot connect to {endpoints.Endpoint(*address)}") from error
+    try:
+        await send(stream, messages.Hello(uplink.route().admission))
+    except BaseException:
+        stream.close()
+        raise
+    return stream
+
+
+async def send(stream: store_stream.Stream, message: messages.Message) -> None:
+    """Raises `UnreachableError`."""
+    await stream.send(msgspec.msgpack.encode(message))
+
+
+async def receive(stream: store_stream.Stream) -> messages.Response:
+    """Raises `UnreachableError` or `ProtocolError`."""
+    try:
+        response: messages.Response = messages.RESPONSE.decode(await stream.receive())
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise errors.ProtocolError("the source sent a response that cannot be read") from error
+    return response
+
+
+class Download:
+    """One download, from its first connection until the artifact is in the store."""
+
+    def __init__(self, artifacts: store.Store, uplink: Uplink, work: Work, want: messages.Want) -> None:
+        self.machine = transfer.Download(want, uplink.clock.monotonic())
+        self._store = artifacts
+        self._uplink = uplink
+        self._work = work
+        self._want = want
+        self._stream: store_stream.Stream | None = None
+        self._file: IO[bytes] | None = None
+        self._received_bytes = 0
+        self._logged = ""
+
+    async def run(self) -> None:
+        """Run until the artifact is stored, or until cancelled."""
+        outputs = collections.deque(self.machine.begin())
+        try:
+            while not self.machine.done:
+                output = outputs.popleft() if outputs else None
+                if isinstance(output, transfer.Dial) and self._store.has(self._want.digest):
+                    return  # it was uploaded or restored in the meantime
+                event = await self._attempt(output)
+                if event is None:
+                    continue
+                if isinstance(event, transfer.Failed):
+                    outputs.clear()
+                outputs += self.machine.handle(event, self._uplink.clock.monotonic())
+                self._log_problem()
+        finally:
+            self._close()
+
+    async def _attempt(self, output: transfer.Output | None) -> transfer.Input | None:
+        try:
+            return await self._perform(output)
+        except (errors.UnreachableError, errors.ProtocolError, errors.IdentityError) as error:
+            return transfer.Failed(transfer.UNREACHABLE, error.message)
+        except (errors.TiercastError, OSError) as error:
+            problem = worker.translated(error) if isinstance(error, OSError) else error
+            if isinstance(problem, pack.DamagedPackError | pack.DamagedBaseError):
+                return transfer.Failed(problem.code, problem.message)
+            is_full = isinstance(problem, errors.NoSpaceError)
+            return transfer.Failed("disk_full" if is_full else "cannot_write", problem.message)
+
+    async def _perform(self, output: transfer.Output | None) -> transfer.Input | None:
+        match output:
+            case transfer.Dial():
+                await self._dial(output)
+                return transfer.Connected()
+            case transfer.Open(offer):
+                return transfer.Opened(await anyio.to_thread.run_sync(self._open, offer))
+            case transfer.Append(data):
+                await anyio.to_thread.run_sync(self._append, data)
+                return None
+            case transfer.Install(offer):
+                await self._install(offer)
+                return transfer.Installed()
+            case _:
+                assert self._stream is not None
+                if output is None:
+                    return await receive(self._stream)
+                await send(self._stream, output)
+                return None
+
+    async def _dial(self, dial: transfer.Dial) -> None:
+        self._close()
+        await anyio.sleep(dial.delay_s)
+        route = self._uplink.route()
+        addresses = [*route.preferred, *(route.fallback if dial.bypass or not route.preferred else ())]
+        if not addresses:
+            raise errors.UnreachableError("no other server has the artifact")
+        self._stream = await connect(self._uplink, addresses[dial.source % len(addresses)])
+
+    def _open(self, offer: messages.Offer) -> int:
+        self._store.create()
+        path = self._store.partial(offer.pack_id)
+        self._file = path.open("ab")
+        if self._file.tell() > offer.size:
+            self._file.truncate(0)
+        size = path.stat().st_size
+        store.check_space(self._store.root, offer.size - size)
+        return size
+
+    def _append(self, data: bytes) -> None:
+        assert self._file is not None
+        self._file.write(data)
+        self._file.flush()
+        self._received_bytes += len(data)
+
+    async def _install(self, offer: messages.Offer) -> None:
+        self._close()
+        want, path = self._want, self._store.partial(offer.pack_id)
+        try:
+            await self._work(
+                self._store, worker.Task("import", want.digest, pack_id=offer.pack_id, name=want.name)
+            )
+        except (pack.DamagedPackError, pack.DamagedBaseError):
+            path.unlink(missing_ok=True)
+            raise
+        if self._store.read_only:  # a server agent passes nothing on
+            path.unlink(missing_ok=True)
+        else:
+            path.replace(self._store.pack(want.digest, offer.base))
+        _LOG.info(
+            "downloaded an artifact",
+            artifact=want.name,
+            received_bytes=self._received_bytes,
+            delta=bool(offer.base),
+        )
+
+    def _log_problem(self) -> None:
+        problem = self.machine.progress.problem
+        if problem and problem != self._logged:
+            self._logged = problem
+            _LOG.warning("the download of an artifact is delayed", artifact=self._want.name, reason=problem)
+
+    def _close(self) -> None:
+        if self._stream is not None:
+            self._stream.close()
+        if self._file is not None:
+            with contextlib.suppress(OSError):  # the download resumes from the size of the file
+                self._file.close()
+        self._stream, self._file = None, None

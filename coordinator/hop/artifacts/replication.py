@@ -1,0 +1,81 @@
+"""Copies artifacts between coordinator servers."""
+
+from collections.abc import Callable, Iterable, Mapping
+
+import anyio
+
+from coordinator import errors
+from coordinator.artifacts import messages
+from coordinator.hop.artifacts import depot, download, service
+
+STALLED_S = 8.0  # a peer that has not made progress for this long is given up for now
+RETRY_S = 0.5
+
+
+async def push(
+    uplink: download.Uplink, peers: Mapping[str, download.Address], keep: messages.Keep, needed: int
+) -> tuple[int, dict[str, str]]:
+    """Ask all peers to fetch an artifact, until `needed` of them have it or the others have failed.
+
+    Return the number of peers that have it, and the problem of each peer that has failed.
+    """
+    done: set[str] = set()
+    problems: dict[str, str] = {}
+
+    async def ask(name: str) -> None:
+        if problem := await _persuade(uplink, peers[name], keep):
+            problems[name] = problem
+        else:
+            done.add(name)
+        if len(done) >= needed:
+            tasks.cancel_scope.cancel()
+
+    async with anyio.create_task_group() as tasks:
+        for name in peers:
+            tasks.start_soon(ask, name)
+    return len(done), problems
+
+
+async def _persuade(uplink: download.Uplink, address: download.Address, keep: messages.Keep) -> str:
+    """Return an empty string once the peer has the artifact, or the reason why it does not get it."""
+    problem = "it does not respond"
+    with anyio.move_on_after(STALLED_S) as patience:
+        while True:
+            try:
+                stream = await download.connect(uplink, address)
+                try:
+                    await download.send(stream, keep)
+                    while isinstance(response := await download.receive(stream), messages.Waiting):
+                        problem = response.progress.problem or problem
+                        if not response.progress.problem:
+                            patience.deadline = anyio.current_time() + STALLED_S
+                finally:
+                    stream.close()
+                if isinstance(response, messages.Kept):
+                    return ""
+                problem = response.reason if isinstance(response, messages.Refused) else problem
+            except errors.TiercastError as error:
+                problem = error.message
+            await anyio.sleep(RETRY_S)
+    return problem
+
+
+async def pull(
+    artifacts: depot.Depot,
+    wanted: Iterable[tuple[str, str]],
+    report: Callable[[str, messages.Progress], None] = lambda _name, _progress: None,
+) -> None:
+    """Fetch the missing ones of these (digest, name) in order, so that each can be the base of the next.
+
+    An artifact whose download stalls is skipped. Its job continues for a while, and the caller's next call extends it.
+    """
+    for digest, name in wanted:
+        moved_at = anyio.current_time()
+        while not artifacts.store.has(digest) and anyio.current_time() - moved_at < STALLED_S:
+            job = artifacts.fetch(digest, name, service.DEMAND_S)
+            if await job.wait(RETRY_S) and job.error is not None:
+                report(name, messages.Progress(problem=job.error.message[:400]))
+                break
+            report(name, job.progress)
+            if not job.progress.problem:
+                moved_at = anyio.current_time()

@@ -1,0 +1,219 @@
+"""Serves artifacts to other servers. The coordinators and the site relays run this service on their usual ports.
+
+Invariants: only a server of the cluster with a valid certificate and membership record is served. A connection holds
+at most one chunk in memory.
+"""
+
+import asyncio
+import os
+import socket
+from collections.abc import Awaitable, Callable
+from typing import IO
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, names
+from coordinator.artifacts import messages, pack, store
+from coordinator.hop import serve, store_stream
+from coordinator.hop.artifacts import depot, download
+from coordinator.host import logs
+from coordinator.propagation import mirror
+from coordinator.propagation.parent import authorization, publisher
+from coordinator.propagation.protocol import events, objects
+from coordinator.propagation.protocol import messages as frames
+from coordinator.support import redaction
+from coordinator.trust import peers, signing
+
+WAITING_S = 1.0
+DEMAND_S = 30.0  # a fetch continues this long after the last server has stopped waiting for it
+CATCH_UP_S = 0.05  # of unused bandwidth, which makes up for late timers
+
+_LOG = logs.Log("artifacts")
+
+
+class Terms(msgspec.Struct, frozen=True):
+    """How one client is served."""
+
+    bytes_per_s: float | None = None
+    """The bandwidth that all clients of the client's site share."""
+    may_replicate: bool = False
+
+
+class Policy(msgspec.Struct, frozen=True):
+    """What differs between a coordinator and a site relay."""
+
+    content: Callable[[], Awaitable[mirror.Content]]
+    """Returns the newest trust bundle and membership records."""
+    terms: Callable[[objects.Admission], Terms] = lambda _client: Terms()
+    fetches_on_demand: bool = False
+    serves_unassigned: Callable[[names.ServerId], bool] = lambda _server: False
+
+
+class Service:
+    """The artifact service of one listener."""
+
+    def __init__(self, artifacts: depot.Depot, policy: Policy) -> None:
+        self._depot = artifacts
+        self._policy = policy
+        self._scopes: set[anyio.CancelScope] = set()
+        self._line_free_at: dict[str, float] = {}
+
+    def beside(self, others: serve.Strangers) -> serve.Strangers:
+        """Return a handler that serves artifact connections and passes all other connections to `others`."""
+        return _Router(self, others)
+
+    def cut(self) -> None:
+        """Close all connections. The clients will reconnect and resume."""
+        for scope in tuple(self._scopes):
+            scope.cancel()
+
+    async def attend(self, connected: socket.socket, until: float) -> None:
+        """Serve one connection until it ends. Errors are logged, not raised."""
+        with anyio.CancelScope() as scope:
+            self._scopes.add(scope)
+            try:
+                stream = await store_stream.accept(connected, until, self._depot.uplink.own, download.SERVICE)
+                try:
+                    await self._serve(stream)
+                finally:
+                    stream.close()
+                    await asyncio.sleep(
+                        0
+                    )  # lets the transport release the socket before the listener closes it
+            except (OSError, errors.TiercastError, msgspec.DecodeError, UnicodeDecodeError) as error:
+                _LOG.debug("an artifact connection ended", reason=redaction.reason(error))
+            finally:
+                self._scopes.discard(scope)
+
+    async def _client(self, stream: store_stream.Stream, hello: messages.Request) -> objects.Admission:
+        """Return the membership record of a client that may be served. Raises `NotAllowedError`."""
+        if not isinstance(hello, messages.Hello):
+            raise errors.NotAllowedError("the client did not send its membership record")
+        client = _admitted(await self._policy.content(), stream.peer, hello)
+        if client.state is not objects.AdmissionState.PLACED and not self._policy.serves_unassigned(
+            client.server_id
+        ):
+            raise errors.NotAllowedError("this server is not assigned to a site")
+        return client
+
+    async def _serve(self, stream: store_stream.Stream) -> None:
+        hello, request = await _request(stream), await _request(stream)
+        try:
+            client = await self._client(stream, hello)
+            match request:
+                case messages.Want():
+                    await self._send_pack(stream, client, request)
+                case messages.Keep(digest, name) if self._policy.terms(client).may_replicate:
+                    store.touch(self._depot.store.folder(digest))
+                    while not self._depot.store.has(digest):
+                        await self._await(stream, self._depot.fetch(digest, name, DEMAND_S))
+                    await download.send(stream, messages.Kept())
+                case _:
+                    await download.send(stream, messages.Refused("this server may not send that request"))
+        except (errors.NotAllowedError, errors.NotFoundError) as error:
+            await download.send(stream, messages.Refused(error.message))
+        await stream.receive()  # the client closes first, so that it gets the whole response
+
+    async def _await(self, stream: store_stream.Stream, job: depot.Job) -> bool:
+        """Wait briefly for a job, and return whether it has ended. Unless it has succeeded, tell the client why not."""
+        has_ended = await job.wait(WAITING_S)
+        if has_ended and job.error is None:
+            return True
+        progress = job.progress
+        if job.error is not None:
+            failure = "disk_full" if isinstance(job.error, errors.NoSpaceError) else ""
+            progress = messages.Progress(problem=job.error.message[:400], failure=failure)
+        if progress.failure:
+            where = "the site relay" if self._policy.fetches_on_demand else "the coordinator"
+            progress = msgspec.structs.replace(progress, problem=f"at {where}: {progress.problem}")
+        await download.send(stream, messages.Waiting(progress))
+        await anyio.sleep(0 if job.error is None else WAITING_S)
+        return has_ended
+
+    async def _send_pack(
+        self, stream: store_stream.Stream, client: objects.Admission, want: messages.Want
+    ) -> None:
+        base = await self._prepare(stream, want)
+        path = self._depot.store.pack(want.digest, base)
+        store.touch(path)
+        with path.open("rb") as file:
+            size = os.fstat(file.fileno()).st_size
+            await download.send(stream, messages.Offer(pack.identity(path), base, size))
+            while isinstance(request := await _request(stream), messages.Read):
+                await self._pace(client, request.length)
+                await download.send(stream, messages.Data(await _read(file, request)))
+
+    async def _prepare(self, stream: store_stream.Stream, want: messages.Want) -> str:
+        """Wait until a pack for the client exists, and return its base. Raises `NotFoundError`."""
+        artifacts, is_suspect = self._depot.store, want.suspect
+        while True:
+            base = next(filter(artifacts.has, want.bases), "")
+            path = artifacts.pack(want.digest, base)
+            if not artifacts.has(want.digest):
+                if not self._policy.fetches_on_demand:
+                    raise errors.NotFoundError(f"the coordinator has no intact copy of {want.name}")
+                await self._await(stream, self._depot.fetch(want.digest, want.name, DEMAND_S))
+            elif is_suspect or not path.exists() or path.stat().st_size <= pack.ID_BYTES:
+                job, is_suspect = self._depot.pack(want.digest, base), False
+                while not await self._await(stream, job):
+                    pass
+            else:
+                store.touch(artifacts.folder(want.digest))
+                return base
+
+    async def _pace(self, client: objects.Admission, length: int) -> None:
+        """Wait until the bandwidth limit of the client's site allows this many bytes."""
+        bytes_per_s = self._policy.terms(client).bytes_per_s
+        if bytes_per_s is not None:
+            now = anyio.current_time()
+            start = max(now - CATCH_UP_S, self._line_free_at.get(client.site, now))
+            self._line_free_at[client.site] = start + length / bytes_per_s
+            await anyio.sleep_until(start)
+
+
+class _Router:
+    def __init__(self, service: Service, others: serve.Strangers) -> None:
+        self._service = service
+        self._others = others
+
+    async def attend(self, connected: socket.socket, until: float) -> None:
+        is_ours = connected.recv(1, socket.MSG_PEEK) == messages.PREFACE[:1]
+        await (self._service if is_ours else self._others).attend(connected, until)
+
+
+async def _request(stream: store_stream.Stream) -> messages.Request:
+    request: messages.Request = messages.REQUEST.decode(await stream.receive())
+    return request
+
+
+async def _read(file: IO[bytes], request: messages.Read) -> bytes:
+    return await anyio.to_thread.run_sync(os.pread, file.fileno(), request.length, request.offset)
+
+
+def _admitted(content: mirror.Content, peer: peers.PeerIdentity, hello: messages.Hello) -> objects.Admission:
+    """Judge a client as its server agent would be judged, and return its record. Raises `NotAllowedError`."""
+    situation = authorization.Situation(
+        content, signing.Keyring.trusting(content.trust.raw, peer.cluster), None
+    )
+    as_agent = frames.Hello(
+        frames.GREETING,
+        peer.cluster,
+        frames.ChildKind.SHELL,
+        "",
+        0,
+        objects.Numbers(),
+        "",
+        hello.admission,
+        None,
+    )
+    proof = events.Proof(key=peer.key, expired=peer.expired)
+    verdict = authorization.judge(authorization.MIC, situation, peer.server_id, as_agent, proof)
+    if isinstance(verdict, publisher.Refuse):
+        raise errors.NotAllowedError(verdict.reason)
+    if peer.expired:
+        raise errors.NotAllowedError("this server's certificate has expired")
+    admission = authorization.admission_of(situation, peer.server_id, as_agent)
+    assert admission is not None
+    return admission

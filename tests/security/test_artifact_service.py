@@ -1,0 +1,114 @@
+"""A coordinator, a site relay and servers with real TLS connections: who is served, how often, and how fast."""
+
+import random
+import time
+
+import anyio
+import pytest
+
+from coordinator.artifacts import messages, store
+from coordinator.hop import credentials, serve
+from coordinator.hop.artifacts import depot, download, replication, service
+from coordinator.host import clock
+from tests.security import cluster
+from tests.support import artifact_trees
+
+pytestmark = pytest.mark.anyio
+DATA = random.Random(0).randbytes(60_000)
+
+
+class Tree:
+    def __init__(self, folder, tasks):
+        self.folder, self.tasks, self.signed = folder, tasks, cluster.Cluster()
+        self.listeners, self.bytes_per_s = [], None
+
+    def depot(self, name, *sources, shows=None):
+        own = credentials.Credentials(
+            self.signed.identity(name, clock.SystemClock().wall()), clock.SystemClock()
+        )
+        admission = self.signed.admissions.get(cluster.sid(shows or name))
+        route = download.Route(admission.raw if admission else b"", sources)
+        uplink = download.Uplink(own, None, lambda: route, clock.SystemClock())
+        return depot.Depot(
+            store.Store(self.folder / name), uplink, self.tasks.start_soon, artifact_trees.in_this_process
+        )
+
+    async def listen(self, artifacts, *, is_relay=False):
+        async def content():
+            return self.signed.content
+
+        def terms(client):
+            return service.Terms(
+                None if is_relay else self.bytes_per_s, may_replicate=client.site == "central"
+            )
+
+        served = service.Service(artifacts, service.Policy(content, terms, fetches_on_demand=is_relay))
+        listener = await serve.serve("127.0.0.1", 0, artifacts.uplink.own, None, strangers=served)
+        self.listeners.append((served, listener))
+        return "127.0.0.1", listener.port
+
+    async def open(self):
+        self.coordinator = self.depot("c1")
+        release = artifact_trees.write_tree(self.folder / "release", {"data": DATA})
+        self.digest = artifact_trees.stored(self.coordinator.store, release, "shop/1")
+        self.address = await self.listen(self.coordinator)
+
+    async def fetch(self, *depots):
+        for job in [one.fetch(self.digest, "shop/1") for one in depots]:
+            assert await job.wait(30)
+        assert all((one.store.files(self.digest) / "data").read_bytes() == DATA for one in depots)
+
+    async def first_response(self, client, request):
+        stream = await download.connect(client.uplink, self.address)
+        try:
+            await download.send(stream, request)
+            return await download.receive(stream)
+        finally:
+            stream.close()
+
+
+@pytest.fixture
+async def tree(tmp_path):
+    async with anyio.create_task_group() as tasks:
+        opened = Tree(tmp_path, tasks)
+        await opened.open()
+        yield opened
+        for served, listener in opened.listeners:
+            served.cut()
+            await listener.close("the test has ended")
+        tasks.cancel_scope.cancel()
+    await anyio.sleep(0.02)  # for the TLS shutdown
+
+
+@pytest.mark.parametrize("name", ["p1", "x1", "r1", "u1"])
+async def test_an_unassigned_expelled_revoked_or_unknown_server_is_not_served(tree, name):
+    for shows in (name, "n2"):
+        response = await tree.first_response(
+            tree.depot(name, shows=shows), messages.Want(tree.digest, "shop/1")
+        )
+        assert isinstance(response, messages.Refused)
+
+
+async def test_only_a_coordinator_may_ask_for_replication(tree):
+    keep = messages.Keep(tree.digest, "shop/1")
+    assert isinstance(await tree.first_response(tree.depot("n2"), keep), messages.Refused)
+    standby = tree.depot("c2", tree.address)
+    peers = {"c2": await tree.listen(standby)}
+    assert await replication.push(tree.coordinator.uplink, peers, keep, 1) == (1, {})
+    assert standby.store.has(tree.digest)
+
+
+async def test_a_site_shares_one_bandwidth_limit(tree):
+    tree.bytes_per_s, began = 300_000, time.monotonic()
+    await tree.fetch(tree.depot("n1", tree.address), tree.depot("n2", tree.address))
+    assert time.monotonic() - began > 0.7 * 2 * len(DATA) / tree.bytes_per_s
+
+
+async def test_a_relay_serves_its_cache_without_the_coordinator_and_replaces_a_damaged_pack(tree):
+    relay = tree.depot("n1", tree.address)
+    address = await tree.listen(relay, is_relay=True)
+    await tree.fetch(tree.depot("n2", address))
+    tree.coordinator.store.remove(tree.digest)
+    cached = relay.store.pack(tree.digest)
+    cached.write_bytes(cached.read_bytes().replace(DATA[:8], bytes(8)))
+    await tree.fetch(tree.depot("c2", address))
