@@ -10,7 +10,7 @@ from coordinator.config import findings, model
 
 SECTIONS: tuple[str, ...] = ()
 """Fields of `model.Document`. The compiler passes every such field on as it is written."""
-PARAMETERS: Mapping[str, tuple[str, ...]] = {"process": ("secrets",)}
+PARAMETERS: Mapping[str, tuple[str, ...]] = {"process": ("artifacts", "secrets")}
 """Role parameters, by role type. The compiler fills in their variables and `{site}`, `{server}` and `{role}`."""
 
 

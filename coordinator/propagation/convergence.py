@@ -493,7 +493,8 @@ class Convergence:
             case _ if (
                 ack is not None and ack.version == version and (ack.code or ack.detail) and not _remarks(ack)
             ):
-                return f"{ack.code}: {ack.detail}" if ack.detail else ack.code
+                is_plain = ack.code == messages.ARTIFACT_PENDING or not ack.detail
+                return (ack.detail or ack.code) if is_plain else f"{ack.code}: {ack.detail}"
             case _ if ack is None or ack.version != version:
                 return (
                     "disconnected, expected to reconnect"
@@ -508,7 +509,11 @@ def _remarks(ack: messages.AckState) -> bool:
     """Return whether the ack's code and detail are a warning, as opposed to the reason for a failure or a
     rollback.
     """
-    return ack.outcome is messages.Outcome.OK and ack.code not in ("", messages.REVERTED)
+    return ack.outcome is messages.Outcome.OK and ack.code not in (
+        "",
+        messages.REVERTED,
+        messages.ARTIFACT_PENDING,
+    )
 
 
 def _oldest(ack: messages.AckState, before: names.Version) -> names.Version:

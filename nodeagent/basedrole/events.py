@@ -10,6 +10,7 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import limits, names, role
+from coordinator.config import artifact_references
 from nodeagent.basedrole import acks
 from nodeagent.supervision import stop_order
 
@@ -35,6 +36,10 @@ class WantedRole(msgspec.Struct, frozen=True):
         """The roles that start before this role and stop after it."""
         return stop_order.start_after(self.type, self.params)
 
+    @property
+    def artifacts(self) -> tuple[artifact_references.Reference, ...]:
+        return artifact_references.of(self.type, self.params)
+
 
 class GivenUp(msgspec.Struct, frozen=True):
     """The worker process crashed repeatedly under this configuration, so its roles use their last good parameters."""
@@ -49,6 +54,14 @@ class Configured(msgspec.Struct, frozen=True):
     view: role.View
     roles: tuple[WantedRole, ...]
     given_up: GivenUp | None = None
+    awaiting: frozenset[names.RoleName] = frozenset()
+    """The roles whose artifacts are not on this server yet."""
+
+
+class Awaiting(msgspec.Struct, frozen=True):
+    """Artifacts have arrived. Only these roles still lack some."""
+
+    roles: frozenset[names.RoleName]
 
 
 class Recalled(msgspec.Struct, frozen=True):
@@ -149,7 +162,7 @@ RoleInput = (
     | RoleStopped
     | Reported
 )
-Input = Configured | Recalled | Retry | Restart | StopAll | Tick | RoleInput
+Input = Configured | Awaiting | Recalled | Retry | Restart | StopAll | Tick | RoleInput
 
 
 class Start(msgspec.Struct, frozen=True):

@@ -4,6 +4,7 @@ The host uses no sockets. Its owner calls `take` with each configuration and rec
 `on_ack`. All inputs pass through one queue, so the state machine is never entered concurrently.
 """
 
+import pathlib
 from collections import deque
 from collections.abc import Callable, Iterable
 
@@ -13,7 +14,7 @@ import msgspec
 
 from coordinator import effects, names, role
 from coordinator.host import logs
-from nodeagent.basedrole import acks, events, lifecycle, role_runner, role_state
+from nodeagent.basedrole import acks, artifact_gate, events, lifecycle, role_runner, role_state
 from nodeagent.supervision import secret_cache
 
 log = logs.Log("basedrole.host")
@@ -44,6 +45,9 @@ class Host:
         self._secrets = secrets
         self._machine = lifecycle.Machine()
         self._view = NO_VIEW
+        self.releases: pathlib.Path | None = None
+        """The folder of the server's artifacts."""
+        self._awaiting: tuple[events.WantedRole, ...] = ()
         self._inbox: deque[events.Input] = deque()
         self._dirty: set[names.RoleName] = set()
         self._lanes: dict[names.RoleName, role_runner.Lane] = {}
@@ -58,7 +62,10 @@ class Host:
     ) -> None:
         """Queue a configuration that the server has accepted. `roles` lists all roles of this worker process."""
         self._view = view
-        self._put(events.Configured(view, tuple(map(_plain, roles)), given_up))
+        wanted = tuple(map(_plain, roles))
+        awaiting = artifact_gate.awaiting(self.releases, wanted)
+        self._awaiting = tuple(one for one in wanted if one.name in awaiting)
+        self._put(events.Configured(view, wanted, given_up, awaiting))
 
     def retry(self) -> None:
         """Retry the parameters that were rejected or have failed."""
@@ -119,6 +126,9 @@ class Host:
         """Sleep until an input arrives or the state machine's deadline is reached."""
         if self._stopped.is_set():
             return
+        if self._awaiting:
+            await self._await_artifacts()
+            return
         deadline = self._machine.deadline
         if deadline is None:
             await self._wake.wait()
@@ -127,6 +137,15 @@ class Host:
             await self._wake.wait()
         if timer.cancelled_caught:
             self._inbox.append(events.Tick())
+
+    async def _await_artifacts(self) -> None:
+        with anyio.move_on_after(artifact_gate.LOOK_S):
+            await self._wake.wait()
+        awaiting = artifact_gate.awaiting(self.releases, self._awaiting)
+        if len(awaiting) < len(self._awaiting):
+            self._awaiting = tuple(one for one in self._awaiting if one.name in awaiting)
+            self._inbox.append(events.Awaiting(awaiting))
+        self._inbox.append(events.Tick())
 
     def _take(self, event: events.Input, tasks: anyio.abc.TaskGroup) -> None:
         for act in self._machine.handle(event, self._clock.monotonic()):

@@ -46,6 +46,13 @@ class Machine:
             case events.Recalled(roles=roles):
                 self._recalled = {good.name: good for good in roles}
                 return ()
+            case events.Awaiting(roles=waiting):
+                return [
+                    act
+                    for item in self.slots.values()
+                    if item.name not in waiting
+                    for act in item.supplied(now)
+                ]
             case events.Retry():
                 return [act for item in self.slots.values() for act in item.retry(now)]
             case events.Restart(name=name):
@@ -85,7 +92,7 @@ class Machine:
             self.slots[name] = role_state.Slot(name, self._recalled.get(name))
         outputs: list[events.Output] = []
         for name, slot in sorted(self.slots.items()):
-            outputs += slot.want(wanted.get(name), event.given_up, now)
+            outputs += slot.want(wanted.get(name), event.given_up, now, awaits=name in event.awaiting)
             if slot.phase in (role_state.Phase.STARTING, role_state.Phase.UP, role_state.Phase.APPLYING):
                 outputs.append(events.Tell(name, event.view))
         return outputs

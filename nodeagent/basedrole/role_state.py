@@ -100,6 +100,8 @@ class Slot:
         self._rejected: tuple[events.WantedRole, ...] = ()
         self._verdict: Verdict | None = None
         self._report = GONE
+        self._awaits = False
+        """Whether the artifacts of the wanted parameters are missing."""
         self._attempts = 0
         self._overdue = False
         self._ready_by: float | None = None
@@ -120,9 +122,18 @@ class Slot:
         return self.phase is Phase.DOWN and self.wanted is None
 
     def want(
-        self, wanted: events.WantedRole | None, given_up: events.GivenUp | None, now: float
+        self,
+        wanted: events.WantedRole | None,
+        given_up: events.GivenUp | None,
+        now: float,
+        *,
+        awaits: bool = False,
     ) -> tuple[events.RoleOutput, ...]:
-        """Set the wanted parameters. None means that the role must stop."""
+        """Set the wanted parameters. None means that the role must stop.
+
+        With `awaits`, they are not used until `supplied` is called, and the previous parameters keep running.
+        """
+        self._awaits = awaits
         obsolete = self._trying is not None and wanted not in (self.wanted, self._trying)
         if wanted != self.wanted:
             self._rejected, self._verdict = (), None
@@ -131,6 +142,11 @@ class Slot:
         if wanted is not None and given_up is not None and self.good not in (None, wanted):
             self._reject(wanted, messages.Outcome.FAILED, given_up.code, given_up.detail)
         return (events.Cancel(self.name),) if obsolete else self._steer(now)
+
+    def supplied(self, now: float) -> tuple[events.RoleOutput, ...]:
+        """Take note that the artifacts of the wanted parameters have arrived."""
+        awaited, self._awaits = self._awaits, False
+        return self._steer(now) if awaited else ()
 
     def retry(self, now: float) -> tuple[events.RoleOutput, ...]:
         """Retry rejected parameters; a running role that has failed is restarted."""
@@ -194,6 +210,9 @@ class Slot:
             verdict = self._verdict
             detail = f"{verdict.detail}; {self._remains()}"
             return self._make_ack(messages.Level.ACCEPTED, verdict.outcome, verdict.code, detail)
+        if self._awaits and self.running != self.wanted:
+            pending = messages.ARTIFACT_PENDING, "waiting for its artifacts"
+            return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.OK, *pending)
         if self.phase is not Phase.UP or self.running != self.wanted:
             return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.OK, "", "")
         report = self._report
@@ -216,7 +235,10 @@ class Slot:
     ) -> messages.RoleAck:
         as_wanted = self._verdict is None and self.phase is Phase.UP and self.running == self.wanted
         health = str(self._report.health) if as_wanted else ""
-        return messages.RoleAck(self.name, level, outcome, code, detail[: limits.DETAIL_CHARACTERS], health)
+        artifacts = () if self.running is None else tuple(map(str, self.running.artifacts))
+        return messages.RoleAck(
+            self.name, level, outcome, code, detail[: limits.DETAIL_CHARACTERS], health, artifacts
+        )
 
     def _remains(self) -> str:
         if self.running is None:
@@ -249,6 +271,8 @@ class Slot:
         if self.wanted == self.running or self.wanted in self._rejected:
             return ()
         kept = self._keep_good()
+        if self._awaits:
+            return kept
         if self.wanted.place != self.running.place:
             return (*kept, *self._stop("change"))
         self.phase, self._trying = Phase.APPLYING, self.wanted
@@ -262,10 +286,11 @@ class Slot:
                 candidate is not None
                 and candidate.place == self.wanted.place
                 and candidate not in self._rejected
+                and not (self._awaits and candidate == self.wanted)
             ):
                 self.phase, self._trying, self._retry_at = Phase.STARTING, candidate, None
                 return (events.Start(self.name, candidate),)
-        if self._retry_at is None:
+        if self._retry_at is None and self._rejected:
             self._try_later(now)
         return ()
 

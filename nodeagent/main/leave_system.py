@@ -11,13 +11,13 @@ server has already been removed. Until then, `server retry` cancels the removal 
 
 import contextlib
 import pathlib
-import shutil
 import threading
 from collections.abc import Callable
 
 import msgspec
 
 from coordinator import errors, limits, names
+from coordinator.artifacts import store
 from coordinator.host import clock, disk, lock, settings, staging
 from coordinator.propagation.parent import authorization, requests
 from coordinator.propagation.protocol import join_messages
@@ -35,7 +35,7 @@ _OUT = (authorization.REVOKED, authorization.EXPELLED)
 OUT_S = 10.0  # until its parents have refused the new connection
 STOPS_S = limits.SERVER_STOP_TIMEOUT_S + 15.0
 LOOK_S = 0.1
-DELETED = ("active.json", "joining", "ledger", "nodes", "run", "secrets", "snapshots")
+DELETED = ("active.json", "joining", "ledger", "nodes", "releases", "run", "secrets", "snapshots")
 """The entries that are deleted before the identity."""
 
 
@@ -136,18 +136,11 @@ def _delete(layout: settings.Layout) -> None:
     """
     memory_directory.remove_all(layout.root)
     for name in DELETED:
-        _remove(layout.root / name)
+        store.remove_tree(layout.root / name)
     for path in layout.identity.iterdir():
         if path.name != pathlib.PurePath(LEFT_FILE).name:
-            _remove(path)
-    _remove(layout.identity)
-
-
-def _remove(place: pathlib.Path) -> None:
-    if place.is_dir() and not place.is_symlink():
-        shutil.rmtree(place)
-    else:
-        place.unlink(missing_ok=True)
+            store.remove_tree(path)
+    store.remove_tree(layout.identity)
 
 
 def kept(layout: settings.Layout) -> list[pathlib.Path]:

@@ -59,6 +59,7 @@ class Node:
         self._host = host.Host(
             role_types.load(), self._context, self._acked, self._clock, memory, self._secrets
         )
+        self._host.releases = self._layout.releases
 
     async def run(self) -> None:
         """Run until SIGTERM has stopped the roles. Raises the error that ends the driver."""

@@ -10,6 +10,7 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 
 from coordinator import limits, role
+from coordinator.config import artifact_references
 from coordinator.support import units
 from nodeagent.roles import command_doubts, durations, placeholders, probe_params, secret_params
 
@@ -70,7 +71,7 @@ SINCE: Final[Mapping[int, tuple[str, ...]]] = {
         "umask",
         "user",
     ),
-    4: ("position", "ready.done", "secrets"),
+    4: ("artifacts", "position", "ready.done", "secrets"),
 }
 """The parameters that each protocol version introduced. Parameters that are not listed exist since version 1.
 Rule D13 uses this table to warn about older servers.
@@ -154,6 +155,12 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     files: Annotated[
         dict[str, str | File],
         _described("The program's files by name. They are written to the directory `{files}`."),
+    ] = msgspec.field(default_factory=dict)
+    artifacts: Annotated[
+        dict[str, str],
+        _described(
+            "Uploaded artifacts, such as `app: shop/2`. `{artifact:app}` is the read-only folder with the files."
+        ),
     ] = msgspec.field(default_factory=dict)
     reload: Annotated[
         str | None,
@@ -284,7 +291,10 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             raise ValueError(
                 "commands, environment variables and directory must not contain the NUL character"
             )
-        if self.directory and not self.directory.startswith("/"):
+        artifact_references.check(self.artifacts)
+        if self.directory and not self.directory.startswith(
+            ("/", *(f"{{artifact:{key}}}" for key in self.artifacts))
+        ):
             raise ValueError(
                 f"directory must be an absolute path such as /srv/web, but it is {self.directory!r}"
             )

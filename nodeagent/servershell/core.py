@@ -90,6 +90,7 @@ class Shell:
         self._refused: tuple[names.Version, names.Digest, intake.Refusal] | None = None
         self._reported: acks.Verdict | None = None
         self._papers = status.Papers()
+        self._downloads = events.Downloads({})
         self._orders, self._decisions = orders.Orders(), activity.Sequence()
         self._now = 0.0
 
@@ -342,6 +343,9 @@ class Shell:
                 return self._changed(now)
             case events.Retry():
                 return self._retry(now)
+            case events.Downloads():
+                self._downloads = event
+                return []
             case events.StopNodes():
                 self.crew.stop()
                 return []
@@ -483,6 +487,7 @@ class Shell:
             verdict = acks.without_document(self.running.lost)
         else:
             verdict = acks.roll_up(content.version, content.digest, self.nodes, placed=self.placed)
+            verdict = acks.with_downloads(verdict, self._downloads.roles)
         placed = (
             self._state is objects.AdmissionState.PLACED
         )  # only placed servers receive MIC's signs of life

@@ -1,5 +1,7 @@
 """The inputs and outputs of the server agent's state machine that concern its worker processes."""
 
+from collections.abc import Mapping
+
 import msgspec
 
 from coordinator import effects, names
@@ -64,6 +66,22 @@ class RestartNodes(msgspec.Struct, frozen=True):
     nodes: tuple[names.NodeName, ...]
 
 
+class Download(msgspec.Struct, frozen=True):
+    """How far the artifacts of one role have come."""
+
+    detail: str
+    failure: str = ""
+    """An error code if the download cannot continue until someone fixes the cause."""
+    is_repair: bool = False
+    """Whether the server has a damaged copy, from which the program may be running."""
+
+
+class Downloads(msgspec.Struct, frozen=True):
+    """The progress of all roles that lack an artifact."""
+
+    roles: Mapping[names.RoleName, Download]
+
+
 NodeInput = (
     NodeAdopted
     | NodeStarted
@@ -75,6 +93,7 @@ NodeInput = (
     | Rest
     | Refresh
     | RestartNodes
+    | Downloads
 )
 
 

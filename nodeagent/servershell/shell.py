@@ -52,6 +52,7 @@ from nodeagent.servershell import (
     programs,
     promotion,
     rehearsal,
+    releases,
     secret_sync,
     store_orders,
     timed,
@@ -126,6 +127,7 @@ class ServerShell:
         self._mode = compatibility_mode.Mode(place.layout, content)
         self._timed = timed.Timed(self.machine)
         self.driver = driver.Driver(self._timed, place.ground, self._perform, self._book)
+        self._releases = releases.Releases(place.layout, self.machine, place.ground, self.driver.feed)
         self._node_boots = boot * _BOOTS_PER_START
         self._window = view_socket.Window(self._outlook)
         self._programs = programs.Programs(place.layout, lambda: self.machine.nodes)
@@ -173,6 +175,7 @@ class ServerShell:
                 await tasks.start(self._listeners.run)
                 tasks.start_soon(self._renewing.run)
                 tasks.start_soon(self._secrets.run)
+                tasks.start_soon(self._releases.run)
                 tasks.start_soon(self._store_orders.keep)
                 tasks.start_soon(self._watch_driver)
                 tasks.start_soon(self._failover.run)
@@ -210,7 +213,9 @@ class ServerShell:
         content = (
             self.machine.intake.holding.status()
         )  # another revision may be prepared before the check is complete
-        if body is not None and own is not None:
+        if body is not None and (incomplete := await self._releases.of_prepared(content)) is not None:
+            content = incomplete
+        elif body is not None and own is not None:
             now = self.machine.expanded
             result = await anyio.to_thread.run_sync(prepare_check.look, own.name, body, now, self._catalogue)
             stage = rehearsal.Stage(own.name, self._layout, self._catalogue, self._place.launcher)
@@ -347,6 +352,7 @@ class ServerShell:
             case events.ContentChanged():
                 self._window.notify()
                 self._listeners.notify()
+                self._releases.notify()
                 self._failover.notify()
                 self._secrets.notify()
                 self._follow_mode()

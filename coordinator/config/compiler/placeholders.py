@@ -15,7 +15,7 @@ OF_THE_SERVER = ("files", "state", "server", "address", "role", "site", "active"
 OF_THE_PLACE = ("site", "server", "role")
 """The placeholders that the compiler fills in wherever no server does."""
 REFERENCES = ("address", "port")
-PASSED_ON: Mapping[str, str] = {"secret": "secrets", "secret_value": "secrets"}
+PASSED_ON: Mapping[str, str] = {"artifact": "artifacts", "secret": "secrets", "secret_value": "secrets"}
 """The kinds of `{kind:name}` that a server fills in, each with the role parameter that must declare the name.
 
 With the entry `"secret": "secrets"`, the compiler checks `{secret:db}` against `params.secrets` and leaves it in place.

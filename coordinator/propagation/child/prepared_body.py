@@ -50,6 +50,8 @@ class Told(msgspec.Struct, frozen=True):
     stage: str
     """A value of `Stage`."""
     troubles: tuple[Trouble, ...] = ()
+    progress: str = ""
+    """How far the download of the revision's artifacts has come."""
 
 
 class Stage(enum.Enum):

@@ -10,9 +10,11 @@ import msgspec
 
 from coordinator import limits, names, program
 from coordinator.propagation.protocol import messages
+from coordinator.support import artifact_limits
 
 CODE_CHARACTERS = 64  # the longest code in use has 20
 DIGEST_CHARACTERS = 64
+ARTIFACT_CHARACTERS = artifact_limits.ARTIFACT_NAME_CHARACTERS + len("@sha256:") + DIGEST_CHARACTERS
 LARGEST = 2**63 - 1  # the largest number that every machine can increment and encode
 
 
@@ -93,6 +95,7 @@ def _fits(role: messages.RoleAck) -> bool:
         and len(role.code) <= CODE_CHARACTERS
         and len(role.detail) <= limits.DETAIL_CHARACTERS
         and len(role.health) <= CODE_CHARACTERS
+        and role.artifacts == _cut_artifacts(role.artifacts)
     )
 
 
@@ -104,4 +107,9 @@ def _cut_role(role: messages.RoleAck) -> messages.RoleAck:
         role.code[:CODE_CHARACTERS],
         role.detail[: limits.DETAIL_CHARACTERS],
         role.health[:CODE_CHARACTERS],
+        _cut_artifacts(role.artifacts),
     )
+
+
+def _cut_artifacts(artifacts: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(text[:ARTIFACT_CHARACTERS] for text in artifacts[: artifact_limits.ARTIFACTS_PER_ROLE])

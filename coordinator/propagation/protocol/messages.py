@@ -79,6 +79,10 @@ time.
 """
 EXPIRED = "certificate_expired"
 """The ack code of a server whose certificate has expired and has not been renewed yet."""
+ARTIFACT_PENDING = "artifact_pending"
+"""The ack code of a role, and of its server, that waits for an artifact. The detail describes the progress."""
+ARTIFACT_DAMAGED = "artifact_damaged"
+"""The ack code of a server that is repairing an artifact from which a program is running."""
 
 
 class ChildKind(enum.StrEnum):
@@ -113,6 +117,8 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     detail: str = ""
     health: str = ""
     """The role's health (`role.Health`). It is empty unless the role runs with the desired parameters."""
+    artifacts: tuple[str, ...] = ()
+    """The pinned artifacts of the parameters that are really running."""
 
 
 class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -68,7 +68,7 @@ def problems(params: process_params.ProcessParams) -> tuple[str, ...]:
         except role.RoleRefusedError as refusal:
             details.append(refusal.detail)
     try:
-        check_directory(pathlib.Path(params.directory or "/"))
+        check_directory(directory if directory.is_absolute() else pathlib.Path("/"))
     except role.RoleRefusedError as refusal:
         details.append(refusal.detail)
     return tuple(details)

@@ -13,7 +13,9 @@ from collections.abc import Mapping
 import anyio
 
 from coordinator import effects, role
-from coordinator.host import compatibility
+from coordinator.artifacts import store
+from coordinator.config import artifact_references
+from coordinator.host import compatibility, settings
 from nodeagent.roles import placeholders, ports, process_params, secret_params
 from nodeagent.roles.programs import accounts, executables, program_files, resource_limits, secret_files
 from nodeagent.supervision import control_group, orphans
@@ -49,7 +51,7 @@ class Program:
     @property
     def directory(self) -> pathlib.Path:
         """The program's working directory."""
-        return pathlib.Path(self.params.directory or self._home)
+        return pathlib.Path(self._with_artifacts(self.params.directory) or self._home)
 
     @functools.cached_property
     def account(self) -> accounts.Account:
@@ -198,6 +200,15 @@ class Program:
             control_group="" if group is None else str(group),
         )
 
+    def _with_artifacts(self, text: str) -> str:
+        if not self.params.artifacts:
+            return text
+        releases = store.Store(settings.Layout(self.context.server_directory).releases)
+        digests = artifact_references.digests(self.params.artifacts)
+        return placeholders.fill_named(
+            text, {("artifact", key): str(releases.files(digests[key])) for key in digests}
+        )
+
     def _filled(self, text: str, files: pathlib.Path | None = None) -> str:
         context = self.context
         values = {
@@ -208,7 +219,7 @@ class Program:
             "role": context.role,
             "site": context.site,
         }
-        return self._with_secrets(self._fill(text, values), files)
+        return self._with_secrets(self._fill(self._with_artifacts(text), values), files)
 
     def _with_secrets(self, text: str, files: pathlib.Path | None) -> str:
         """Replace the placeholders of secrets. This is the last step, so that a value is never searched for others."""

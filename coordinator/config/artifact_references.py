@@ -1,0 +1,135 @@
+"""The artifacts that programs use: `artifacts: {app: shop/2}` in their parameters and `{artifact:app}` in their texts.
+
+When a document is applied, the coordinator pins each reference by appending the digest, as in `shop/2@sha256:...`. The
+signed document therefore determines every byte that a server runs. This module is pure and cheap to import.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import expansion, model
+from coordinator.support import artifact_limits
+
+PARAMETER: Final = "artifacts"
+TYPES: Final = frozenset({"process", "job"})
+"""The role types that have the parameter."""
+PINNED: Final = "@sha256:"
+NAME_FORM: Final = (
+    f"use at most {artifact_limits.ARTIFACT_NAME_CHARACTERS} letters, digits, '.', '_', '+' and '-', "
+    "with '/' between the parts, as in shop/2.1"
+)
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._+-]*(?:/[A-Za-z0-9][A-Za-z0-9._+-]*)*")
+_KEY = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,62}")
+_DIGEST = re.compile(r"[0-9a-f]{64}")
+
+Params = Mapping[str, Any]
+
+
+class Reference(NamedTuple):
+    name: str
+    digest: str = ""
+    """Empty until the reference has been pinned."""
+
+    def __str__(self) -> str:
+        return f"{self.name}{PINNED}{self.digest}" if self.digest else self.name
+
+
+ByRole = Mapping[names.RoleName, tuple[Reference, ...]]
+
+
+def is_name(text: str) -> bool:
+    return len(text) <= artifact_limits.ARTIFACT_NAME_CHARACTERS and _NAME.fullmatch(text) is not None
+
+
+def parse(text: object) -> Reference | None:
+    """Return the reference in a text, or None if the text is not one."""
+    if not isinstance(text, str):
+        return None
+    name, pinned, digest = text.partition(PINNED)
+    return Reference(name, digest) if is_name(name) and (not pinned or _DIGEST.fullmatch(digest)) else None
+
+
+def abbreviated(text: str) -> str:
+    """Shorten a pinned reference for a plan, as in `shop/2@3f7a09c41d2e`. Any other text is returned unchanged."""
+    reference = parse(text) if text.endswith(PINNED, 0, -64) else None
+    return text if reference is None else f"{reference.name}@{reference.digest[:12]}"
+
+
+def check(declared: Mapping[str, str]) -> None:
+    """Raise `ValueError` if the value of the parameter is invalid."""
+    if len(declared) > artifact_limits.ARTIFACTS_PER_ROLE:
+        raise ValueError(f"too many artifacts: {len(declared)} (limit {artifact_limits.ARTIFACTS_PER_ROLE})")
+    for key, text in declared.items():
+        if _KEY.fullmatch(key) is None:
+            raise ValueError(
+                f"invalid key {key[:80]!r} in artifacts: begin with a letter, and use letters, digits, '_' and '-'"
+            )
+        if parse(text) is None:
+            raise ValueError(f"invalid artifact name {text[:80]!r}: {NAME_FORM}")
+
+
+def of(kind: str, params: Params) -> tuple[Reference, ...]:
+    """Return the references in the parameters of a role, sorted."""
+    declared = params.get(PARAMETER) if kind in TYPES else None
+    if not isinstance(declared, Mapping):
+        return ()
+    return tuple(sorted({reference for text in declared.values() if (reference := parse(text))}))
+
+
+def on_server(expanded: expansion.Expanded, server: names.ServerName) -> ByRole:
+    """Return the references of the enabled roles on a server that have any."""
+    return {
+        placed.name: references
+        for placed in expanded.by_server.get(server, ())
+        if placed.enabled and (references := of(placed.type, placed.params))
+    }
+
+
+def in_use(expanded: expansion.Expanded) -> Iterator[tuple[expansion.PlacedRole, Reference]]:
+    """Yield each reference of each enabled and placed role."""
+    for kind in TYPES:
+        for placed in expanded.by_type.get(names.RoleTypeName(kind), ()):
+            yield from ((placed, reference) for reference in of(kind, placed.params))
+
+
+def may_be_in(body: bytes) -> bool:
+    """Return whether a document with these canonical bytes may use artifacts."""
+    return b'"%s":{' % PARAMETER.encode() in body
+
+
+def digests(declared: Mapping[str, str]) -> dict[str, str]:
+    """Return the digest of each pinned reference in the value of the parameter, by key."""
+    return {
+        key: reference.digest
+        for key, text in declared.items()
+        if (reference := parse(text)) and reference.digest
+    }
+
+
+def pinned(document: model.Document, known: Mapping[str, str]) -> model.Document:
+    """Return the document with the digest appended to every reference whose name is in `known`."""
+    templates = {
+        name: msgspec.structs.replace(template, params=_pinned(template.type, template.params, known))
+        for name, template in document.templates.items()
+    }
+    roles = dict(document.roles)
+    for name, role in document.roles.items():
+        if PARAMETER in role.params:
+            template = templates.get(role.like or "")
+            kind = role.type or ("" if template is None else template.type)
+            roles[name] = msgspec.structs.replace(role, params=_pinned(kind, role.params, known))
+    return msgspec.structs.replace(document, templates=templates, roles=roles)
+
+
+def _pinned(kind: str, params: Params, known: Mapping[str, str]) -> Params:
+    if not of(kind, params):
+        return params
+    declared = {
+        key: str(Reference(text, known.get(text, ""))) if isinstance(text, str) else text
+        for key, text in params[PARAMETER].items()
+    }
+    return {**params, PARAMETER: declared}

@@ -1,0 +1,243 @@
+"""Fetches the artifacts that this server's roles use, reports the progress, and removes unused versions.
+
+An artifact is marked as verified only while a running, active or prepared revision uses it. A role host starts new
+parameters only once their artifacts have that mark, so a kept version is verified again before a rollback uses it.
+"""
+
+import contextlib
+import functools
+from collections.abc import Callable, Iterator, Mapping
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, names
+from coordinator.artifacts import messages, retention, store
+from coordinator.config import artifact_references, expansion, model, topology
+from coordinator.config.artifact_references import ByRole, Reference
+from coordinator.hop import driver
+from coordinator.hop.artifacts import depot, download
+from coordinator.host import disk, logs, settings
+from coordinator.propagation.child import prepared_body
+from coordinator.propagation.protocol import messages as frames
+from coordinator.support import redaction
+from nodeagent.servershell import core, events
+
+BUSY_S, IDLE_S = 2.0, 15.0  # every change of the progress is an ack that crosses the site's line
+VERIFY_S = 24 * 3600.0
+NOTHING_YET = "0%"
+HISTORY = "history.json"
+_LAST_GOOD = "*/last-good/*.json"
+
+_LOG = logs.Log("artifacts")
+
+
+class Releases:
+    """The artifacts of one server."""
+
+    _depot: depot.Depot
+
+    def __init__(
+        self,
+        layout: settings.Layout,
+        shell: core.Shell,
+        ground: driver.DriverEnv,
+        feed: Callable[[events.Downloads], None],
+    ) -> None:
+        self._layout, self._shell, self._ground, self._feed = layout, shell, ground, feed
+        self._store = store.Store(layout.releases, read_only=True)
+        self._wake = anyio.Event()
+        self._jobs: dict[str, depot.Job] = {}
+        self._errors: dict[str, errors.TiercastError] = {}
+        self._verified_at: dict[str, float] = {}
+        self._documents: dict[names.Digest, ByRole] = {}
+        self._reported: Mapping[names.RoleName, events.Download] = {}
+
+    def notify(self) -> None:
+        """Take note that the configuration has changed."""
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        assert self._ground.own is not None
+        uplink = download.Uplink(
+            self._ground.own, self._ground.local_address, self._route, self._ground.clock
+        )
+        async with anyio.create_task_group() as tasks:
+            self._depot = depot.Depot(self._store, uplink, tasks.start_soon)
+            while True:
+                self._wake = anyio.Event()
+                try:
+                    await self._reconcile()
+                except OSError as error:
+                    _LOG.warning("cannot manage the artifacts of this server", reason=redaction.reason(error))
+                with anyio.move_on_after(BUSY_S if self._jobs or self._is_switching() else IDLE_S):
+                    await self._wake.wait()
+
+    async def of_prepared(self, status: prepared_body.Told) -> prepared_body.Told | None:
+        """Return the status of the prepared revision while its artifacts are incomplete, and None afterwards."""
+        pending = self._pending(await self._references(names.Digest(status.digest)))
+        if not pending:
+            return None
+        troubles = tuple(
+            prepared_body.Trouble(role, one.failure, one.detail)
+            for role, one in pending.items()
+            if one.failure
+        )
+        progress = next(iter(pending.values())).detail
+        return msgspec.structs.replace(
+            status, stage=prepared_body.Stage.COMING.value, troubles=troubles, progress=progress
+        )
+
+    # --- fetching -----------------------------------------------------------------------------------------------------
+
+    async def _reconcile(self) -> None:
+        target = self._shell.content.target
+        if target is None:  # the document is being fetched again, and nothing is known about what is needed
+            return
+        pointers = (target.content.active, target.content.prepared)
+        digests = {self._shell.running.content.digest, *(pointer.digest for pointer in pointers if pointer)}
+        self._documents = {digest: roles for digest, roles in self._documents.items() if digest in digests}
+        documents = [await self._references(digest) for digest in digests]
+        wanted = {
+            one.digest: one
+            for by_role in documents
+            for used in by_role.values()
+            for one in used
+            if one.digest
+        }
+        self._fetch(wanted)
+        pending = self._pending(self._planned())
+        if pending != self._reported:
+            self._reported = pending
+            self._feed(events.Downloads(pending))
+        if not self._wake.is_set():
+            await self._tidy(wanted)
+
+    async def _references(self, digest: names.Digest) -> ByRole:
+        """Return the references of this server's roles in a document, if the document is here."""
+        body, own = self._shell.intake.shelf.get(digest), self._shell.admission
+        if body is None or own is None or not artifact_references.may_be_in(body):
+            return {}
+        if digest == self._shell.running.content.digest:
+            return self._planned()
+        if digest not in self._documents:
+            expanded = await anyio.to_thread.run_sync(
+                lambda: expansion.expand(model.decode(body), referring=False)
+            )
+            self._documents[digest] = artifact_references.on_server(expanded, own.name)
+        return self._documents[digest]
+
+    def _planned(self) -> ByRole:
+        roles = (role for node in self._shell.nodes.values() if node.planned for role in node.planned.roles)
+        return {role.name: used for role in roles if (used := artifact_references.of(role.type, role.params))}
+
+    def _fetch(self, wanted: Mapping[str, Reference]) -> None:
+        for digest in self._jobs.keys() - wanted.keys():
+            self._jobs[digest].scope.cancel()
+        now = self._ground.clock.monotonic()
+        self._verified_at = {digest: time for digest, time in self._verified_at.items() if digest in wanted}
+        for digest, reference in wanted.items():
+            is_due = digest not in self._verified_at or now - self._verified_at[digest] > VERIFY_S
+            if digest not in self._jobs and (is_due or not self._store.has(digest)):
+                job = self._jobs[digest] = self._depot.fetch(digest, reference.name)
+                self._depot.spawn(functools.partial(self._follow, digest, job))
+
+    async def _follow(self, digest: str, job: depot.Job) -> None:
+        await job.wait()
+        self._errors.pop(digest, None)
+        if job.error is not None:
+            self._errors[digest] = job.error
+            await anyio.sleep(BUSY_S)
+        elif not job.scope.cancel_called:
+            self._verified_at[digest] = self._ground.clock.monotonic()
+        del self._jobs[digest]
+        self.notify()
+
+    def _route(self) -> download.Route:
+        own, expanded = self._shell.content.admissions.get(self._shell.me.server_id), self._shell.expanded
+        if own is None or expanded is None:
+            return download.Route(b"", ())
+        relays, coordinators = (
+            topology.ics(expanded, own.content.name),
+            topology.coordinator_parents(expanded),
+        )
+        return download.Route(
+            own.raw,
+            [(one.address, one.port) for one in relays],
+            [(one.address, one.port) for one in coordinators],
+        )
+
+    def _pending(self, roles: ByRole) -> dict[names.RoleName, events.Download]:
+        """Return the progress of each role that lacks an artifact. A failure comes before a slow download."""
+        result = {}
+        for role, references in sorted(roles.items()):
+            missing = [
+                self._download(one) for one in references if one.digest and not self._store.has(one.digest)
+            ]
+            if missing:
+                result[role] = max(missing, key=lambda one: bool(one.failure))
+        return result
+
+    def _download(self, reference: Reference) -> events.Download:
+        job, error = self._jobs.get(reference.digest), self._errors.get(reference.digest)
+        progress = messages.Progress() if job is None else job.progress
+        if error is not None and (job is None or job.download is None):
+            progress = messages.Progress(problem=error.message, failure="cannot_write")
+        is_stored = self._store.folder(reference.digest).exists()
+        is_verifying = is_stored and (job is None or job.download is None) and error is None
+        if progress.failure:
+            detail = f"cannot download {reference.name}: {progress.problem}"
+        else:
+            detail = f"{'verifying' if is_verifying else f'downloading {progress.text or NOTHING_YET}'} ({reference.name})"
+        return events.Download(detail, progress.failure, is_repair=is_stored and not is_verifying)
+
+    # --- removing -----------------------------------------------------------------------------------------------------
+
+    def _acks(self) -> Iterator[frames.RoleAck]:
+        return (role for node in self._shell.nodes.values() if node.ack for role in node.ack.roles)
+
+    def _is_switching(self) -> bool:
+        planned = self._planned()
+        return bool(planned.keys() - {ack.role for ack in self._acks() if ack.level is frames.Level.READY})
+
+    async def _tidy(self, wanted: Mapping[str, Reference]) -> None:
+        if not self._store.root.is_dir():
+            return
+        for held in self._store.held():
+            if held.digest not in wanted:
+                self._store.mark(held.digest, verified=False)
+        if any(node.ack is None for node in self._shell.nodes.values()):
+            return  # a worker process that has not reported may be running any version
+        runs: dict[str, tuple[str, ...]] = {ack.role: _digests(ack) for ack in self._acks() if ack.artifacts}
+        ready: dict[str, tuple[str, ...]] = {
+            ack.role: runs[ack.role]
+            for ack in self._acks()
+            if ack.artifacts and ack.level is frames.Level.READY
+        }
+        kept = await anyio.to_thread.run_sync(self._kept, ready, set[str](self._planned()), runs)
+        kept |= wanted.keys()
+        await self._depot.tidy(
+            lambda held: [] if self._wake.is_set() else [one.digest for one in held if one.digest not in kept]
+        )
+
+    def _kept(
+        self, ready: Mapping[str, tuple[str, ...]], roles: set[str], runs: Mapping[str, tuple[str, ...]]
+    ) -> set[str]:
+        """Update the history, and return the digests that run or that a rollback or a fallback may need."""
+        folder, history = disk.DirectoryDisk(self._store.root), dict[str, retention.Ran]()
+        with contextlib.suppress(msgspec.DecodeError):
+            history = msgspec.json.decode(folder.read(HISTORY) or b"{}", type=dict[str, retention.Ran])
+        updated = retention.remember(history, ready, roles, self._ground.clock.wall())
+        if updated != history:
+            with contextlib.suppress(OSError):  # on a full disk, removing unused versions matters most
+                folder.write(HISTORY, msgspec.json.encode(updated))
+        kept = {digest for ran in updated.values() for digest in (*ran.current, *ran.previous)}
+        for path in self._layout.nodes.glob(_LAST_GOOD):
+            kept.update(store.DIGEST.findall(path.read_text(errors="replace")))
+        return kept.union(*runs.values())
+
+
+def _digests(ack: frames.RoleAck) -> tuple[str, ...]:
+    return tuple(text.rpartition(artifact_references.PINNED)[2] for text in ack.artifacts)

@@ -1,0 +1,102 @@
+"""Fetch first, then switch: a role waits for its artifacts, and its server reports how far they have come."""
+
+import msgspec
+import pytest
+
+from coordinator import names, role
+from coordinator.propagation.protocol import messages
+from nodeagent.basedrole import events, lifecycle
+from nodeagent.roles import process_type
+from nodeagent.servershell import acks
+from nodeagent.servershell import events as agent_events
+
+SHOP = names.RoleName("shop")
+OLD, NEW = (
+    events.WantedRole(
+        SHOP, "process", {"artifacts": {"app": f"shop/{n}@sha256:{n * 64}"}}, "n1", "north", "127.0.0.1"
+    )
+    for n in "12"
+)
+STARTED = (events.RoleStarted(SHOP), events.Reported(SHOP, role.Report(role.Health.HEALTHY)))
+
+
+class Worker:
+    def __init__(self):
+        self.machine, self.now, self.ack = lifecycle.Machine(), 0.0, None
+
+    def feed(self, *inputs):
+        outputs = [output for event in inputs for output in self.machine.handle(event, self.now)]
+        self.ack = next(
+            (one.ack.roles[0] for one in reversed(outputs) if isinstance(one, events.Acked)), self.ack
+        )
+        return [one for one in outputs if isinstance(one, events.Start | events.Apply | events.Stop)]
+
+
+def configured(revision, wanted, *, awaits=False):
+    view = role.View(names.Version(1, revision), names.Digest(str(revision)), b"{}")
+    return events.Configured(view, (wanted,), awaiting=frozenset([SHOP] if awaits else []))
+
+
+def test_the_old_version_runs_without_a_timeout_until_the_new_one_has_arrived():
+    worker = Worker()
+    worker.feed(configured(1, OLD), *STARTED)
+    assert worker.feed(configured(2, NEW, awaits=True)) == []
+    worker.now = 86400.0
+    assert worker.feed(events.Tick(), events.Retry()) == []
+    assert (worker.ack.outcome, worker.ack.code) == (messages.Outcome.OK, messages.ARTIFACT_PENDING)
+    assert worker.ack.artifacts == (OLD.params["artifacts"]["app"],)
+    assert worker.feed(events.Awaiting(frozenset())) == [events.Apply(SHOP, OLD, NEW)]
+
+
+def test_a_restart_or_a_reboot_during_the_download_starts_the_old_version():
+    worker = Worker()
+    assert worker.feed(events.Recalled((OLD,)), configured(2, NEW, awaits=True), *STARTED) == [
+        events.Start(SHOP, OLD)
+    ]
+    assert worker.feed(events.Restart(SHOP), events.RoleStopped(SHOP))[-1] == events.Start(SHOP, OLD)
+
+
+def test_a_new_role_starts_only_with_its_artifacts():
+    worker = Worker()
+    assert worker.feed(configured(1, NEW, awaits=True)) == []
+    assert worker.feed(events.Awaiting(frozenset())) == [events.Start(SHOP, NEW)]
+
+
+def test_a_rollback_during_the_download_restarts_nothing():
+    worker = Worker()
+    worker.feed(configured(1, OLD), *STARTED)
+    assert worker.feed(configured(2, NEW, awaits=True), configured(3, OLD)) == []
+    assert worker.ack.level is messages.Level.READY
+
+
+@pytest.mark.parametrize(
+    ("waits", "download", "outcome", "code"),
+    [
+        (True, agent_events.Download("40%"), "ok", messages.ARTIFACT_PENDING),
+        (True, agent_events.Download("40%", "disk_full"), "failed", "disk_full"),
+        (False, agent_events.Download("40%", is_repair=True), "ok", messages.ARTIFACT_DAMAGED),
+    ],
+)
+def test_a_server_fails_only_if_its_download_needs_an_operator(waits, download, outcome, code):
+    pending = messages.RoleAck(SHOP, messages.Level.ACCEPTED, messages.Outcome.OK, messages.ARTIFACT_PENDING)
+    verdict = acks.Verdict(
+        names.Version(1, 2), "", messages.Level.ACCEPTED, messages.Outcome.OK, roles=(pending,) * waits
+    )
+    verdict = acks.with_downloads(verdict, {SHOP: download})
+    assert (verdict.outcome, verdict.code, verdict.detail[-3:]) == (outcome, code, "40%")
+
+
+@pytest.mark.parametrize(
+    "params",
+    [
+        {"artifacts": {"app": "shop 1"}},
+        {"artifacts": {"app": "../shop"}},
+        {"artifacts": {"app": "shop/1@sha256:abc"}},
+        {"artifacts": {"my app": "shop/1"}},
+        {"artifacts": {f"app{number}": "shop/1" for number in range(9)}},
+        {"directory": "{artifact:app}"},
+    ],
+)
+def test_invalid_references_are_rejected(params):
+    with pytest.raises(msgspec.ValidationError):
+        process_type.TYPE.read({"command": ["true"], **params})
