@@ -13,6 +13,7 @@ import msgspec
 
 from coordinator import limits
 from coordinator.apitypes import (
+    artifacts,
     base,
     compatibility,
     holds,
@@ -467,6 +468,25 @@ ROUTES = (
           secrets.Reveal, secrets.Value, "secret_verbs:reveal",
           "Return the value of a secret, and record that in the audit log.",
           mutates=True, body=Body.SMALL, codes=("not_found",)),
+    Route(_V.ARTIFACTS, "GET", ADMIN + "/artifacts", _VIEWER,
+          artifacts.ListArtifacts, artifacts.Artifacts, "artifacts.verbs:listed",
+          "List the artifacts and the number of roles that run each."),
+    Route(_V.ARTIFACT_STATUS, "GET", ADMIN + "/artifacts/status", _VIEWER,
+          artifacts.Named, artifacts.ArtifactStatus, "artifacts.verbs:status",
+          "Show where an artifact runs and how far its downloads have come.", codes=("not_found",)),
+    Route(_V.ARTIFACT_UPLOAD, "POST", ADMIN + "/artifacts/uploads", _OPERATOR,
+          artifacts.UploadPart, artifacts.Received, "artifacts.uploads:upload",
+          "Upload a part of an artifact's pack.", mutates=True, frequent=True, body=Body.VALUES),
+    Route(_V.ARTIFACT_PUT, "POST", ADMIN + "/artifacts", _OPERATOR,
+          artifacts.Put, artifacts.Stored, "artifacts.uploads:put",
+          "Verify and replicate an uploaded artifact, and give it a name. Repeat the request until the state is `stored`.",
+          mutates=True, body=Body.SMALL, codes=("conflict",)),
+    Route(_V.ARTIFACT_DOWNLOAD, "GET", ADMIN + "/artifacts/content", _OPERATOR,
+          artifacts.Download, artifacts.Content, "artifacts.verbs:download",
+          "Download a part of an artifact's pack.", codes=("not_found", "no_space")),
+    Route(_V.ARTIFACT_REMOVE, "POST", ADMIN + "/artifacts/remove", _ADMINISTRATOR,
+          artifacts.Named, artifacts.Artifact, "artifacts.verbs:remove",
+          "Remove an artifact that is not in use.", mutates=True, body=Body.SMALL, codes=("not_found", "refused")),
 )
 # fmt: on
 

@@ -131,6 +131,8 @@ class StagesView(msgspec.Struct, frozen=True):
     auto_revert: bool = False
     confirmation: Trial | None = None
     migration: Steps | None = None
+    downloads: dict[str, str] = {}
+    """By site, the progress of the artifacts that its servers are waiting for."""
 
 
 class Confirm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

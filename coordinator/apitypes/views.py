@@ -99,6 +99,8 @@ class RoleRow(msgspec.Struct, frozen=True):
     site: str
     state: str
     reason: str = ""
+    artifacts: tuple[str, ...] = ()
+    """The names of the artifacts that the role really runs."""
 
 
 class RolesView(msgspec.Struct, frozen=True):
@@ -109,6 +111,8 @@ class RolesView(msgspec.Struct, frozen=True):
     counts: Mapping[str, Counts]
     roles: tuple[RoleRow, ...]
     next: str
+    artifacts: Mapping[str, Counts] = {}
+    """By artifact, the matching roles that run it: `running`, `offline`, `fell_back`, `failed` or `updating`."""
 
 
 class State(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

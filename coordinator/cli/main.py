@@ -55,6 +55,7 @@ COMMANDS: dict[str, Listed] = {
     "rollback": Listed(
         "daily", f"{_COMMANDS}.configuration.apply:rollback", "Roll back to an earlier revision"
     ),
+    "artifact": Listed("daily", f"{_COMMANDS}.artifact:artifact", "Upload and manage application releases"),
     "restart": Listed("daily", f"{_COMMANDS}.restart:restart", "Restart roles one after another"),
     "web": Listed("daily", f"{_COMMANDS}.web:web", "Open the web UI"),
     "sites": Listed("look", f"{_COMMANDS}.lists:sites", "List sites"),

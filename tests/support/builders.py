@@ -24,6 +24,7 @@ class ProcessParams(role.Params, frozen=True):
     reload: str | None = None
     ready: Ready | None = None
     stateful: bool = False
+    artifacts: Mapping[str, str] = {}
 
 
 class GreeterParams(role.Params, frozen=True):

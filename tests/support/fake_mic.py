@@ -9,6 +9,7 @@ from coordinator.apitypes import base, compatibility, routes, secrets, servers
 from coordinator.config import schema
 from tests.support import (
     builders,
+    fake_mic_artifacts,
     fake_mic_holds,
     fake_mic_kv,
     fake_mic_migration,
@@ -153,6 +154,7 @@ GOOD: dict[str, Any] = {
     **fake_mic_kv.GOOD,
     **fake_mic_prepare.GOOD,
     **fake_mic_holds.GOOD,
+    **fake_mic_artifacts.GOOD,
     base.Verb.COMPATIBILITY: compatibility.CompatibilitySet(False, True, ("web1",)),
     **fake_mic_migration.GOOD,
     **fake_mic_views.GOOD,

@@ -11,7 +11,7 @@ from coordinator.apitypes import base, views
 from coordinator.cli import empty_list, exits, fleet, options, session
 from coordinator.cli.commands import status
 from coordinator.cli.http import api_client
-from coordinator.cli.output import printing
+from coordinator.cli.output import artifact_text, printing
 from coordinator.config import selection
 
 _STRUCTURED = frozenset({"json", "yaml"})
@@ -119,15 +119,27 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
             item.site,
             item.server,
             *([item.node] if wide else ()),
+            *([", ".join(item.artifacts)] if view.artifacts else ()),
             item.reason,
         )
         for item in view.roles
     ]
-    head = ("ROLE", "STATE", "TYPE", "SITE", "SERVER", *(["NODE"] if wide else ()), "REASON")
+    head = (
+        "ROLE",
+        "STATE",
+        "TYPE",
+        "SITE",
+        "SERVER",
+        *(["NODE"] if wide else ()),
+        *(["ARTIFACTS"] if view.artifacts else ()),
+        "REASON",
+    )
     _print(console, form, whole, (head, rows))
     if form in {"table", "wide"}:
         for name, counts in view.counts.items():
             console.message(f"{name}: {counted(counts)}")
+        if view.artifacts:
+            console.message(artifact_text.versions(view.artifacts))
     if not rows:
         empty_list.explain(console, console.client(), selector)
     if not rows and kind:

@@ -29,7 +29,11 @@ def progress(view: stages.StagesView) -> str:
     """Return the progress line for a user who is waiting."""
     stage = view.stages[view.stage - 1]
     line = f"stage {view.stage} of {len(view.stages)} ({stage.stage}): {stage.ready}/{stage.servers} servers ready"
-    return f"{line}; {view.reason}" if view.reason else line
+    return "; ".join(filter(None, (line, view.reason, wording.listing(_downloads(view), 1, separator="; "))))
+
+
+def _downloads(view: stages.StagesView) -> list[str]:
+    return [f"{site}: {progress}" for site, progress in sorted(view.downloads.items())]
 
 
 def lines(console: session.Session, view: stages.StagesView) -> list[str]:
@@ -51,6 +55,7 @@ def lines(console: session.Session, view: stages.StagesView) -> list[str]:
 def _details(view: stages.StagesView) -> Iterator[str]:
     if view.reason:
         yield view.reason
+    yield from _downloads(view)
     if view.state not in IN_PROGRESS or view.outcome:
         return
     if not view.rollout and view.migration is None:

@@ -88,12 +88,11 @@ def _state(answer: prepare_answers.Answer | str | None, digest: str) -> str:
 def view(ctx: context.RequestContext, prepared: state_state.Prepared) -> prepare.PreparedView:
     """Return the responses so far, with the problems first."""
     digest, record = prepared.record.digest, prepared.record
-    refusing = _refusing(ctx, digest)
-    servers = [_server(ctx, server, digest, refusing) for server in _everybody(ctx)]
+    checks = servers(ctx, prepared)
     counts: Mapping[str, int] = {
-        state: sum(checked.state == state for checked in servers) for state in prepare.STATES
+        state: sum(checked.state == state for checked in checks) for state in prepare.STATES
     }
-    worst = sorted(servers, key=lambda checked: (prepare.STATES.index(checked.state), checked.server))
+    worst = sorted(checks, key=lambda checked: (prepare.STATES.index(checked.state), checked.server))
     return prepare.PreparedView(
         version=names.Version(record.generation, record.revision),
         digest=digest,
@@ -103,6 +102,12 @@ def view(ctx: context.RequestContext, prepared: state_state.Prepared) -> prepare
         left_out=max(0, len(worst) - NAMED),
         relays=tuple(_relays(ctx, digest)[:NAMED]),
     )
+
+
+def servers(ctx: context.RequestContext, prepared: state_state.Prepared) -> list[prepare.Checked]:
+    """Return the state of every server, from the answers so far."""
+    refusing = _refusing(ctx, prepared.record.digest)
+    return [_server(ctx, server, prepared.record.digest, refusing) for server in _everybody(ctx)]
 
 
 def _refusing(ctx: context.RequestContext, digest: str) -> Mapping[names.LinkId, master.Relay]:
@@ -143,4 +148,6 @@ def _server(
         reason = f"its site relay {relay.role} on {relay.server} cannot store the revision"
         return prepare.Checked(own.name, own.site, "blocked", reason=reason)
     troubles = answer.troubles if state == "refused" else ()
-    return prepare.Checked(own.name, own.site, state, troubles)
+    return prepare.Checked(
+        own.name, own.site, state, troubles, reason=answer.progress if state == "coming" else ""
+    )

@@ -10,6 +10,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import model, rollout_settings
 from coordinator.config.migration import kinds, steps, ways_in
+from coordinator.mic.artifacts import usage
 from coordinator.mic.config import plan, prepare_status, returning
 from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
@@ -56,6 +57,7 @@ class Observer:
         self._document: model.Document | None = None
         self._healthy_since: dict[names.ServerId, float] = {}
         self._healthy_s: dict[names.ServerId, float] = {}
+        self._downloading_at: dict[names.ServerId, float] = {}
         self._planned: tuple[object, int, steps.Outcome] | None = None
         self._plan_again_at = -math.inf
 
@@ -100,13 +102,19 @@ class Observer:
                 entry.site,
                 health,
                 "" if health is _Health.HEALTHY else view.reason(server),
-                facts.since,
+                self._updating_since(server, facts, ctx.clock.monotonic()),
                 released,
                 self._time_healthy(server, health, facts, ctx.clock.monotonic()) if released else None,
                 tuple(_key(record, name, entry.site) for name in restarting.elements()),
                 window_opens(entry.site),
             )
         return msgspec.structs.replace(observed, servers=servers, replicas_up=up, replicas=total)
+
+    def _updating_since(self, server: names.ServerId, facts: convergence.Facts, now: float) -> float:
+        """Return when the server's deadline began. The time that it spends downloading artifacts does not count."""
+        if usage.is_downloading(facts):
+            self._downloading_at[server] = now
+        return max(facts.since, self._downloading_at.get(server, -math.inf))
 
     def _time_healthy(
         self, server: names.ServerId, health: decide.Health, facts: convergence.Facts, now: float

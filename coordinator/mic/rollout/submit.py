@@ -16,6 +16,7 @@ from coordinator.apitypes import prepare as prepare_types
 from coordinator.config import topology
 from coordinator.config.changes import excerpt, rendering, transition
 from coordinator.config.migration import steps
+from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, returning, secret_pins, undone
 from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import merging, plan_pages
@@ -29,7 +30,7 @@ MIGRATION_ID_BYTES = 3
 WARNINGS = 40  # listed in one response; the rest are counted
 
 Resolver = Callable[[context.RequestContext, document_source.Prepared], Awaitable[document_source.Prepared]]
-RESOLVERS: tuple[Resolver, ...] = ()
+RESOLVERS: tuple[Resolver, ...] = (pinning.resolve,)
 """Steps that complete a valid document before it is planned, for example by pinning versions. They run in this order,
 without the write lock, and may raise a `TiercastError`. A rollback skips them, because it restores a resolved document.
 """

@@ -2,6 +2,7 @@
 
 from coordinator import errors, names
 from coordinator.apitypes import base, migration, prepare, stages
+from coordinator.mic.artifacts import usage
 from coordinator.mic.config import prepare_status
 from coordinator.mic.migration import outdated
 from coordinator.mic.request import context, long_poll
@@ -119,6 +120,7 @@ def view(ctx: context.RequestContext, record: Record, *, any_kind: bool) -> stag
         by="site" if record.policy.by_site else "server",
         window=record.policy.window,
         auto_revert=record.policy.auto_revert,
+        downloads=usage.downloads(ctx, ctx.master.convergence.asked),
         confirmation=None if record.confirmation is None else status.confirmation(ctx, record),
         migration=None
         if progress is None

@@ -14,6 +14,7 @@ class Answer(msgspec.Struct, frozen=True):
     digest: str = ""
     stage: str = ""
     troubles: tuple[prepare.Trouble, ...] = ()
+    progress: str = ""
 
 
 class Looks:

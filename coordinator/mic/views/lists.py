@@ -15,6 +15,7 @@ import msgspec
 from coordinator import limits, names
 from coordinator.apitypes import base, views
 from coordinator.config import selection
+from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context, visibility
 from coordinator.mic.servers import unplaced
 from coordinator.mic.views import placement_index, status
@@ -146,6 +147,7 @@ def _state(place: _Place, trouble: messages.RoleAck | None) -> tuple[str, str]:
 
 async def roles(ctx: context.RequestContext, caller: context.Caller, request: views.Roles) -> views.RolesView:
     """Counts by type and state, and one page of names."""
+    uses: dict[tuple[str, ...], usage.Use] = {(use.server, use.role): use for use in await usage.uses(ctx)}
     places = _places(ctx, caller, request)
     counts: dict[str, collections.Counter[str]] = {}
     for place in places:
@@ -158,7 +160,16 @@ async def roles(ctx: context.RequestContext, caller: context.Caller, request: vi
     page, following = _paged(rows, _role_key, request.after, request.limit)
     counted = {kind: dict(some) for kind, some in sorted(counts.items())}
     total = sum(number for some in counted.values() for number in some.values())
-    return views.RolesView(ctx.state.version, total, counted, page, following)
+    matching = (
+        _role_key(row)[1:] for place in (places if uses else ()) for row in _roles(ctx, place, request.type)
+    )
+    versions = usage.versions(uses[key] for key in matching if key in uses)
+    page = tuple(_with_artifacts(row, uses.get((row.server, row.role))) for row in page)
+    return views.RolesView(ctx.state.version, total, counted, page, following, versions)
+
+
+def _with_artifacts(row: views.RoleRow, use: usage.Use | None) -> views.RoleRow:
+    return row if use is None else msgspec.structs.replace(row, artifacts=tuple(one.name for one in use.runs))
 
 
 def _count_roles(

@@ -73,7 +73,13 @@ class Late(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """The authority keys, encrypted to the server. The field is empty if the store has none for that server."""
 
 
-Frame = copying.Begin | copying.Part | copying.Entries | Refused | External | Late
+class Artifacts(msgspec.Struct, frozen=True, array_like=True, tag=7):
+    """The digests and names of the artifacts that the server must fetch. It is sent only if there are any."""
+
+    stored: tuple[tuple[str, str], ...]
+
+
+Frame = copying.Begin | copying.Part | copying.Entries | Refused | External | Late | Artifacts
 FRAME = msgspec.msgpack.Decoder(Frame)
 _SAID = msgspec.msgpack.Decoder(Said)
 
@@ -111,6 +117,7 @@ class Copies:
         self._open: set[anyio.CancelScope] = set()
         self.late: Callable[[names.ServerId], Late | None] = _in_time
         self.external: Callable[[names.ServerId], Awaitable[External]] | None = None
+        self.artifacts: Callable[[], tuple[tuple[str, str], ...]] = tuple
         self.active = False
         self.reads: Reads = _nothing
         """Reads the external store."""
@@ -176,9 +183,13 @@ class Copies:
         if problem:
             await stream.send(_encoded(Refused(problem)))
             return
+        announced = self.artifacts()
+        if announced:
+            await stream.send(_encoded(Artifacts(announced)))
         try:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._listen, stream, said)
+                tasks.start_soon(self._announce_artifacts, stream, announced)
                 if self.external is not None:
                     await stream.send(_encoded(await self.external(stream.peer.server_id)))
                     await anyio.sleep_forever()
@@ -189,6 +200,16 @@ class Copies:
                 await self._feed(stream, copying.Giver(said.have))
         except BaseExceptionGroup as several:
             raise several.exceptions[0] from None
+
+    async def _announce_artifacts(
+        self, stream: store_stream.Stream, announced: tuple[tuple[str, str], ...]
+    ) -> None:
+        """Tell the server about artifacts that are uploaded or removed while it is copying."""
+        while True:
+            await anyio.sleep(BEAT_S / 4)
+            if self.active and (stored := self.artifacts()) != announced:
+                announced = stored
+                await stream.send(_encoded(Artifacts(stored)))
 
     async def _listen(self, stream: store_stream.Stream, said: Said) -> None:
         server = stream.peer.server_id

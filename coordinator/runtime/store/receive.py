@@ -24,7 +24,7 @@ from coordinator.hop import knock, store_stream
 from coordinator.host import clock, event_loop, logs, settings
 from coordinator.mic.state import keys, moves
 from coordinator.runtime import credentials, server_state
-from coordinator.runtime.store import copies, engine, handover, next_group
+from coordinator.runtime.store import artifact_copy, copies, engine, handover, next_group
 from coordinator.store import membership
 from coordinator.store.backends.raft import copying
 from coordinator.store.backends.raft.disk import journal
@@ -68,12 +68,14 @@ class Receiving:
         self._looked = False
         """Whether the checks of disk space and connectivity have run at least once."""
         self._local = order.address if order.address.startswith("127.") else None
+        self._artifacts = artifact_copy.ArtifactCopy(layout, here, order.parents, self._local)
 
     async def run(self) -> None:
         """Copy the store, and return once a revision assigns the `mic` role to this server."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(credentials.follow, self._here, self._layout)
             tasks.start_soon(self._look)
+            tasks.start_soon(self._artifacts.run)
             tasks.start_soon(self._follow)
             while not (self._whole and next_group.placed(self._layout)):  # noqa: ASYNC110 another process writes the ledger
                 await anyio.sleep(SOON_S)
@@ -109,6 +111,8 @@ class Receiving:
         match frame:
             case copies.Refused(reason):
                 raise errors.RefusedError(reason)
+            case copies.Artifacts(stored):
+                self._artifacts.expect(stored)
             case copies.External():
                 await anyio.to_thread.run_sync(self._take_access, frame)
             case copies.Late():
@@ -134,7 +138,9 @@ class Receiving:
     def _said(self) -> bytes:
         behind = self._taker.behind if self._looked else -1
         return msgspec.msgpack.encode(
-            copies.Said(self._taker.have, behind, whole=self._whole, trouble=self._trouble)
+            copies.Said(
+                self._taker.have, behind, whole=self._whole, trouble=self._trouble or self._artifacts.trouble
+            )
         )
 
     def _tell(self, problem: str) -> None:

@@ -91,7 +91,7 @@ class Waiter:
             late = self._console.clock.monotonic() >= end
             if not pending or late or level is rollout_wait.Level.NONE:
                 return self._ended(answer, view, level, pending=bool(pending))
-            self._console.progress(_numbers(view))
+            self._poller.report("; ".join([_numbers(view), *_downloads(view)[:1]]))
             self._console.sleep(LOOK_S)
 
     def _look(self, deadline: float) -> api_client.Answer | None:
@@ -151,7 +151,7 @@ def _numbers(view: apitypes_prepare.PreparedView) -> str:
 
 def _lines(view: apitypes_prepare.PreparedView) -> Iterator[str]:
     yield _numbers(view)
-    bad = [*_relays(view), *_servers(view)]
+    bad = [*_relays(view), *_servers(view), *(f"  {line}" for line in _downloads(view))]
     yield from bad[:TOLD]
     if len(bad) > TOLD:
         yield f"  {wording.and_more(len(bad) - TOLD)}; -o json lists them"
@@ -162,6 +162,13 @@ def _lines(view: apitypes_prepare.PreparedView) -> Iterator[str]:
         named = [checked.server for checked in view.servers if checked.state == state]
         if named:
             yield f"  {words}: {wording.listing(named, TOLD, total=view.counts.get(state, 0))}"
+
+
+def _downloads(view: apitypes_prepare.PreparedView) -> list[str]:
+    by_site = {
+        server.site: server.reason for server in view.servers if server.state == "coming" and server.reason
+    }
+    return [f"{site}: {progress}" for site, progress in sorted(by_site.items())]
 
 
 def _relays(view: apitypes_prepare.PreparedView) -> Iterator[str]:

@@ -1,0 +1,156 @@
+"""Uploads and downloads packs through the API, in parts that adapt to the line, and resumes after interruptions."""
+
+import pathlib
+import urllib.parse
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import artifacts
+from coordinator.artifacts import manifest, pack, sources
+from coordinator.cli import session
+from coordinator.cli.http import api_client
+from coordinator.support import backoff, units
+
+PATH = f"{api_client.ADMIN}/artifacts"
+PART_MIN_BYTES = 32 * 1024
+PART_S = 2.0  # parts grow until one takes about this long
+PATIENCE_S = 60.0  # for a coordinator that is being replaced, or a line that is down
+UPLOADS = 3  # a change of the leader loses the parts that the previous one has received
+_TEMPORARY = frozenset(
+    {"no_coordinator", "busy", "timed_out", "unreachable", "lost", "slow", "unknown_outcome"}
+)
+_BAR_COLUMNS = 24
+_REDRAW_S, _LOG_S = 0.1, 5.0
+
+
+class Bar:
+    """A progress bar. Without a terminal, it prints a line every few seconds."""
+
+    def __init__(self, console: session.Session, activity: str) -> None:
+        self._console = console
+        self._activity = activity
+        self._interval_s = _REDRAW_S if console.terminal else _LOG_S
+        self._drawn_at = console.clock.monotonic()
+
+    def __call__(self, done: int, total: int) -> None:
+        now = self._console.clock.monotonic()
+        if total and now - self._drawn_at >= self._interval_s:
+            self._drawn_at = now
+            self.draw(done, total)
+
+    def draw(self, done: int, total: int) -> None:
+        filled = "#" * (_BAR_COLUMNS * done // total)
+        sizes = f"{units.written_size(done)} of {units.written_size(total)}"
+        self._console.progress(
+            f"{self._activity} [{filled:-<{_BAR_COLUMNS}}] {100 * done // total:3}%  {sizes}"
+        )
+
+
+class _Line:
+    """Sends requests that are safe to repeat, and chooses the size of the next part."""
+
+    def __init__(self, console: session.Session, client: api_client.Client) -> None:
+        self.part_bytes = PART_MIN_BYTES
+        self._console = console
+        self._client = client
+        self._has_answered = False
+
+    def call(self, ask: api_client.Ask) -> api_client.Answer:
+        """Send a request. Once the system has responded at all, temporary errors are retried."""
+        clock, delays_s = self._console.clock, backoff.delays_s(0.2, 5.0)
+        first = clock.monotonic()
+        while True:
+            started = clock.monotonic()
+            try:
+                answer = self._client.call(ask)
+            except errors.TiercastError as error:
+                is_temporary = self._has_answered and api_client.code_of(error) in _TEMPORARY
+                if not is_temporary or started - first > PATIENCE_S:
+                    raise
+                self._console.progress(f"retrying: {error.message}")
+                self._console.sleep(next(delays_s))
+            else:
+                factor = 2 if clock.monotonic() - first < PART_S else 0.5
+                self.part_bytes = min(
+                    artifacts.CHUNK_BYTES, max(PART_MIN_BYTES, int(self.part_bytes * factor))
+                )
+                self._has_answered = True
+                return answer
+
+    def post(self, path: str, request: msgspec.Struct) -> api_client.Answer:
+        return self.call(api_client.post(path, msgspec.json.encode(request), self._console.random.token(16)))
+
+
+def upload(
+    console: session.Session,
+    client: api_client.Client,
+    source: sources.Source,
+    name: str,
+    scratch: pathlib.Path,
+) -> api_client.Answer:
+    """Store an artifact, and return the final response. The pack is written to `scratch` if it has to be sent."""
+    line, uploads, announced = _Line(console, client), 0, ""
+    request = artifacts.Put(name=name, digest=manifest.digest(manifest.encode(source.entries)))
+    while True:
+        answer = line.post(PATH, request)
+        state = answer.as_(artifacts.Stored).state
+        if state == artifacts.STORED:
+            return answer
+        if state != artifacts.MISSING:
+            if state != announced:
+                console.progress(f"the coordinator is {state} the artifact")
+            announced = state
+            continue
+        if uploads == UPLOADS:
+            raise errors.NoCoordinatorError(
+                "the coordinator keeps losing the upload", hint="see `tiercast status`"
+            )
+        if not uploads:
+            _write_pack(console, source, scratch)
+        request, uploads = msgspec.structs.replace(request, pack=_send(console, line, scratch)), uploads + 1
+
+
+def _write_pack(console: session.Session, source: sources.Source, path: pathlib.Path) -> None:
+    try:
+        with path.open("wb") as output:
+            pack.write(output, source, None, Bar(console, "compressing"))
+    except errors.DamagedError as error:
+        raise errors.UsageError(
+            f"{error.message} during the upload", hint="wait until the build has finished"
+        ) from error
+
+
+def _send(console: session.Session, line: _Line, path: pathlib.Path) -> str:
+    bar, part = (
+        Bar(console, "uploading"),
+        artifacts.UploadPart(pack=pack.identity(path), size=path.stat().st_size),
+    )
+    line.part_bytes = PART_MIN_BYTES
+    with path.open("rb") as file:
+        while (offset := line.post(f"{PATH}/uploads", part).as_(artifacts.Received).received) < part.size:
+            bar(offset, part.size)
+            file.seek(offset)
+            part = msgspec.structs.replace(part, offset=offset, data=file.read(line.part_bytes))
+    bar.draw(part.size, part.size)
+    return part.pack
+
+
+def download(console: session.Session, client: api_client.Client, name: str, path: pathlib.Path) -> str:
+    """Write an artifact's pack to a file, and return the artifact's digest."""
+    line, bar, pack_id = _Line(console, client), Bar(console, "downloading"), ""
+    with path.open("wb") as file:
+        while True:
+            query = urllib.parse.urlencode({"name": name, "offset": file.tell(), "length": line.part_bytes})
+            part = line.call(api_client.Ask(path=f"{PATH}/content?{query}")).as_(artifacts.Content)
+            if not part.pack:
+                console.progress("the coordinator is compressing the artifact")
+            elif file.tell() and part.pack != pack_id:  # another coordinator has compressed it differently
+                file.truncate(0)
+                file.seek(0)
+            else:
+                pack_id = part.pack
+                file.write(part.data)
+                bar(file.tell(), part.size)
+                if file.tell() >= part.size or not part.data:
+                    return part.digest

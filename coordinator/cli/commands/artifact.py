@@ -1,0 +1,203 @@
+"""Defines `tiercast artifact`: put, list, status, get and rm."""
+
+import os
+import pathlib
+import tempfile
+import urllib.parse
+from collections.abc import Mapping
+
+import click
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import artifacts
+from coordinator.artifacts import archives, content, manifest, sources, store
+from coordinator.cli import artifact_transfer, exits, options, session
+from coordinator.cli.http import api_client
+from coordinator.cli.output import artifact_text, printing
+from coordinator.config import artifact_references
+from coordinator.support import redaction, units, wording
+
+PATH = artifact_transfer.PATH
+_ARCHIVES = (".tar", ".tgz", ".tar.gz", ".tar.bz2", ".tar.xz", ".tar.zst", ".zip", ".whl")
+
+
+@click.group(
+    epilog=options.examples(
+        "tiercast artifact put ./build --name shop/2",
+        "tiercast artifact status shop/2",
+        "tiercast artifact list",
+    )
+)
+def artifact() -> None:
+    """Upload and manage artifacts, such as the releases of an application.
+
+    A program uses an artifact with `artifacts: {app: shop/2}` in its parameters, and finds the files in the folder
+    `{artifact:app}`.
+    """
+
+
+@artifact.command(
+    epilog=options.examples(
+        "tiercast artifact put ./build --name shop/2",
+        "tiercast artifact put shop-2.tar.gz --unpack --name shop/2",
+    )
+)
+@click.argument("path", type=click.Path(path_type=pathlib.Path, readable=False))
+@click.option(
+    "--name", required=True, metavar="NAME", help="Set the name, such as shop/2. It can never be reused."
+)
+@click.option(
+    "--unpack", is_flag=True, help="Upload the contents of a tar archive, a zip archive or a wheel."
+)
+@options.system
+@printing.output("table", "json", "yaml")
+def put(path: pathlib.Path, name: str, form: str, *, unpack: bool) -> int:
+    """Upload a folder, a file or the contents of an archive.
+
+    The command succeeds once a majority of the coordinator servers have the artifact. If it is interrupted, repeat it
+    to resume the upload.
+    """
+    console = session.current()
+    if not artifact_references.is_name(name):
+        raise errors.UsageError(f"invalid artifact name {name[:80]!r}", hint=artifact_references.NAME_FORM)
+    client = console.client()
+    try:
+        with tempfile.TemporaryDirectory(prefix="tiercast-") as scratch:
+            bar = artifact_transfer.Bar(console, "reading")
+            source = archives.read(path, pathlib.Path(scratch), bar) if unpack else sources.read(path, bar)
+            if not manifest.file_count(source.entries):
+                raise errors.UsageError(
+                    f"{path} contains no files", hint="check the path, and whether the build has run"
+                )
+            answer = artifact_transfer.upload(console, client, source, name, pathlib.Path(scratch, "pack"))
+    except OSError as error:
+        raise _unusable("read", path, error) from error
+    stored = answer.as_(artifacts.Stored)
+    assert stored.artifact is not None
+    if not unpack and path.name.endswith(_ARCHIVES) and path.is_file():
+        console.message("note: the archive is stored as one file; use --unpack to store its contents")
+    line = f"{'unchanged' if stored.unchanged else 'stored'}: {artifact_text.headline(stored.artifact)}"
+    console.say(printing.structured(form, answer.body) or line)
+    return exits.Exit.OK
+
+
+@artifact.command("list", epilog=options.examples("tiercast artifact list", "tiercast artifact list -o name"))
+@options.system
+@printing.output("table", "json", "yaml", "name")
+def list_(form: str) -> int:
+    """List the artifacts and the number of roles that run each."""
+    console = session.current()
+    answer = console.client().call(api_client.Ask(path=PATH))
+    stored = answer.as_(artifacts.Artifacts).artifacts
+    if (structured := printing.structured(form, answer.body)) is not None:
+        console.say(structured)
+    elif form == "name":
+        for one in stored:
+            console.say(one.name)
+    elif stored:
+        console.say_coloured(artifact_text.listing(stored))
+    else:
+        console.message("there are no artifacts; upload one with `tiercast artifact put PATH --name NAME`")
+    _warn(console, stored)
+    return exits.Exit.OK
+
+
+@artifact.command(epilog=options.examples("tiercast artifact status shop/2"))
+@click.argument("name")
+@options.system
+@printing.output("table", "json", "yaml")
+def status(name: str, form: str) -> int:
+    """Show where an artifact runs and how far its downloads have come."""
+    console = session.current()
+    answer = console.client().call(
+        api_client.Ask(path=f"{PATH}/status?{urllib.parse.urlencode({'name': name})}")
+    )
+    view = answer.as_(artifacts.ArtifactStatus)
+    if (structured := printing.structured(form, answer.body)) is not None:
+        console.say(structured)
+    else:
+        console.say(artifact_text.headline(view.artifact))
+        console.say_coloured(
+            artifact_text.sites(view.sites) if view.sites else ["no role uses this artifact"]
+        )
+    _warn(console, (view.artifact,))
+    return exits.Exit.OK
+
+
+@artifact.command(epilog=options.examples("tiercast artifact get shop/2 -o ./shop-2"))
+@click.argument("name")
+@click.option(
+    "-o",
+    "--output",
+    "folder",
+    required=True,
+    metavar="DIR",
+    type=click.Path(path_type=pathlib.Path),
+    help="Write the files to this folder, which must be new or empty.",
+)
+@options.system
+def get(name: str, folder: pathlib.Path) -> int:
+    """Download an artifact and verify every file."""
+    console = session.current()
+    client = console.client()
+    try:
+        if os.path.lexists(folder) and (not folder.is_dir() or any(folder.iterdir())):
+            raise errors.UsageError(
+                f"{folder} exists and is not an empty folder", hint="choose another folder"
+            )
+        folder.absolute().parent.mkdir(parents=True, exist_ok=True)
+        summary = _get(console, client, name, folder)
+    except OSError as error:
+        raise _unusable("write", folder, error) from error
+    size = units.written_size(summary.size_bytes)
+    console.say(f"wrote {name} to {folder}: {wording.count(summary.files, 'file')}, {size}")
+    return exits.Exit.OK
+
+
+def _get(
+    console: session.Session, client: api_client.Client, name: str, folder: pathlib.Path
+) -> content.Summary:
+    """Download and unpack beside the destination, so that a failure leaves nothing behind."""
+    scratch = pathlib.Path(
+        tempfile.mkdtemp(prefix=".tiercast-", dir=folder if folder.is_dir() else folder.absolute().parent)
+    )
+    try:
+        digest = artifact_transfer.download(console, client, name, scratch / "pack")
+        return content.extract_pack(scratch / "pack", digest, scratch / "files", folder)
+    finally:
+        store.remove_tree(scratch)
+
+
+@artifact.command(epilog=options.examples("tiercast artifact rm shop/1"))
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@options.system
+def rm(names: tuple[str, ...]) -> int:
+    """Remove artifacts that are not in use.
+
+    You cannot roll back to a revision that uses a removed artifact until you upload the same content again.
+    """
+    console = session.current()
+    for name in dict.fromkeys(names):
+        body = msgspec.json.encode(artifacts.Named(name=name))
+        console.client().call(api_client.post(f"{PATH}/remove", body, console.random.token(16)))
+        console.say(f"removed: {name}")
+    return exits.Exit.OK
+
+
+def _warn(console: session.Session, stored: tuple[artifacts.Artifact, ...]) -> None:
+    if missing := [one.name for one in stored if not one.available]:
+        console.message(
+            f"warning: the active coordinator has no intact copy of {wording.listing(missing)}; "
+            "if no other coordinator has one, upload the same content again"
+        )
+
+
+def _unusable(action: str, path: pathlib.Path, error: OSError) -> errors.TiercastError:
+    if errors.lacking(error) == "disk_full":
+        hints: Mapping[str, str] = {"read": "set TMPDIR to a folder with more free space"}
+        return errors.NoSpaceError("this machine's disk is full", hint=hints.get(action, "free some space"))
+    place = os.fsdecode(error.filename) if error.filename and action == "read" else path
+    return errors.UsageError(
+        f"cannot {action} {place}: {os.strerror(error.errno) if error.errno else redaction.reason(error)}"
+    )

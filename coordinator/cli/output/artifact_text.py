@@ -1,0 +1,49 @@
+"""Formats artifacts, their use by site, and the versions that roles run."""
+
+from collections.abc import Mapping, Sequence
+
+from coordinator.apitypes import artifacts
+from coordinator.cli.output import printing
+from coordinator.support import units, wording
+
+_ORDER = (artifacts.RUNNING, artifacts.OFFLINE, artifacts.FELL_BACK)
+
+
+def headline(artifact: artifacts.Artifact) -> str:
+    files, size = wording.count(artifact.files, "file"), units.written_size(artifact.size_bytes)
+    return f"{artifact.name}, {files}, {size}, digest {printing.short(artifact.digest)}"
+
+
+def listing(stored: Sequence[artifacts.Artifact]) -> list[str]:
+    rows = [
+        (
+            *(one.name, printing.short(one.digest), f"{one.files:,}", units.written_size(one.size_bytes)),
+            *(str(one.roles), printing.moment(one.created), one.author),
+        )
+        for one in stored
+    ]
+    return printing.table(("NAME", "DIGEST", "FILES", "SIZE", "ROLES", "UPLOADED", "BY"), rows)
+
+
+def sites(uses: Sequence[artifacts.SiteUse]) -> list[str]:
+    """Return the table of an artifact's sites. Sites that still wait for the artifact come first."""
+    ordered = sorted(uses, key=lambda use: (not use.waiting, use.site))
+    rows = [(use.site, _counted(use.counts), _counted(use.waiting), use.detail) for use in ordered]
+    return printing.table(("SITE", "RUNNING", "NOT RUNNING", "DETAIL"), rows)
+
+
+def versions(counts: artifacts.Versions) -> str:
+    """Sum up what runs, as in `shop/2: 243 roles; shop/1: 5 offline, 2 fell back`."""
+    return "; ".join(f"{name}: {_counted(by_state)}" for name, by_state in counts.items())
+
+
+def _counted(counts: Mapping[str, int]) -> str:
+    states = sorted(
+        counts, key=lambda state: (_ORDER.index(state) if state in _ORDER else len(_ORDER), state)
+    )
+    return ", ".join(
+        wording.count(counts[state], "role")
+        if state == artifacts.RUNNING
+        else f"{counts[state]:,} {state.replace('_', ' ')}"
+        for state in states
+    )

@@ -1,0 +1,103 @@
+"""The names of the artifacts. They are in the replicated store, whereas the content is in files beside it.
+
+Invariant: a name keeps its digest permanently. A removed artifact leaves a record, so that its name can never be
+given to other content.
+"""
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import artifacts
+from coordinator.config import findings
+from coordinator.hop.artifacts import depot
+from coordinator.mic.request import context
+from coordinator.store import commands, port
+
+PREFIX = b"/private/artifacts/"
+
+
+class Record(msgspec.Struct, frozen=True):
+    """One name, as it is stored."""
+
+    name: str
+    digest: str
+    files: int
+    size_bytes: int
+    author: str
+    created: float
+    removed: bool = False
+
+
+class Catalogue:
+    """The active coordinator's copy of the records, and its content."""
+
+    def __init__(self) -> None:
+        self.records: dict[str, Record] = {}
+        self.attached: depot.Depot | None = None
+
+    @property
+    def depot(self) -> depot.Depot:
+        """Raises `NoCoordinatorError`."""
+        if self.attached is None:
+            raise errors.NoCoordinatorError(
+                "the coordinator has not opened its artifacts yet", hint="try again"
+            )
+        return self.attached
+
+    @property
+    def stored(self) -> list[Record]:
+        """The artifacts that have not been removed, the oldest first."""
+        return sorted((one for one in self.records.values() if not one.removed), key=lambda one: one.created)
+
+    def find(self, name: str) -> Record:
+        """Raises `NotFoundError`."""
+        record = self.records.get(name)
+        if record is None or record.removed:
+            raise self.not_found(name)
+        return record
+
+    def not_found(self, name: str, user: str = "") -> errors.NotFoundError:
+        """Return the error for a name that does not exist. `user` is the role that refers to it."""
+        subject = f"the artifact {name[:140]!r}" + (f", which the role {user} uses," if user else "")
+        upload = f"upload it with `tiercast artifact put PATH --name {name[:140] or 'NAME'}`"
+        if name in self.records:
+            return errors.NotFoundError(f"{subject} has been removed", hint=upload)
+        similar = findings.nearest(name[:140], [record.name for record in self.stored])
+        hint = f"did you mean {similar}? Otherwise, {upload}" if similar else upload
+        return errors.NotFoundError(f"{subject} does not exist", hint=hint)
+
+    def view(self, record: Record, roles: int = 0) -> artifacts.Artifact:
+        available = self.attached is not None and self.attached.store.has(record.digest)
+        return artifacts.Artifact(
+            record.name,
+            record.digest,
+            record.files,
+            record.size_bytes,
+            record.author,
+            record.created,
+            roles,
+            available,
+        )
+
+
+def of(ctx: context.RequestContext) -> Catalogue:
+    return ctx.component(Catalogue)
+
+
+async def read(store: port.Store) -> dict[str, Record]:
+    """Read all records, on the leader or on a standby. Raises the errors of the store."""
+    records = (msgspec.json.decode(item.value, type=Record) for item in (await store.scan(PREFIX)).items)
+    return {record.name: record for record in records}
+
+
+async def attach(ctx: context.RequestContext, content: depot.Depot) -> None:
+    """Load the records into a coordinator that is about to serve requests."""
+    of(ctx).records, of(ctx).attached = await read(ctx.store), content
+
+
+async def commit(ctx: context.RequestContext, caller: context.Caller, record: Record) -> None:
+    """Store a record with an audit entry. The caller must hold the write lock."""
+    operation = commands.put(PREFIX + record.name.encode(), msgspec.json.encode(record))
+    detail = f"{'removed' if record.removed else 'stored'} artifact {record.name} (sha256:{record.digest})"
+    await ctx.commit(context.Change((operation,), ctx.state, caller=caller, detail=detail))
+    of(ctx).records[record.name] = record

@@ -1,0 +1,56 @@
+"""Pins the artifacts of a document to their digests, and rejects a document whose artifacts do not exist."""
+
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors
+from coordinator.config import artifact_references, expansion, model
+from coordinator.mic.artifacts import catalogue
+from coordinator.mic.config import document_source
+from coordinator.mic.request import context
+
+
+def _active(ctx: context.RequestContext) -> set[artifact_references.Reference]:
+    """Return the references of the active document. They stay valid even if a restored store lacks their records."""
+    return {reference for _, reference in artifact_references.in_use(ctx.state.expanded)}
+
+
+async def resolve(
+    ctx: context.RequestContext, document: document_source.Prepared
+) -> document_source.Prepared:
+    """Return the document with the digests of all known artifacts. `check` reports the unknown ones."""
+    if not artifact_references.may_be_in(document.body):
+        return document
+    digests = {reference.name: reference.digest for reference in _active(ctx)}
+    digests |= {name: record.digest for name, record in catalogue.of(ctx).records.items()}
+
+    def pin() -> document_source.Prepared:
+        pinned = artifact_references.pinned(document.document, digests)
+        body = model.canonical(pinned)
+        return msgspec.structs.replace(document, document=pinned, body=body, digest=model.digest(body))
+
+    return await anyio.to_thread.run_sync(pin)
+
+
+def check(ctx: context.RequestContext, document: document_source.Prepared) -> None:
+    """Raise `NotFoundError` or `RefusedError` unless every role's artifacts are stored and pinned to their content."""
+    if not artifact_references.may_be_in(document.body):
+        return
+    known, active = catalogue.of(ctx), _active(ctx)
+    for placed, reference in artifact_references.in_use(expansion.expand(document.document, referring=False)):
+        if reference in active:
+            continue
+        record = known.records.get(reference.name)
+        if record is None or record.removed:
+            raise known.not_found(reference.name, placed.name)
+        if not reference.digest:
+            raise errors.RefusedError(
+                f"the role {placed.name} names the artifact {reference.name} through an alias, which cannot be pinned",
+                hint="write the name itself, or use a variable",
+            )
+        if reference.digest != record.digest:
+            raise errors.RefusedError(
+                f"the role {placed.name} expects {reference.name} to have the digest {reference.digest[:12]}, "
+                f"but its digest is {record.digest[:12]}",
+                hint=f"check which content is meant, and write the name without {artifact_references.PINNED}",
+            )

@@ -1,0 +1,190 @@
+"""Receives an artifact in parts, verifies it, copies it to the other coordinators, and then gives it its name.
+
+Invariant: a name is committed only after a majority of the coordinator servers have the verified content on disk.
+"""
+
+import functools
+import pathlib
+
+import anyio
+import anyio.to_thread
+
+from coordinator import errors
+from coordinator.apitypes import artifacts
+from coordinator.artifacts import content, messages, store, worker
+from coordinator.config import artifact_references, topology
+from coordinator.hop.artifacts import depot, replication
+from coordinator.mic.artifacts import catalogue
+from coordinator.mic.request import context
+from coordinator.support import artifact_limits, wording
+
+ANSWER_S = 5.0  # a request then reports the state, and the client repeats it
+PACK_BYTES = (
+    artifact_limits.ARTIFACT_BYTES + 2 * artifact_limits.ARTIFACT_MANIFEST_BYTES
+)  # incompressible content grows slightly
+
+
+class _Admission:
+    """The verification and replication of one upload."""
+
+    job: depot.Job
+
+    def __init__(self) -> None:
+        self.state = artifacts.VERIFYING
+        self.summary = content.Summary()
+        self.copies = 0
+        self.ended_at: float | None = None
+
+
+class Uploads:
+    """The uploads in progress at the active coordinator."""
+
+    def __init__(self) -> None:
+        self.appending = anyio.Lock()
+        self.admissions: dict[str, _Admission] = {}
+
+
+async def upload(
+    ctx: context.RequestContext, _caller: context.Caller, request: artifacts.UploadPart
+) -> artifacts.Received:
+    """Append a part to an incomplete pack. Raises `UsageError`, `TooLargeError` or `NoSpaceError`."""
+    if request.size > PACK_BYTES:
+        raise errors.TooLargeError(f"the upload is too large: {request.size} bytes (limit {PACK_BYTES})")
+    if not 0 <= request.offset <= request.offset + len(request.data) <= request.size:
+        raise errors.UsageError("the part is not within the size of the upload")
+    ctx.may_change()
+    artifact_store = catalogue.of(ctx).depot.store
+    path = artifact_store.partial(request.pack)
+    async with ctx.component(Uploads).appending:
+        try:
+            return artifacts.Received(await anyio.to_thread.run_sync(_append, artifact_store, path, request))
+        except OSError as error:
+            raise worker.translated(error) from error
+
+
+def _append(artifact_store: store.Store, path: pathlib.Path, request: artifacts.UploadPart) -> int:
+    artifact_store.create()
+    with path.open("ab") as file:
+        if file.tell() > request.size:
+            file.truncate(0)
+            file.seek(0)
+        store.check_space(artifact_store.root, request.size - file.tell())
+        if file.tell() == request.offset:
+            file.write(request.data)
+        return file.tell()
+
+
+async def put(
+    ctx: context.RequestContext, caller: context.Caller, request: artifacts.Put
+) -> artifacts.Stored:
+    """Name uploaded content once it is safe. Raises `UsageError`, `ConflictError`, `NoSpaceError` or `NoQuorumError`."""
+    _check(ctx, request)
+    known, admissions = catalogue.of(ctx), ctx.component(Uploads).admissions
+    for digest, earlier in tuple(
+        admissions.items()
+    ):  # nobody has asked for the result, which may be outdated by now
+        if earlier.ended_at is not None and ctx.clock.monotonic() - earlier.ended_at > 2 * ANSWER_S:
+            del admissions[digest]
+    admission = admissions.get(request.digest)
+    if admission is None:
+        admission = admissions[request.digest] = _Admission()
+        key = (admission, request.digest)
+        admission.job = known.depot.start(key, functools.partial(_admit, ctx, request, admission))
+    if not await admission.job.wait(ANSWER_S):
+        return artifacts.Stored(admission.state)
+    admissions.pop(request.digest, None)
+    if admission.job.error is not None:
+        raise admission.job.error
+    if admission.state != artifacts.STORED:
+        return artifacts.Stored(artifacts.MISSING)
+    async with ctx.write_lock:
+        _check(ctx, request)
+        record, summary = known.records.get(request.name), admission.summary
+        unchanged = record is not None and not record.removed
+        if record is None or record.removed:
+            record = catalogue.Record(
+                request.name, request.digest, summary.files, summary.size_bytes, caller.name, ctx.clock.wall()
+            )
+            await catalogue.commit(ctx, caller, record)
+    return artifacts.Stored(artifacts.STORED, known.view(record), admission.copies, unchanged)
+
+
+def _check(ctx: context.RequestContext, request: artifacts.Put) -> None:
+    if not artifact_references.is_name(request.name):
+        raise errors.UsageError(
+            f"invalid artifact name {request.name[:80]!r}", hint=artifact_references.NAME_FORM
+        )
+    ctx.may_change()
+    known = catalogue.of(ctx)
+    record = known.records.get(request.name)
+    if record is not None and record.digest != request.digest:
+        raise errors.ConflictError(
+            f"the name {request.name} {'belonged' if record.removed else 'already belongs'} to other content "
+            f"(digest {record.digest[:12]}, uploaded by {record.author})",
+            hint="a name always means the same content, so choose a new name",
+        )
+    if (record is None or record.removed) and len(known.stored) >= artifact_limits.ARTIFACTS:
+        raise errors.NoSpaceError(
+            f"the system has reached its limit of {artifact_limits.ARTIFACTS:,} artifacts",
+            hint="remove old ones with `tiercast artifact rm`",
+        )
+
+
+async def _admit(
+    ctx: context.RequestContext, request: artifacts.Put, admission: _Admission, _job: depot.Job
+) -> None:
+    try:
+        summary = await _store(catalogue.of(ctx).depot, request)
+        if summary is not None:
+            admission.summary, admission.state = summary, artifacts.REPLICATING
+            admission.copies = await _replicate(ctx, request)
+            admission.state = artifacts.STORED
+    finally:
+        admission.ended_at = ctx.clock.monotonic()
+
+
+async def _store(artifact_depot: depot.Depot, request: artifacts.Put) -> content.Summary | None:
+    """Make sure that this server has intact content. Return None if the content must be uploaded first."""
+    folder = artifact_depot.store.folder(request.digest)
+    store.touch(folder)  # removed content that is being uploaded again must not be cleaned up now
+    if not request.pack:
+        try:
+            return (
+                await artifact_depot.perform(worker.Task("verify", request.digest))
+                if folder.exists()
+                else None
+            )
+        except errors.DamagedError:
+            return None
+    path = artifact_depot.store.partial(request.pack)
+    if not path.exists():
+        return None
+    try:
+        task = worker.Task("import", request.digest, pack_id=request.pack, name=request.name)
+        return await artifact_depot.perform(task)
+    except errors.DamagedError as error:
+        raise errors.UsageError(f"the upload is invalid: {error.message}", hint="upload it again") from error
+    finally:
+        path.unlink(missing_ok=True)
+
+
+async def _replicate(ctx: context.RequestContext, request: artifacts.Put) -> int:
+    """Wait until a majority of the coordinator servers have the content, and return the number of copies."""
+    others: dict[str, tuple[str, int]] = {
+        parent.server: (parent.address, parent.port)
+        for parent in topology.coordinator_parents(ctx.state.expanded)
+        if parent.server != ctx.deps.server
+    }
+    needed = (len(others) + 1) // 2
+    keep = messages.Keep(request.digest, request.name)
+    copies, problems = await replication.push(catalogue.of(ctx).depot.uplink, others, keep, needed)
+    if copies < needed:
+        reasons = wording.listing(
+            (f"{server}: {why}" for server, why in sorted(problems.items())), separator="; "
+        )
+        raise errors.NoQuorumError(
+            f"only {copies + 1} of {len(others) + 1} coordinator servers have the artifact, "
+            f"but {needed + 1} must have it ({reasons})",
+            hint="repeat the command once these servers work again; it does not upload the content a second time",
+        )
+    return copies + 1

@@ -1,0 +1,156 @@
+"""Works out which artifacts each role really runs, from the acks of the servers.
+
+A server reports the artifacts of the roles that it lists in its ack. Its other roles run what the acknowledged revision
+specifies. If an ack allows neither conclusion, the version counts as unknown.
+"""
+
+import collections
+from collections.abc import Iterable, Iterator, Mapping
+
+import anyio.to_thread
+import msgspec
+
+from coordinator import limits, names
+from coordinator.apitypes import artifacts
+from coordinator.config import artifact_references, expansion, model
+from coordinator.config.artifact_references import Reference
+from coordinator.mic.artifacts import catalogue
+from coordinator.mic.request import context
+from coordinator.propagation import convergence
+from coordinator.propagation.protocol import messages
+
+UNKNOWN = Reference("unknown")
+
+Layout = Mapping[names.ServerName, artifact_references.ByRole]
+
+
+class Use(msgspec.Struct, frozen=True, gc=False):
+    """One role that runs artifacts or should run them."""
+
+    site: names.SiteName
+    server: names.ServerName
+    role: names.RoleName
+    wanted: tuple[Reference, ...]
+    runs: tuple[Reference, ...]
+    state: str
+    """One of the states of `artifacts.Versions`."""
+    is_downloading: bool = False
+    detail: str = ""
+
+
+class _Layouts:
+    """The references of each document that has been looked at, by the document's digest."""
+
+    def __init__(self) -> None:
+        self.by_digest: dict[names.Digest, Layout] = {}
+
+
+async def layout(ctx: context.RequestContext, revision: int) -> Layout:
+    """Return the references of a revision by server and role. A revision that has been pruned has none."""
+    record, cache = ctx.state.records.get(revision), ctx.component(_Layouts).by_digest
+    if record is None:
+        return {}
+    if record.digest not in cache:
+        body = await ctx.body(revision) or b""
+        result = await anyio.to_thread.run_sync(_layout, body) if artifact_references.may_be_in(body) else {}
+        for digest in cache.keys() - {kept.digest for kept in ctx.state.records.values()}:
+            del cache[digest]
+        cache[record.digest] = result
+    return cache[record.digest]
+
+
+def _layout(body: bytes) -> Layout:
+    expanded = expansion.expand(model.decode(body), referring=False)
+    return {
+        server: roles
+        for server in expanded.by_server
+        if (roles := artifact_references.on_server(expanded, server))
+    }
+
+
+async def uses(ctx: context.RequestContext) -> list[Use]:
+    """Return all roles that run an artifact or should run one."""
+    if not catalogue.of(ctx).records and not artifact_references.may_be_in(ctx.state.body):
+        return []
+    view, active, result = ctx.master.convergence, await layout(ctx, ctx.state.version.revision), list[Use]()
+    for entry, facts in [(entry, view.facts[server]) for server, entry in view.asked.items()]:
+        acked = (await layout(ctx, _running_revision(facts))).get(entry.name, {})
+        is_ahead = (
+            facts.ack is not None and facts.ack.version > ctx.state.version and facts.sync != "reverted"
+        )
+        result += _on_server(entry, facts, acked if is_ahead else active.get(entry.name, {}), acked)
+    return result
+
+
+def _running_revision(facts: convergence.Facts) -> int:
+    if facts.ack is None:
+        return 0
+    return (facts.oldest if facts.ack.outcome is messages.Outcome.REFUSED else facts.ack.version).revision
+
+
+def _on_server(
+    entry: convergence.Asked,
+    facts: convergence.Facts,
+    wanted: artifact_references.ByRole,
+    acked: artifact_references.ByRole,
+) -> Iterator[Use]:
+    ack = facts.ack
+    listed = {} if ack is None else {role.role: role for role in ack.roles}
+    others_run = ack is not None and (
+        ack.level >= messages.Level.APPLIED
+        or ack.outcome is messages.Outcome.REFUSED
+        or 0 < len(listed) < limits.ACK_ROLES
+    )
+    for role in {*wanted, *acked, *(name for name, report in listed.items() if report.artifacts)}:
+        report, expected = listed.get(role), wanted.get(role, ())
+        if report is not None:
+            runs = tuple(filter(None, map(artifact_references.parse, report.artifacts)))
+        elif ack is None or others_run:
+            runs = acked.get(role, ())
+        else:
+            runs = (UNKNOWN,)
+        has_failed = facts.sync is convergence.Sync.REVERTED or (
+            report is not None and report.outcome is not messages.Outcome.OK
+        )
+        waits = report is not None and report.code == messages.ARTIFACT_PENDING and bool(facts.links)
+        state = _state(is_online=bool(facts.links), is_current=runs == expected, has_failed=has_failed)
+        detail = "" if report is None or not facts.links else report.detail
+        yield Use(entry.site, entry.name, role, expected, runs, state, waits, detail)
+
+
+def _state(*, is_online: bool, is_current: bool, has_failed: bool) -> str:
+    if not is_online:
+        return artifacts.OFFLINE
+    if has_failed:
+        return artifacts.FAILED if is_current else artifacts.FELL_BACK
+    return artifacts.RUNNING if is_current else artifacts.UPDATING
+
+
+def versions(roles: Iterable[Use]) -> artifacts.Versions:
+    """Count the roles by the artifact that they run and by state. The most common artifact comes first."""
+    counts: dict[str, collections.Counter[str]] = collections.defaultdict(collections.Counter)
+    for use in roles:
+        for reference in use.runs:
+            counts[reference.name][
+                use.state if reference not in use.wanted or use.state in _OWN else artifacts.RUNNING
+            ] += 1
+    return {
+        name: dict(counts[name]) for name in sorted(counts, key=lambda name: (-counts[name].total(), name))
+    }
+
+
+_OWN = frozenset({artifacts.OFFLINE, artifacts.FAILED})
+"""The states that also apply to those of a role's artifacts that are not being replaced."""
+
+
+def is_downloading(facts: convergence.Facts) -> bool:
+    return bool(facts.links) and facts.ack is not None and facts.ack.code == messages.ARTIFACT_PENDING
+
+
+def downloads(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> dict[str, str]:
+    """Return the progress of one downloading server of each site. The servers of a site wait for the same relay."""
+    view = ctx.master.convergence
+    downloading = (
+        server for server in servers if server in view.asked and is_downloading(view.facts[server])
+    )
+    return {view.asked[server].site: ack.detail for server in downloading if (ack := view.facts[server].ack)}

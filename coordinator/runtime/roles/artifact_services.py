@@ -1,0 +1,171 @@
+"""Assembles the artifact services of the `mic` and `ic` roles, and keeps their folders complete and tidy."""
+
+import functools
+import pathlib
+from collections.abc import Callable, Mapping
+
+import anyio
+import anyio.to_thread
+
+from coordinator import errors, names, role
+from coordinator.artifacts import retention, store
+from coordinator.config import artifact_references, bandwidth, expansion, topology
+from coordinator.hop.artifacts import depot, download, replication, service
+from coordinator.host import logs, settings
+from coordinator.mic.artifacts import catalogue
+from coordinator.mic.request import context as request_context
+from coordinator.propagation import mirror
+from coordinator.propagation.parent import authorization
+from coordinator.propagation.protocol import objects
+from coordinator.runtime import server_state
+from coordinator.runtime.store import copies
+from coordinator.store import port
+
+SYNC_S = 5.0
+TIDY_S = 60.0
+REMOVED_S = 10.0  # removed content may be in the middle of being uploaded again
+UNNAMED_S = 7 * 24 * 3600.0  # left by a failed upload, or newer than a restored store
+RELAY_FOLDER = "artifacts"
+
+_LOG = logs.Log("artifacts")
+
+
+def _document(context: role.Context) -> expansion.Expanded | None:
+    view = context.view()
+    return authorization.Reader().read(view.digest, view.body or None)
+
+
+def _pinned(context: role.Context, site: names.SiteName | None = None) -> set[str]:
+    """Return the digests that the server's document uses, at one site or anywhere."""
+    document = _document(context)
+    used = () if document is None else artifact_references.in_use(document)
+    return {reference.digest for placed, reference in used if site in {None, placed.site}}
+
+
+def _admission(content: mirror.Content, home: server_state.Home) -> bytes:
+    own = content.admissions.get(home.identity.server_id)
+    return b"" if own is None else own.raw
+
+
+def _depot(
+    context: role.Context, home: server_state.Home, folder: pathlib.Path, route: Callable[[], download.Route]
+) -> depot.Depot:
+    uplink = download.Uplink(home.own, home.ground(context).local_address, route, context.clock)
+    return depot.Depot(store.Store(folder), uplink, context.background)
+
+
+class AtRelay:
+    """The cache of a site relay. It fetches what the servers of its site request."""
+
+    def __init__(
+        self, context: role.Context, home: server_state.Home, content: Callable[[], mirror.Content]
+    ) -> None:
+        self._context, self._home, self._content = context, home, content
+        self._depot = _depot(context, home, pathlib.Path(context.state_directory, RELAY_FOLDER), self._route)
+        self.service = service.Service(self._depot, service.Policy(self._newest, fetches_on_demand=True))
+        context.background(self._tidy)
+
+    async def _newest(self) -> mirror.Content:
+        return self._content()
+
+    def _route(self) -> download.Route:
+        coordinators = server_state.coordinators(self._home, self._context.view().body)
+        addresses = [(parent.address, parent.port) for parent in coordinators]
+        return download.Route(_admission(self._content(), self._home), addresses)
+
+    async def _tidy(self) -> None:
+        while True:
+            await anyio.sleep(TIDY_S)
+            await self._depot.tidy(
+                lambda held: retention.unused_at_relay(
+                    held, _pinned(self._context, self._context.site), self._context.clock.wall()
+                )
+            )
+
+
+class AtCoordinator:
+    """The artifacts of a coordinator server. The leader and the standbys all keep and serve every artifact."""
+
+    def __init__(
+        self,
+        context: role.Context,
+        home: server_state.Home,
+        leader: Callable[[], request_context.RequestContext | None],
+        moving: copies.Copies,
+    ) -> None:
+        """`leader` returns the request context while this instance is the leader. `moving` serves store moves."""
+        self._context, self._home, self._leader = context, home, leader
+        self._known = home.content
+        self.depot = _depot(context, home, settings.Layout(context.server_directory).artifacts, self._route)
+        policy = service.Policy(
+            self._newest, self._terms, serves_unassigned=lambda one: moving.taking(one) is not None
+        )
+        self.service = service.Service(self.depot, policy)
+        moving.artifacts = self._intact
+
+    def _intact(self) -> tuple[tuple[str, str], ...]:
+        """Return the digests and names of the artifacts that a future coordinator server must copy from this one."""
+        ctx = self._leader()
+        stored = () if ctx is None else catalogue.of(ctx).stored
+        return tuple((one.digest, one.name) for one in stored if self.depot.store.has(one.digest))
+
+    async def _newest(self) -> mirror.Content:
+        if (ctx := self._leader()) is not None:
+            self._known = ctx.state.content
+        else:
+            self._known = (await anyio.to_thread.run_sync(server_state.find, self._context)).content
+        return self._known
+
+    def _document(self) -> expansion.Expanded | None:
+        ctx = self._leader()
+        return _document(self._context) if ctx is None else ctx.state.expanded
+
+    def _coordinators(self) -> tuple[topology.Parent, ...]:
+        document = self._document()
+        return () if document is None else topology.coordinator_parents(document)
+
+    def _route(self) -> download.Route:
+        ctx = self._leader()
+        others = [
+            (one.address, one.port) for one in self._coordinators() if one.server != self._context.server
+        ]
+        return download.Route(
+            _admission(self._known if ctx is None else ctx.state.content, self._home), others
+        )
+
+    def _terms(self, client: objects.Admission) -> service.Terms:
+        document = self._document()
+        is_remote = client.site != self._context.site
+        return service.Terms(
+            bandwidth.bytes_per_s(document.document, client.site)
+            if document is not None and is_remote
+            else None,
+            may_replicate=any(one.server == client.name for one in self._coordinators()),
+        )
+
+    async def keep(self, names_store: port.Store) -> None:
+        """Fetch the artifacts that this server lacks and delete the removed ones, until cancelled."""
+        while True:
+            await anyio.sleep(SYNC_S)
+            ctx = self._leader()
+            try:
+                records = (
+                    await catalogue.read(names_store) if ctx is None else dict(catalogue.of(ctx).records)
+                )
+            except errors.TiercastError as error:
+                _LOG.debug("cannot read the list of artifacts", reason=error.message)
+                continue
+            await self.depot.tidy(functools.partial(self._unused, records))
+            stored = sorted((one for one in records.values() if not one.removed), key=lambda one: one.created)
+            await replication.pull(self.depot, [(one.digest, one.name) for one in stored])
+
+    def _unused(self, records: Mapping[str, catalogue.Record], held: tuple[store.Held, ...]) -> list[str]:
+        needed = {one.digest for one in records.values() if not one.removed}
+        removed, now = {one.digest for one in records.values()}, self._context.clock.wall()
+        unused = [
+            one.digest
+            for one in held
+            if one.digest not in needed
+            and now - one.used_at > (REMOVED_S if one.digest in removed else UNNAMED_S)
+        ]
+        return sorted(set(unused) - _pinned(self._context)) if unused else []

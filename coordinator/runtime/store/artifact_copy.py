@@ -1,0 +1,56 @@
+"""Copies the artifacts to a server to which the store is moving. The move waits until the server has all of them."""
+
+from collections.abc import Sequence
+
+import anyio
+
+from coordinator.artifacts import messages, store
+from coordinator.hop.artifacts import depot, download, replication
+from coordinator.host import clock, settings
+from coordinator.runtime import server_state
+
+LOOK_S = 0.1
+
+
+class ArtifactCopy:
+    """The artifacts of one future coordinator server."""
+
+    def __init__(
+        self,
+        layout: settings.Layout,
+        here: server_state.Home,
+        sources: Sequence[download.Address],
+        local: str | None,
+    ) -> None:
+        own = here.content.admissions.get(here.identity.server_id)
+        route = download.Route(b"" if own is None else own.raw, sources)
+        self._uplink = download.Uplink(here.own, local, lambda: route, clock.SystemClock())
+        self._store = store.Store(layout.artifacts)
+        self._missing: Sequence[tuple[str, str]] = ()
+        self._progress = ""
+
+    @property
+    def trouble(self) -> str:
+        """What is still missing, or an empty string."""
+        return (
+            f"it is copying the artifacts ({len(self._missing)} left{self._progress})"
+            if self._missing
+            else ""
+        )
+
+    def expect(self, artifacts: Sequence[tuple[str, str]]) -> None:
+        """Set the digests and names of the artifacts that the coordinator has."""
+        self._missing = [(digest, name) for digest, name in artifacts if not self._store.has(digest)]
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        async with anyio.create_task_group() as tasks:
+            artifacts = depot.Depot(self._store, self._uplink, tasks.start_soon)
+            while True:
+                await replication.pull(artifacts, self._missing, self._note)
+                self.expect(self._missing)
+                await anyio.sleep(LOOK_S)
+
+    def _note(self, name: str, progress: messages.Progress) -> None:
+        self.expect(self._missing)
+        self._progress = f"; {name}: {progress.text}" if progress.text else ""
