@@ -20,6 +20,7 @@ import msgspec
 
 from bench.demo import addresses, cleanup, observe
 from coordinator import errors
+from coordinator.artifacts import store
 from coordinator.host import contexts
 
 COMMAND_S = 120.0
@@ -229,6 +230,8 @@ class World:
         self._waiting.clear()
         self.shells.clear()
         cleanup.sweep(self.root)
+        with contextlib.suppress(OSError):
+            store.unprotect(self.root)
         shutil.rmtree(self.root, ignore_errors=True)
         if self.root.exists():
             raise observe.UnseenError(f"{self.root} cannot be removed")

@@ -3,7 +3,8 @@
 import pathlib
 import socket
 
-from bench.demo import addresses, documents, engine, observe
+from bench.artifacts import shop
+from bench.demo import addresses, documents, engine, observe, release
 from coordinator import errors, limits
 from coordinator.support import redaction
 
@@ -32,7 +33,7 @@ def needed() -> set[observe.Endpoint]:
     wanted |= {addresses.MIC, addresses.WS, (addresses.FIRST.address, limits.PORT_RAFT), *addresses.ICS}
     for edition in (documents.EXAMPLE, documents.CHANGE, documents.WITHOUT_NORTH, documents.CORRECTED):
         wanted |= {observe.endpoint(program) for program in edition.programs.values()}
-    return wanted
+    return wanted | {(addresses.PLACES[name].address, shop.PORT) for name in release.SERVERS}
 
 
 def _refusal(endpoint: observe.Endpoint) -> str:

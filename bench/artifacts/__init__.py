@@ -1,0 +1,1 @@
+"""`tiercast bench artifacts`: the cost of shipping a release."""

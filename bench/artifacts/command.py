@@ -1,0 +1,79 @@
+"""Defines `tiercast bench artifacts`."""
+
+import contextlib
+import pathlib
+import shutil
+import tempfile
+from collections.abc import AsyncGenerator
+
+import click
+
+from bench import measures, showing
+from bench.artifacts import branch, live, sizes
+from coordinator import errors
+from coordinator.cli.output import printing
+
+_PATH = click.Path(path_type=pathlib.Path, exists=True)
+
+
+@click.command()
+@click.option(
+    "--update", "own", type=(_PATH, _PATH), multiple=True, metavar="OLD NEW",
+    help="Measure the update between two of your folders or archives. You can repeat this option.",
+)  # fmt: skip
+@click.option(
+    "--wheels", type=click.Path(path_type=pathlib.Path, file_okay=False), metavar="DIR",
+    help="Measure updates of Django, NumPy and ruff. pip downloads their wheels into this folder.",
+)  # fmt: skip
+@click.option(
+    "--live",
+    "is_live",
+    is_flag=True,
+    help="Also measure a running branch behind a throttled line. Needs root.",
+)
+@click.option(
+    "--large", type=click.IntRange(0, 4096), default=1024, show_default=True, metavar="MIB",
+    help="The size of the artifact with which --live measures memory; 0 skips that. It needs nine times as much disk space.",
+)  # fmt: skip
+@printing.output("table", "json")
+def artifacts(
+    own: tuple[tuple[pathlib.Path, pathlib.Path], ...],
+    wheels: pathlib.Path | None,
+    large: int,
+    form: str,
+    *,
+    is_live: bool,
+) -> int:
+    """Measure the bytes that an update of an application needs, in comparison with rsync.
+
+    Without --update and --wheels, the update is a small edit of Tiercast's own code.
+    """
+    if is_live and not branch.is_possible():
+        raise errors.UsageError("--live needs root and the programs ip and tc", hint="leave out --live")
+    if shutil.which("rsync") is None:
+        click.echo("rsync is not installed, so there is no comparison with it", err=True)
+    updates = [(f"{old.name} to {new.name}", old, new) for old, new in own]
+    updates += sizes.wheels(wheels) if wheels else ()
+    return showing.run(showing.Showing(form, None), _figures(updates, large << 20, is_live=is_live))
+
+
+async def _figures(
+    updates: list[sizes.Update], large_bytes: int, *, is_live: bool
+) -> AsyncGenerator[measures.Measure, None]:
+    with contextlib.ExitStack() as stack:
+        scratch = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-")))
+        run = live.Run(stack.enter_context(branch.running())) if is_live else None
+        for update in updates or [sizes.own_source(scratch)]:
+            showing.progress(update[0])
+            with tempfile.TemporaryDirectory(dir=scratch) as name:
+                folder = pathlib.Path(name)
+                for figure in sizes.figures(update, folder):
+                    yield figure
+                if run is not None:
+                    yield run.line_bytes(update[0], folder / "old", folder / "new")
+        if run is not None:
+            showing.progress("measuring a throttled line, the downtime and the memory")
+            for figure in (*run.throttled(), *run.downtime()):
+                yield figure
+            if large_bytes:
+                yield run.memory(large_bytes)

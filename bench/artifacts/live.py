@@ -1,0 +1,98 @@
+"""Measures a running system: the bytes on a branch's line, the use of that line, the downtime and the memory."""
+
+import pathlib
+import re
+import statistics
+import time
+from collections.abc import Iterator
+
+from bench import measures
+from bench.artifacts import branch, releases
+from bench.demo import cleanup
+
+KBIT_PER_S, THROTTLED_BYTES = 256, 1_000_000
+SWITCHES = 5
+_UNTHROTTLED_KBIT_PER_S = 10_000_000
+_PEAK = re.compile(r"VmHWM:\s+([0-9]+) kB")
+
+
+def _measure(case: str, figure: str, value: float) -> measures.Measure:
+    return measures.Measure(bench="artifacts", case=case, figure=figure, value=round(value, 3))
+
+
+class Run:
+    """A branch whose shop is updated again and again."""
+
+    def __init__(self, system: branch.Branch) -> None:
+        self._system = system
+        self._version = 0
+        system.apply(self._upload(self._build(0)), "--wait", "all")
+        system.start_customer()
+
+    def _build(self, data_bytes: int) -> pathlib.Path:
+        return releases.build(
+            self._system.world.root / "build", str(self._version + 1), data_bytes, seed=self._version
+        )
+
+    def _upload(self, folder: pathlib.Path) -> str:
+        """Upload the next version, and return the document that uses it."""
+        self._version += 1
+        self._system.run("artifact", "put", str(folder), "--name", f"shop/{self._version}")
+        return self._system.document(str(self._version))
+
+    def line_bytes(self, case: str, old: pathlib.Path, new: pathlib.Path) -> measures.Measure:
+        """Count everything that the line carries while both servers switch from one version to the next."""
+        carried = 0
+        for folder in (old, new):
+            document = self._upload(releases.build(folder, str(self._version + 1), 0))
+            before = self._system.line_bytes()
+            self._system.apply(document, "--wait", "all")
+            carried = self._system.line_bytes() - before
+        return _measure(case, "line_bytes", carried)
+
+    def throttled(self) -> Iterator[measures.Measure]:
+        """Compare the relay's download rate with the line's raw rate, which also has to carry all headers."""
+        system, case = self._system, f"1 MB over {KBIT_PER_S} kbit/s"
+        document = self._upload(self._build(THROTTLED_BYTES))
+        system.throttle(KBIT_PER_S)
+        system.apply(document, "--wait", "none")
+        system.until(system.relay_partial_bytes, "the download begins")
+        began, first = time.monotonic(), system.relay_partial_bytes()
+        system.until(lambda: system.relay_partial_bytes() > 0.98 * THROTTLED_BYTES, "the download ends")
+        bytes_per_s = (system.relay_partial_bytes() - first) / (time.monotonic() - began)
+        system.await_version(str(self._version))
+        system.throttle(_UNTHROTTLED_KBIT_PER_S)
+        yield _measure(case, "line_not_used_percent", 100 - 100 * bytes_per_s / (KBIT_PER_S * 125))
+
+    def downtime(self) -> Iterator[measures.Measure]:
+        """Alternate between switching to a new release and a plain restart."""
+        system, switches, restarts = self._system, [], []
+        for _ in range(SWITCHES):
+            document, since = self._upload(self._build(THROTTLED_BYTES)), time.monotonic()
+            system.apply(document, "--wait", "all")
+            switches.append(system.downtime_s(since))
+            since = time.monotonic()
+            system.run("restart", "shop2")
+            restarts.append(system.downtime_s(since))
+        case = f"median of {SWITCHES}"
+        yield _measure(case, "downtime_of_release_ms", 1000 * statistics.median(switches))
+        yield _measure(case, "downtime_of_restart_ms", 1000 * statistics.median(restarts))
+
+    def memory(self, size_bytes: int) -> measures.Measure:
+        """Return the largest growth of the peak memory of any process that outlives the transfer."""
+        before = self._peaks()
+        self._system.apply(self._upload(self._build(size_bytes)), "--wait", "none")
+        self._system.await_version(str(self._version), within_s=3600.0)
+        growth = max(peak - before[pid] for pid, peak in self._peaks().items() if pid in before)
+        return _measure(f"an artifact of {size_bytes >> 20} MiB", "added_memory_bytes", growth)
+
+    def _peaks(self) -> dict[int, int]:
+        peaks = {}
+        for pid in (process.pid for process in cleanup.belonging(self._system.world.root)):
+            try:
+                match = _PEAK.search(pathlib.Path(f"/proc/{pid}/status").read_text(encoding="utf-8"))
+            except OSError:
+                continue
+            if match:
+                peaks[pid] = int(match[1]) * 1024
+        return peaks
