@@ -15,6 +15,8 @@ from coordinator.api.http import forwarding
 from coordinator.api.requests import parameters
 from coordinator.api.responses import headers as api_answers
 from coordinator.apitypes import base, people, programs, routes, sessions, stages, views
+from coordinator.artifacts import manifest, pack, retention, worker
+from coordinator.artifacts import messages as artifact_messages
 from coordinator.cli import plan_file
 from coordinator.cli.commands import domains, enroll
 from coordinator.cli.commands.configuration import apply, plan
@@ -26,6 +28,7 @@ from coordinator.config.compiler import source
 from coordinator.domains import accounts, login_limits
 from coordinator.hop import ledger
 from coordinator.host import contexts, settings
+from coordinator.mic.artifacts import catalogue
 from coordinator.mic.programs import describe
 from coordinator.mic.servers import rotate_keys, ws_certificate
 from coordinator.mic.state import (
@@ -95,6 +98,7 @@ def formats() -> Iterator[Format]:
     yield from _tagged("store command", commands.Command)
     yield from _tagged("snapshot chunk", image._Chunk)
     yield from _tagged("store copy", copies.Frame)
+    yield from _tagged("artifact message", artifact_messages.Request | artifact_messages.Response)
     yield from (Format(name, type_) for name, type_ in _MSGPACK.items())
     yield from (Format(name, type_, "json") for name, type_ in _JSON.items())
     yield from (Format(name, type_, "json", decoded=False, extensible=True) for name, type_ in _TOLD.items())
@@ -138,6 +142,11 @@ _MSGPACK: dict[str, Any] = {
     "value vote": failover_records.Vote,
     "store order": orders.StoreOrder,
     "store copy said": copies.Said,
+    "artifact manifest": manifest.Manifest,
+    "pack header": pack.Header,
+    "pack block": pack.Block,
+    "artifact task": worker.Task,
+    "artifact task result": worker._Result,
     "call of ws": base.Call,
     "ledger head": ledger._Head,
     "ledger boot counter": int,
@@ -189,6 +198,8 @@ _JSON: dict[str, Any] = {
     "renewal answer": certificate_renewal.Renewed,
     "problem": base.Problem,
     "check answer": prepare_answers.Answer,
+    "value artifact": catalogue.Record,
+    "history of releases": dict[str, retention.Ran],
     "roster": people.Roster,
     "events of MIC": views.EventsView,
     "ws certificate request": ws_certificate.Wanted,
