@@ -11,6 +11,7 @@ server has already been removed. Until then, `server retry` cancels the removal 
 
 import contextlib
 import pathlib
+import shutil
 import threading
 from collections.abc import Callable
 
@@ -136,11 +137,19 @@ def _delete(layout: settings.Layout) -> None:
     """
     memory_directory.remove_all(layout.root)
     for name in DELETED:
-        store.remove_tree(layout.root / name)
+        _remove(layout.root / name)
     for path in layout.identity.iterdir():
         if path.name != pathlib.PurePath(LEFT_FILE).name:
-            store.remove_tree(path)
-    store.remove_tree(layout.identity)
+            _remove(path)
+    _remove(layout.identity)
+
+
+def _remove(place: pathlib.Path) -> None:
+    if place.is_dir() and not place.is_symlink():
+        store.unprotect(place)  # the folders of artifacts are read-only
+        shutil.rmtree(place)
+    else:
+        place.unlink(missing_ok=True)
 
 
 def kept(layout: settings.Layout) -> list[pathlib.Path]:
