@@ -36,7 +36,7 @@ _ZIP_MAGIC = (b"PK\x03\x04", b"PK\x05\x06")
 _ZIP_UNIX, _ZIP_ENCRYPTED, _ZIP_UTF8 = 3, 0x1, 0x800
 _DAMAGE = (
     *(tarfile.TarError, zipfile.BadZipFile, gzip.BadGzipFile, zlib.error, lzma.LZMAError, zstd.ZstdError),
-    *(EOFError, ValueError, NotImplementedError, RecursionError),
+    *(EOFError, ValueError, RuntimeError),  # zipfile raises the last for an unknown compression method
 )
 
 
