@@ -8,7 +8,6 @@ from bench import signals
 from coordinator.host import command_group
 
 COMMANDS = {
-    "artifacts": "bench.artifacts.command:artifacts",
     "compare": "bench.compare:compare",
     "convergence": "bench.convergence:convergence",
     "documents": "bench.documents:documents",

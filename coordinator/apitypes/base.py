@@ -306,6 +306,8 @@ class SiteView(msgspec.Struct, frozen=True):
     sync: str
     counts: Mapping[str, int]
     servers: tuple[ServerView, ...]
+    download: str = ""
+    """The progress of the artifacts that its servers are waiting for."""
 
 
 class StatusView(msgspec.Struct, frozen=True):

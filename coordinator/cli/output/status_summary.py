@@ -44,7 +44,7 @@ def _badness(site: base.SiteView) -> int:
 def _site_row(site: base.SiteView) -> tuple[str, str, str, str]:
     others = ", ".join(f"{number} {sync}" for sync, number in site.counts.items() if sync != "converged")
     ready, total = site.counts.get("converged", 0), sum(site.counts.values())
-    return site.site, site.sync, f"{ready} of {total}", others
+    return site.site, site.sync, f"{ready} of {total}", "; ".join(filter(None, (others, site.download)))
 
 
 def server_rows(view: base.StatusView) -> list[tuple[str, str, str, str, str]]:

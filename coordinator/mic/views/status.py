@@ -14,6 +14,7 @@ from coordinator import errors, names
 from coordinator.apitypes import base, stages
 from coordinator.config import expansion, findings, topology
 from coordinator.host import compatibility
+from coordinator.mic.artifacts import usage
 from coordinator.mic.config import revision_traces
 from coordinator.mic.holds import verbs
 from coordinator.mic.request import context, long_poll, other_names
@@ -307,7 +308,8 @@ def _site(
         waited = [s for s in servers if not (request.not_converged and good(ctx, s))]
         waited.sort(key=lambda s: (RANK[picture.facts[s].sync], picture.asked[s].name))
         shown = room.of(waited)
-    return base.SiteView(site, str(worst), counts, tuple(server_view(ctx, s) for s in shown))
+    download = "" if worst is convergence.Sync.CONVERGED else usage.downloads(ctx, servers).get(site, "")
+    return base.SiteView(site, str(worst), counts, tuple(server_view(ctx, s) for s in shown), download)
 
 
 def good(ctx: context.RequestContext, server: names.ServerId) -> bool:
