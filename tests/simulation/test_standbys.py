@@ -186,6 +186,21 @@ def test_a_switchover_without_replication_is_abandoned(position: bool) -> None:
     assert world.record.failure
 
 
+def test_a_move_waits_until_the_link_to_its_standby_is_steady() -> None:
+    world = standby_world.World(("n1", "n2"), (("n1", "n2"),))
+    world.run(25)
+    world.cuts.add(frozenset(("n1", "n2")))
+    world.run(6)
+    world.apply(standby_world.document(("n1", "n2"), (("n2", "n1"),), position=False))
+    world.run(30)
+    world.heal()
+    before = world.writes
+    world.run(12)
+    assert (active(world), world.writes) == ("n1", before + 12)
+    world.run(20)
+    assert active(world) == "n2"
+
+
 def test_with_an_older_server_the_coordinator_decides_alone() -> None:
     world = site(3, released=("n2",))
     fleet = electorate.Fleet({}, {}, world.mic.can_vote)

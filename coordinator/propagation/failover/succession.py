@@ -22,6 +22,8 @@ BEHIND_S = 10.0
 """A standby may no longer take over once the holder has been active for this long without the standby being synced."""
 PROOF_S = 10.0
 """How long the successor has to prove, after the holder has stopped, that it has the last write."""
+STEADY_S = 15.0
+"""A move waits this long after its standby has reconnected, so that a flapping link does not cause an outage."""
 FORCED_STOP_S = 70.0
 """How long a forced switchover waits for a reachable holder to stop."""
 FENCE_LEAP = 1000
@@ -58,6 +60,8 @@ class View(msgspec.Struct, frozen=True):
     """How long ago the current handover began."""
     stopped_s: float = 0.0
     """For how long the holder has been seen stopped during the current handover."""
+    unsteady: frozenset[standby.Instance] = frozenset()
+    """The instances that were unreachable, or cut off from the holder, during the last `STEADY_S` seconds."""
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -151,7 +155,12 @@ def waits(record: records.Record, view: View, intent: Intent) -> str:
     wanted = _wanted(record, intent)
     if wanted is None:
         return ""
-    return record.failure or _unready(record, wanted, view)
+    is_unsteady = intent.request is None and wanted in view.unsteady
+    return (
+        record.failure
+        or _unready(record, wanted, view)
+        or (f"{wanted} has only just reconnected" if is_unsteady else "")
+    )
 
 
 def loss_warning(record: records.Record, to: standby.Instance, view: View) -> str:
@@ -321,7 +330,7 @@ def _begin_handover(record: records.Record, view: View, intent: Intent) -> recor
         running = [one for one in _candidates(record, view) if view.seen[one].told.synced_ago_s >= 0]
         return replace(record, successor=running[0]) if running else None
     wanted = _wanted(record, intent)
-    if wanted is None or (record.failure and intent.request is None):
+    if wanted is None or (intent.request is None and (record.failure or wanted in view.unsteady)):
         return None
     if seen.told.mode != activity.ACTIVE or _unready(record, wanted, view):
         return None

@@ -83,6 +83,8 @@ class Participant:
         self._majority_since = math.inf
         self._active_since = math.inf
         self._synced_at: dict[standby.Instance, float] = {}
+        self._troubled_at: dict[standby.Instance, float] = {}
+        """For each instance that has been seen, when it was last unreachable or cut off."""
         self._handover_at = now
         self._stopped_at = math.inf
 
@@ -211,7 +213,7 @@ class Participant:
         lapsed = self._is_majority(expired) and now - self._majority_since >= SETTLE_S
         behind = self._behind(seen, now)
         if record.successor is None:
-            return succession.View(seen, lapsed, behind)
+            return succession.View(seen, lapsed, behind, unsteady=self._unsteady(seen, now))
         holder = None if record.holder is None else seen.get(record.holder)
         has_stopped = holder is not None and holder.current and holder.told.mode == activity.STOPPED
         self._stopped_at = min(self._stopped_at, now) if has_stopped else math.inf
@@ -365,6 +367,17 @@ class Participant:
             for one in self.record.synced
             if active_at - max(self._active_since, self._synced_at.get(one, 0.0)) > succession.BEHIND_S
         )
+
+    def _unsteady(
+        self, seen: dict[standby.Instance, succession.Seen], now: float
+    ) -> frozenset[standby.Instance]:
+        for instance in self.record.instances:
+            one = seen.get(instance)
+            if one is not None and not one.cut_off:
+                self._troubled_at.setdefault(instance, -math.inf)
+            elif one is not None or instance in self._troubled_at:
+                self._troubled_at[instance] = now
+        return frozenset(one for one, at in self._troubled_at.items() if now - at < succession.STEADY_S)
 
     def _is_cut_off(self, now: float) -> bool:
         """During a handover, only a report that the holder sent after it had stopped proves the connection."""
