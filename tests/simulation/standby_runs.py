@@ -196,6 +196,9 @@ def _finish(world):
     world.changed_at = world.now
     for _ in range(40):
         world.retries = {name for name, one in world.mic.participants.items() if one.record.failure}
+        record = world.record
+        if record.holder is not None and record.member(record.holder) is None and not record.synced:
+            world.request(record.settings.members[0].instance, force=True)  # no synced instance is left
         world.run(3)
         states = sorted(world.states().values())
         if not world.is_moving and [state for state in states if state != succession.SYNCED] == ["active"]:

@@ -66,6 +66,14 @@ def restart_forgets_who_was_synced(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(voting.Participant, "__init__", forget)
 
+    def power_cut_in_a_calm_period(world, chance):
+        world.run(25)
+        standby_runs.cut_all_power_and_restore_one(world, chance)
+        world.changed_at = world.now
+        world.run(int(standby_world.RECOVERY_S))
+
+    monkeypatch.setitem(standby_runs.WEIGHTS, power_cut_in_a_calm_period, 8)
+
 
 def request_stays_valid(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(succession.Request, "applies_to", lambda self, record: self.to != record.holder)
@@ -82,9 +90,9 @@ FAULTS = [
     (stranded_server_counts_as_dead, 134, "two active instances"),
     (handover_needs_no_proof, 34, "acknowledged writes are lost"),
     (only_the_role_host_enforces_the_lease, 33, "two active instances"),
-    (crashed_program_restarts_immediately, 4, "acknowledged writes are lost"),
-    (restart_forgets_who_was_synced, 55, "no active instance although"),
-    (request_stays_valid, 85, "nobody has requested"),
+    (crashed_program_restarts_immediately, 8, "acknowledged writes are lost"),
+    (restart_forgets_who_was_synced, 3, "no active instance although"),
+    (request_stays_valid, 256, "nobody has requested"),
     (voters_do_not_wait_for_the_old_lease, 14, "two active instances"),
 ]
 """Each fault with a seed that finds it. After a change of the simulation, the search continues with the next seeds."""
