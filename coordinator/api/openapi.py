@@ -1,5 +1,6 @@
 """Generates the OpenAPI 3.1 document from the route table."""
 
+import re
 from collections.abc import Iterable
 from typing import Any
 
@@ -25,11 +26,11 @@ _ABOUT_QUERY = {
     "not_converged": "Return only servers that have not converged.",
     "details": "List the servers by name in addition to the counts.",
     "before": "Return only entries before this number.",
-    "limit": "Maximum number.",
+    "limit": "The maximum number of entries to return.",
     "key": "The key. A key that does not start with / is relative to /kv/.",
     "prefix": "Treat the key as a prefix.",
     "revision": "The store revision at which to read, or from which to watch.",
-    "keys_only": "No values.",
+    "keys_only": "Return the keys without their values.",
     "encoding": "Set to base64 if keys or values are binary.",
     "domain": "Return only results for this domain.",
     "person": "Return only results for this account.",
@@ -69,12 +70,12 @@ _Known = dict[type[msgspec.Struct], dict[str, Any]]
 
 
 def document() -> dict[str, Any]:
-    """The whole document, as plain values."""
+    """Return the OpenAPI document as plain values."""
     shapes = {shape for route in routes.ROUTES for shape in (_body(route), route.answer)}
     ordered = sorted(shapes | {problems.Document}, key=lambda shape: (shape.__name__, shape.__module__))
     references, components = msgspec.json.schema_components(ordered, ref_template=_REFERENCES)
-    components = {name: _plain(item) for name, item in components.items()}
-    known: _Known = dict(zip(ordered, references, strict=True))
+    components = {_public_name(name): _component(name, item) for name, item in components.items()}
+    known: _Known = dict(zip(ordered, map(_plain, references), strict=True))
     paths: dict[str, dict[str, Any]] = {}
     for route in routes.ROUTES:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, known)
@@ -85,6 +86,7 @@ def document() -> dict[str, Any]:
         paths.setdefault(path, {})[method.lower()] = {
             "summary": page.summary,
             "x-tiercast-permission": page.permission.value,
+            "parameters": _path_parameters(path),
             "responses": {str(page.success): good["200"], **_problems(page.problems, known)},
         }
     return {
@@ -99,14 +101,34 @@ def document() -> dict[str, Any]:
     }
 
 
+def _public_name(name: str) -> str:
+    """Return a schema's name without its module path.
+
+    msgspec qualifies classes that share a name, as in `coordinator.apitypes.kv.Done`. That example becomes `KvDone`.
+    """
+    *modules, own = name.split(".")
+    return "".join(word.title() for word in modules[-1].split("_")) + own if modules else own
+
+
+def _component(name: str, schema: dict[str, Any]) -> dict[str, Any]:
+    """Return a schema whose title is unique, because client generators name their classes after the title."""
+    return {**_plain(schema), "title": _public_name(name)}
+
+
 def _plain(schema: Any) -> Any:  # noqa: ANN401 a JSON value
-    """Remove `type` beside the words of an enumeration, which do not need it."""
+    """Rewrite a schema with the public names, in the subset of JSON Schema that client generators understand."""
     if isinstance(schema, list):
         return [_plain(item) for item in schema]
     if not isinstance(schema, dict):
         return schema
     redundant = isinstance(schema.get("enum"), list) and isinstance(schema.get("type"), str)
-    return {key: _plain(item) for key, item in schema.items() if not (redundant and key == "type")}
+    result = {key: _plain(item) for key, item in schema.items() if not (redundant and key == "type")}
+    if result.get("items") is False:  # generators reject this form of a tuple's length
+        del result["items"]
+        result["maxItems"] = len(result["prefixItems"])
+    if isinstance(result.get("$ref"), str):
+        result["$ref"] = _REFERENCES.format(name=_public_name(result["$ref"].rpartition("/")[2]))
+    return result
 
 
 def _operation(route: routes.Route, known: _Known) -> dict[str, Any]:
@@ -114,7 +136,7 @@ def _operation(route: routes.Route, known: _Known) -> dict[str, Any]:
         "operationId": route.verb if not route.path.endswith("/document") else f"{route.verb}.document",
         "summary": route.summary,
         "x-tiercast-permission": route.permission.value,
-        "parameters": [*_path_parameters(route), *_query_parameters(route), *_header_parameters(route)],
+        "parameters": [*_path_parameters(route.path), *_query_parameters(route), *_header_parameters(route)],
         "responses": _responses(route, known),
     }
     if route.body.read:
@@ -126,10 +148,10 @@ def _body(route: routes.Route) -> type[msgspec.Struct]:
     return route.body_type or route.request
 
 
-def _path_parameters(route: routes.Route) -> list[dict[str, Any]]:
+def _path_parameters(path: str) -> list[dict[str, Any]]:
     return [
         {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
-        for name in route.path_parameters
+        for name in re.findall(r"\{(\w+)\}", path)
     ]
 
 
@@ -174,7 +196,7 @@ def _responses(route: routes.Route, known: _Known) -> dict[str, Any]:
 
 
 def _problems(named: Iterable[str], known: _Known) -> dict[str, Any]:
-    """The responses with these codes, by status."""
+    """Return the error responses for these problem codes, by HTTP status."""
     problem = {problems.MEDIA_TYPE: {"schema": known[problems.Document]}}
     codes: dict[int, list[str]] = {}
     for code in named:
