@@ -55,7 +55,11 @@ export async function access(main, { who }) {
 
   const person = (one) => {
     const role = choice(one.role, `Role of ${one.name}`);
-    role.addEventListener("change", tried(told, () => send("POST", `${at(one)}/role`, { role: role.value }), draw));
+    const setRole = tried(told, async () => {
+      if (await confirmed(`The role of ${one.name} changes from ${one.role} to ${role.value}, including all tokens of the account.`, "Change role", one.name)) await send("POST", `${at(one)}/role`, { role: role.value });
+    }, draw);
+    const save = h("button", { hidden: true, onclick: setRole, "aria-label": `Save the new role for ${one.name}` }, "Save");
+    role.addEventListener("change", () => { save.hidden = role.value === one.role; });
     const reset = tried(told, async () => {
       const password = await entered(one.name, `New password of ${one.name}`, "Set the password");
       if (password) await send("POST", `${at(one)}/password`, { password });
@@ -64,7 +68,7 @@ export async function access(main, { who }) {
       if (await confirmed(`${one.name} and all their tokens end at once.`, "Remove", one.name)) await send("DELETE", at(one));
     }, draw);
     const enters = [one.password && "password", one.tokens && count(one.tokens, "token")].filter(Boolean).join(", ");
-    return [one.name, one.domain, may ? role : one.role, enters || "nothing yet", one.note, time(one.made),
+    return [one.name, one.domain, may ? h("div", { class: "buttons" }, role, save) : one.role, enters || "nothing yet", one.note, time(one.made),
       may && h("div", { class: "buttons" }, h("button", { onclick: reset, "aria-label": `Set the password of ${one.name}` }, "Password"),
         h("button", { class: "danger", onclick: remove, "aria-label": `Remove ${one.name}` }, "Remove"))];
   };

@@ -26,6 +26,7 @@ async function ask(method, path, { query = {}, body, headers = {}, signal, again
       method,
       signal,
       credentials: "same-origin",
+      cache: "no-store", // otherwise Firefox holds a request back while another one for the same URL is open
       headers: {
         ...(body === undefined ? {} : { "Content-Type": "application/json" }),
         ...(method === "GET" ? {} : { "X-CSRF-Token": forgeryToken }),

@@ -1,5 +1,11 @@
 // Elements from data. Text is always a text node, so that nothing a user wrote becomes markup.
 
+import { withoutEscapes } from "./escapes.js";
+
+// Programs write terminal escape sequences into their output, and from there they reach states and reasons.
+const nodes = (children) => children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false)
+  .map((child) => (typeof child === "string" ? withoutEscapes(child) : child));
+
 export function h(name, properties = {}, ...children) {
   const element = document.createElement(name);
   for (const [key, value] of Object.entries(properties ?? {})) {
@@ -8,12 +14,12 @@ export function h(name, properties = {}, ...children) {
     else if (key === "value" || key === "checked" || key === "disabled") element[key] = value;
     else element.setAttribute(key, value === true ? "" : String(value));
   }
-  element.append(...children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
+  element.append(...nodes(children));
   return element;
 }
 
 export function show(place, ...children) {
-  place.replaceChildren(...children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
+  place.replaceChildren(...nodes(children));
 }
 
 // Draws a place anew; what had the focus there has it afterwards, or the list around it where it has gone.

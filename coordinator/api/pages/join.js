@@ -5,6 +5,9 @@ import { confirmed } from "./confirm.js";
 import { copied, field, form, h, redrawn, show, table, tried } from "./dom.js";
 import { badge, time } from "./words.js";
 
+// Quotes a word for a POSIX shell if it needs that, as an IPv6 address in brackets does.
+const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+
 export async function join(main, { who }) {
   const may = who.role === "administrator";
   const name = h("input", { spellcheck: "false", autocomplete: "off" });
@@ -36,7 +39,7 @@ export async function join(main, { who }) {
   }
   const made = async () => {
     const found = await send("POST", `${ADMIN}/tokens`, { server: name.value.trim() });
-    const command = `tiercast server join '${found.line}'`;
+    const command = ["tiercast", "server", "join", found.line, ...found.at.flatMap((address) => ["--at", address])].map(quoted).join(" ");
     show(line, h("p", {}, "On the new machine, until ", time(found.expires), ". It is shown this once:"), h("pre", { tabindex: 0 }, command), copied(command));
     await draw();
   };

@@ -1,12 +1,13 @@
-// The state of the system as it goes on: one stream of events, applied to the last state that came whole.
+// Keeps the state of the system current by applying the event stream to the last complete status.
 
 import { CFG, aged, follow, get } from "./api.js";
+import { shareBetweenTabs } from "./tabs.js";
 
 const AGAIN_MS = 1000;
-const LOOK_MS = 5000; // of those who get no events
-const SILENT_MS = 25_000; // the server says something every 15 s; longer silence is a lost link that nothing reported
+const LOOK_MS = 5000; // the polling interval for accounts that may not follow events
+const SILENT_MS = 25_000; // the server sends a heartbeat every 15 s, so a longer silence means that the connection is lost
 const AWAY = new Set(["no_coordinator", "no_quorum", "unreachable", "timed_out"]);
-const NAMES_MS = 5000; // at most between two looks at who is not there yet, in a small system; counts follow each event
+const NAMES_MS = 5000; // the longest delay before a small system's list of unconverged servers is refreshed
 
 export function reduce(state, event) {
   const { kind, data } = event;
@@ -26,14 +27,14 @@ export function reduce(state, event) {
   return state;
 }
 
-// Who is not there yet, after one server has changed its state; who is new there comes with the next whole state.
+// Updates the unconverged servers after one has changed its state. Additions arrive with the next complete status.
 function named(rollout, { server, now, reason = "" }) {
   if (!rollout) return rollout;
   const changed = (list) => list.filter((one) => one.server !== server || (now && now !== "converged")).map((one) => (one.server === server ? { ...one, sync: now, reason } : one));
   return { ...rollout, blocking: changed(rollout.blocking), absent: changed(rollout.absent) };
 }
 
-// The numbers of all servers, also of those that run the next revision in its stages.
+// Counts all servers, including those that already run the next revision of a staged rollout.
 export function everyone({ rollout, next_revision: next }) {
   return Object.fromEntries(["ready", "reachable", "asked"].map((name) => [name, rollout[name] + (next?.[name] ?? 0)]));
 }
@@ -51,7 +52,7 @@ class Live {
   read = 0; // when the names and durations in the state were true, in milliseconds
   link = "connecting"; // then live, or reconnecting
   coordinator = "active";
-  since = null; // when what is shown was known to be true
+  since = null; // when the displayed state was last known to be current
   recent = [];
   get state() { return this.#state; }
   set state(state) {
@@ -63,24 +64,26 @@ class Live {
   #stop = null;
   #listeners = new Set();
   #names = 0;
+  #broadcast = () => null;
 
   listen(listener) {
     this.#listeners.add(listener);
     return () => this.#listeners.delete(listener);
   }
 
-  start(events) {
+  start({ central, domain, name }) {
     if (this.#stop) return;
     this.#stop = new AbortController();
     const { signal } = this.#stop;
-    if (!events) return this.#look(signal);
-    this.#run(signal);
+    if (!central) return this.#look(signal);
+    this.#broadcast = shareBetweenTabs(`events ${domain}/${name}`, signal, (leading) => this.#run(leading), (message, leading) => this.#fromTab(message, leading));
+    this.#broadcast({ hello: true });
     this.#known(signal);
     get(`${CFG}/past-events`, { limit: 12 }).then(({ events }) => {
       if (signal.aborted) return;
       this.recent = [...this.recent, ...events.reverse()];
       this.#tell(null);
-    }, () => null); // what happened before is a help, no condition
+    }, () => null); // the pages work without past events
   }
 
   stop() {
@@ -88,9 +91,24 @@ class Live {
     this.#stop = null;
     this.#last = "";
     this.state = this.since = null;
+    this.link = "connecting";
     this.recent = [];
     clearTimeout(this.#names);
     this.#names = 0;
+  }
+
+  // The leader answers a new tab with everything that it knows, and afterwards forwards each event.
+  #fromTab({ hello, snapshot, connection, event }, leading) {
+    if (leading) return hello && this.#broadcast({ connection: this.#connection(), snapshot: { state: this.state, read: this.read, last: this.#last } });
+    if (hello) return;
+    if (snapshot?.state && snapshot.last !== this.#last) [this.#state, this.read, this.#last] = [snapshot.state, snapshot.read, snapshot.last];
+    Object.assign(this, connection, { since: connection.since ?? this.since });
+    if (event) this.#heard(event);
+    else this.#tell(null);
+  }
+
+  #connection() {
+    return { link: this.link, coordinator: this.coordinator, since: this.since };
   }
 
   async #run(signal) {
@@ -104,10 +122,11 @@ class Live {
       wait();
       try {
         const stream = await follow(`${CFG}/events`, this.#last, AbortSignal.any([signal, silent.signal]));
-        this.coordinator = "active"; // the server asks it before it answers
+        this.coordinator = "active"; // the server has reached the coordinator before it responds
         for await (const event of stream) {
           wait();
           this.#heard(event);
+          this.#broadcast({ connection: this.#connection(), event });
         }
       } catch (problem) {
         if (signal.aborted || problem.status === 401) return;
@@ -118,12 +137,13 @@ class Live {
       }
       if (signal.aborted) return;
       this.link = "reconnecting";
+      this.#broadcast({ connection: this.#connection() });
       this.#tell(null);
       await new Promise((done) => setTimeout(done, AGAIN_MS * (1 + Math.random())));
     }
   }
 
-  // People of other domains get no events: the state of their sites is asked for again and again.
+  // Accounts of other domains may not follow events, so they poll the state of their sites.
   async #look(signal) {
     while (!signal.aborted) {
       try {
@@ -139,7 +159,7 @@ class Live {
     }
   }
 
-  // While no MIC answers, this server repeats what it said before: so a page can be opened then, too.
+  // While the coordinator is unreachable, the web role returns its cached status, so that pages still open.
   async #known(signal) {
     const [state, seconds] = await aged(`${CFG}/status`).catch(() => [null, 0]);
     if (!state || this.state || signal.aborted) return;
@@ -172,13 +192,13 @@ class Live {
     this.#names = setTimeout(() => this.renew(), this.pause());
   }
 
-  // Before anything but events is asked for: viewers do not ask all at once, and seldom what is large.
+  // Returns a random delay that grows with the system, so that browsers do not all reload simultaneously.
   pause() {
     const thousands = (this.state?.rollout?.asked ?? 0) / 1000;
     return 300 + Math.random() * NAMES_MS * Math.min(6, Math.max(1, thousands));
   }
 
-  // Asks for the whole state: after a change of what events do not tell, too.
+  // Fetches the complete status, which also contains changes that cause no event.
   async renew() {
     this.#names = 0;
     const held = this.#stop;
@@ -187,7 +207,7 @@ class Live {
       if (!held || this.#stop !== held) return;
       this.state = state;
       this.#tell(null);
-    } catch { /* the stream says that MIC is away */ }
+    } catch { /* the event stream reports the outage */ }
   }
 
   #tell(event) {

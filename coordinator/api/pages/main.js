@@ -135,7 +135,7 @@ async function start() {
     return;
   }
   who.central = !who.master_domain || who.domain === who.master_domain || who.first;
-  live.start(who.central);
+  live.start(who);
   await turn();
 }
 

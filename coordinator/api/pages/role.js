@@ -1,5 +1,6 @@
 // One role: its health, how its program ended the last times, and what it prints, as it prints it.
 
+import { coloured } from "./ansi.js";
 import { CFG, get, send } from "./api.js";
 import { confirmed } from "./confirm.js";
 import { h, show, table, tried, trouble } from "./dom.js";
@@ -23,7 +24,7 @@ export async function role(main, { about: [name], who }) {
         ["Why", found.state && [found.state.code, found.state.detail].filter(Boolean).join(": ")],
         ["Server", found.server && h("a", { href: `#/server/${encodeURIComponent(found.server)}` }, found.server)],
         ["Runs since", found.began ? time(found.began) : ""], ["Restarts", restarts],
-      ].filter(([, value]) => value).map(([word, value]) => h("div", {}, h("dt", {}, word), h("dd", {}, value)))),
+      ].filter(([, value]) => value).map(([word, value]) => h("div", { class: word === "Why" && "wide" }, h("dt", {}, word), h("dd", {}, value)))),
       found.exits.length > 0 && table("How its program ended, the last time first", ["When", "Why", "Status", "Ran for", "Last words"], found.exits.map((one) =>
         [time(one.at), one.why, one.signal || String(one.status ?? "not known"), one.ran_s < 1 ? "under 1 s" : age(one.ran_s), one.said.join("\n")])));
   };
@@ -36,9 +37,9 @@ export async function role(main, { about: [name], who }) {
     let after = "";
     while (!left.signal.aborted) {
       try {
-        const page = await get(`${path}/logs`, after ? { after, follow: true, wait: "20s" } : { tail: 200 }, { signal: left.signal });
+        const page = await get(`${path}/logs`, after ? { after, follow: true } : { tail: 200 }, { signal: left.signal });
         const low = text.scrollTop + text.clientHeight >= text.scrollHeight - 8;
-        text.append(...page.lines.map((line) => h("span", {}, h("span", { class: "quiet" }, time(line.at), " "), `${line.text}\n`)));
+        text.append(...page.lines.map((line) => h("span", {}, h("span", { class: "quiet" }, time(line.at), " "), coloured(line.text), "\n")));
         while (text.childElementCount > LINES) text.firstChild.remove();
         if (low) text.scrollTop = text.scrollHeight;
         after = page.next;
@@ -48,7 +49,7 @@ export async function role(main, { about: [name], who }) {
         show(problem, trouble(wrong));
         if (["not_found", "refused", "not_allowed"].includes(wrong.code)) return;
       }
-      await new Promise((done) => setTimeout(done, 500));
+      await new Promise((done) => setTimeout(done, 1000)); // a long poll would occupy one of the browser's six connections
     }
   }
   show(main, h("h1", {}, name), seen, who.role !== "viewer" && [h("div", { class: "buttons" }, restart), told, h("h2", {}, "Log"), problem, text], who.role === "viewer" && h("p", { class: "quiet" }, "Operators can read its log."));

@@ -61,7 +61,7 @@ export async function server(page, { about: [name = ""], who }) {
     ].filter(([, value]) => value);
     const events = [...recent, ...past].slice(0, EVENTS);
     redrawn(main, h("h1", {}, name),
-      h("dl", { class: "facts" }, facts.map(([word, value]) => h("div", {}, h("dt", {}, word), h("dd", {}, value)))),
+      h("dl", { class: "facts" }, facts.map(([word, value]) => h("div", { class: word === "Why" && "wide" }, h("dt", {}, word), h("dd", {}, value)))),
       found.reason && h("p", { class: "trouble" }, found.reason),
       nodes.length > 0 && [h("section", {}, h("h2", {}, "Roles"), roles(name, nodes)), h("section", {}, h("h2", {}, "Started processes"), started(found))],
       events.length > 0 && h("section", {}, h("h2", {}, "What happened"), h("ol", { class: "events" }, events.map((event) =>
