@@ -23,6 +23,7 @@ from coordinator.support import redaction
 SERVER, CA, TOKEN = selection.SERVER, selection.CA, selection.TOKEN
 _SECONDS = re.compile(r"\d{1,12}(?:\.\d{1,6})?", re.ASCII)
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
+_COLOUR_CODE = re.compile(r"\x1b\[[0-9;:]*[mK]")  # grep and gcc follow each colour with "erase to end of line"
 parsed = contexts.parsed
 Paint = Callable[[str], str]
 _COLOURS = {
@@ -254,9 +255,14 @@ class _Noting:
         return self._client.follow(ask)
 
 
+def uncoloured(text: str) -> str:
+    """Remove colour codes from a program's output."""
+    return _COLOUR_CODE.sub("", text)
+
+
 def clean(text: str) -> str:
-    """Remove characters that would move a terminal's cursor or change the direction of text."""
-    return _CONTROL.sub("\ufffd", text)
+    """Remove colour codes, and replace characters that would move a terminal's cursor or change the text direction."""
+    return _CONTROL.sub("\ufffd", uncoloured(text))
 
 
 def current() -> Session:

@@ -15,7 +15,7 @@ from coordinator import errors
 from coordinator.apitypes import programs
 from coordinator.cli import completion, exits, fleet, options, rollout_wait, session
 from coordinator.cli.http import api_client
-from coordinator.cli.output import printing, role_text
+from coordinator.cli.output import printing
 from coordinator.config import selection
 
 PAUSE_S = 0.5  # a program that prints continuously is polled twice per second
@@ -219,7 +219,7 @@ class _Reader:
         if self._form == "json":
             fields = {"role": page.role, "server": page.server, "at": line.at, "text": line.text}
             return msgspec.json.encode(fields).decode()
-        text = role_text.uncoloured(line.text) if self._form == "table" else line.text
+        text = session.uncoloured(line.text) if self._form == "table" else line.text
         prefix = f"{page.role}  " if self._with_name else ""
         if self._form == "plain":
             return prefix + text

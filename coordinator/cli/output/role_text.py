@@ -1,6 +1,5 @@
 """Formats a role for `tiercast describe`: its state, its restarts and the last exits of its program."""
 
-import re
 from collections.abc import Iterator
 
 from coordinator.apitypes import programs
@@ -9,7 +8,6 @@ from coordinator.cli.output import printing
 from coordinator.host import durations
 
 SHOWN = 5
-_COLOUR = re.compile(r"\x1b\[[0-9;:]*m")
 WHY = {
     "crash": "crash",
     "change": "its parameters changed",
@@ -19,11 +17,6 @@ WHY = {
     "done": "it finished",
     "lost": "its worker process or machine went down",
 }
-
-
-def uncoloured(text: str) -> str:
-    """Remove colour codes from a program's output."""
-    return _COLOUR.sub("", text)
 
 
 def described(console: session.Session, view: programs.RoleDescribed) -> Iterator[str]:
@@ -53,7 +46,7 @@ def described(console: session.Session, view: programs.RoleDescribed) -> Iterato
         yield "last exits:"
     for one in view.exits[:SHOWN]:
         yield f"  {printing.moment(one.at)}  {session.clean(ending(one))}"
-        yield from (f"      {session.clean(uncoloured(line))}" for line in one.said)
+        yield from (f"      {session.clean(line)}" for line in one.said)
 
 
 def restarts(view: programs.RoleDescribed) -> str:
