@@ -23,7 +23,7 @@ from coordinator.support import redaction
 SERVER, CA, TOKEN = selection.SERVER, selection.CA, selection.TOKEN
 _SECONDS = re.compile(r"\d{1,12}(?:\.\d{1,6})?", re.ASCII)
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
-_COLOUR_CODE = re.compile(r"\x1b\[[0-9;:]*[mK]")  # grep and gcc follow each colour with "erase to end of line"
+_COLOUR_CODE = re.compile(r"\x1b\[[0-9;:]*[mK]")  # grep and gcc add K to each colour
 parsed = contexts.parsed
 Paint = Callable[[str], str]
 _COLOURS = {

@@ -149,7 +149,9 @@ class _Schemas:
         yield from (
             f"{where}: the parameter {key[0]} is new and required"
             for key, required in now.items()
-            if required and key not in before
+            if required
+            and key not in before
+            and key[1] != "path"  # an unchanged path always had its parameters
         )
         good = (status for status in one["responses"] if status.startswith("2"))
         yield from _removed(good, other["responses"], f"{where}: the status")

@@ -8,6 +8,7 @@ from coordinator.cli.output import printing
 from coordinator.host import durations
 
 SHOWN = 5
+uncoloured = session.uncoloured  # its location in release 0.2.0
 WHY = {
     "crash": "crash",
     "change": "its parameters changed",
