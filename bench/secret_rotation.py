@@ -35,7 +35,7 @@ AT_ONCE = 500  # requests in progress, and membership records in one transaction
 _HEAD = f"""\
 schema: tiercast/2
 general: {{master_domain: bench}}
-domains: {{bench: {{fqdn: bench.invalid}}}}
+domains: {{bench: {{fqdn: bench.invalid}}, branch: {{fqdn: branch.bench.invalid}}}}
 templates:
   shop: {{type: process, params: {{user: shop, command: [shop, "{{secret:db}}"], secrets: {{db: {{from: {NAME}}}}}}}}}
 """
@@ -112,15 +112,17 @@ async def _call(coordinator: service.Mic, token: tokens.Token, verb: str, reques
 def _document(ctx: context.RequestContext, sites: int) -> str:
     """Return the active document with additional sites, each with a relay and with one shop on every server."""
     document = msgspec.json.decode(ctx.state.body) | msgspec.yaml.decode(_HEAD)
+    document["roles"]["ic-hq"] = {"type": "ic", "order": 1}
+    next(iter(document["structure"].values()))[roster.MIC].append("ic-hq")
     for number in range(sites):
         site = f"b{number:04}"
         servers = [f"{site}-{host}" for host in range(chain_document.SITE_SERVERS)]
-        document["sites"][site] = {"type": "communication", "domains": ["bench"]}
+        document["sites"][site] = {"type": "communication", "domains": ["branch"]}
         document["structure"][site] = {server: [f"shop-{server}"] for server in servers}
         document["structure"][site][servers[0]].append(f"ic-{site}")
         document["roles"][f"ic-{site}"] = {"type": "ic", "order": 1}
         for host, server in enumerate(servers, 1):
-            document["servers"][server] = {"interfaces": {"lan": f"10.{number // 250}.{number % 250}.{host}"}}
+            document["servers"][server] = {"interfaces": {"lan": f"127.{1 + number // 250}.{number % 250}.{host}"}}
             document["roles"][f"shop-{server}"] = {"like": "shop"}
     return msgspec.json.encode(document).decode()
 
