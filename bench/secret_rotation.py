@@ -122,7 +122,9 @@ def _document(ctx: context.RequestContext, sites: int) -> str:
         document["structure"][site][servers[0]].append(f"ic-{site}")
         document["roles"][f"ic-{site}"] = {"type": "ic", "order": 1}
         for host, server in enumerate(servers, 1):
-            document["servers"][server] = {"interfaces": {"lan": f"127.{1 + number // 250}.{number % 250}.{host}"}}
+            document["servers"][server] = {
+                "interfaces": {"lan": f"127.{1 + number // 250}.{number % 250}.{host}"}
+            }
             document["roles"][f"shop-{server}"] = {"like": "shop"}
     return msgspec.json.encode(document).decode()
 

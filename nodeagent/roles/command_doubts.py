@@ -67,12 +67,12 @@ def of_environment(environment: Mapping[str, str]) -> Iterator[role.Doubt]:
     """Yield warnings for secrets, unless the value is a file path, and for typographic quotes around a value."""
     for name, value in environment.items():
         yield from _quoted(("environment", name), value)
-        if value and value[0] not in "/{" and redaction.names_secret(name):
+        if value and value[0] not in "/{" and "{secret" not in value and redaction.names_secret(name):
             message = f"{name} looks like a secret, and every server can read the document"
             yield role.Doubt(
                 ("environment", name),
                 message,
-                "store the secret in a file on the server, and let the program read that file",
+                "store it with `tiercast secret put`, and name it in the role's `secrets` parameter",
             )
 
 

@@ -18,6 +18,7 @@ from coordinator.config import (
     expansion,
     old_addresses,
     references,
+    secret_references,
     taken_addresses,
 )
 from coordinator.support import wording
@@ -342,8 +343,25 @@ def unreadable(
                 for reference in placed.references:
                     part = f"{{{reference}}}", f"the reference {{{reference}}}"
                     holders_of.setdefault(part, []).append(server)
+    if relays := _relays_too_old_for_secrets(target, older):
+        holders_of.setdefault(
+            ("process.secrets", "the parameter secrets of roles of type process"), []
+        ).extend(relays)
     for (key, named), servers in sorted(holders_of.items()):
         yield _too_new(key, named, sorted(set(servers)))
+
+
+def _relays_too_old_for_secrets(
+    target: expansion.Expanded, older: Mapping[names.ServerName, int]
+) -> list[names.ServerName]:
+    """Return the older servers whose site relay would have to forward requests for secrets."""
+    relays = [
+        (placed.site, placed.server)
+        for placed in target.by_type.get(core_params.IC, ())
+        if placed.server in older and older[placed.server] < secret_references.PROTOCOL
+    ]
+    sites = {placed.site for _reference, placed in secret_references.users(target)} if relays else ()
+    return [server for site, server in relays if site in sites and server is not None]
 
 
 def _too_new(key: str, named: str, holders: Collection[names.ServerName]) -> Obstacle:

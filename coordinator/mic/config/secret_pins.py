@@ -49,7 +49,15 @@ async def pinned(
     if not secret_references.may_be_in(ready.body):
         return ready
     stored = await records.load(ctx)
-    return await anyio.to_thread.run_sync(_pinned, ctx, ready, stored, rotation)
+    picture = ctx.master.convergence
+    too_old = {
+        asked.name
+        for server, asked in picture.asked.items()
+        if not (facts := picture.facts[server]).links
+        and facts.ack
+        and facts.ack.speaks < secret_references.PROTOCOL
+    }
+    return await anyio.to_thread.run_sync(_pinned, ctx, ready, stored, rotation, too_old)
 
 
 def _pinned(
@@ -57,6 +65,7 @@ def _pinned(
     ready: document_source.Prepared,
     stored: dict[str, secret_index.Secret],
     rotation: Rotation | None,
+    too_old: set[names.ServerName],
 ) -> document_source.Prepared:
     pins = {
         name: version.pin for name, secret in stored.items() if (version := secret.version(secret.current))
@@ -73,8 +82,11 @@ def _pinned(
         raise document_source.InvalidError(message, document_source.faults(errors), hint=errors[0].hint)
     document = secret_references.pinned(expanded, pins, takes_secrets)
     body = model.canonical(document)
+    problems += (*_newer_than_written(roles, pins, rotation), *_offline_and_too_old(expanded, too_old))
     warnings: tuple[base.Fault, ...] = (*ready.warnings, *document_source.faults(problems))
-    return document_source.Prepared(document, body, model.digest(body), warnings, ready.texts)
+    return msgspec.structs.replace(
+        ready, document=document, body=body, digest=model.digest(body), warnings=warnings
+    )
 
 
 def _takes_secrets(catalogue: role.Catalogue, type_name: names.RoleTypeName) -> bool:
@@ -110,6 +122,36 @@ def _problems(
             lost, "lost", hint, ": servers keep their copies, but the coordinator cannot send new ones"
         )
         yield msgspec.structs.replace(finding, severity="warning")
+
+
+def _newer_than_written(
+    roles: list[expansion.PlacedRole], pins: Mapping[str, str], rotation: Rotation | None
+) -> Iterator[findings.Finding]:
+    """Point out that an old revision does not get its old values back."""
+    written = (reference for placed in roles for reference in secret_references.of_params(placed.params))
+    changed = sorted({reference.name for reference in written if reference.pin != pins[reference.name]})
+    if changed and rotation is None:
+        message = f"an earlier revision does not restore earlier secrets, so the current value stays for {wording.listing(changed)}"
+        hint = "to restore a value, read it with `tiercast secret get --version` and set it again"
+        yield findings.Finding(rule=RULE, severity="warning", path=(), message=message, hint=hint)
+
+
+def _offline_and_too_old(
+    expanded: expansion.Expanded, too_old: set[names.ServerName]
+) -> Iterator[findings.Finding]:
+    """Warn about the offline servers that rule D13 would reject if they were connected."""
+    servers = [
+        server
+        for server in sorted(too_old)
+        if any(
+            placed.enabled and any(secret_references.entries(placed.params))
+            for placed in expanded.by_server.get(server, ())
+        )
+    ]
+    if servers:
+        message = f"offline servers last ran a version of Tiercast that is too old for secrets: {wording.listing(servers)}"
+        hint = "upgrade them when they return; until then, their roles keep the previous parameters"
+        yield findings.Finding(rule=RULE, severity="warning", path=(), message=message, hint=hint)
 
 
 def _is_in_environment(placed: expansion.PlacedRole, key: str) -> bool:

@@ -80,7 +80,6 @@ async def test_a_rotation_is_one_revision_that_changes_only_the_roles_that_use_t
         assert await states(system) == {"n1": (1, "outdated"), "n2": (1, "outdated")}
         system.obey("n2")
         assert await states(system) == {"n1": (2, "current"), "n2": (0, "unknown")}
-        system.tree.ack(system.ids["n1"], messages.Level.ACCEPTED)
         with pytest.raises(errors.NotFoundError):
             await system.fetch("n1", old)
         assert (await system.put(b"two"))[1]["unchanged"]
@@ -92,7 +91,8 @@ async def test_a_rollback_keeps_the_current_value():
         first = system.at.ctx.state.version.revision
         await system.use(port=81)
         await system.put(b"two")
-        assert (await system.ask(Verb.ROLLBACK, base.Rollback(to=first)))[0] == ""
+        code, applied = await system.ask(Verb.ROLLBACK, base.Rollback(to=first))
+        assert (code, [warning.partition(":")[0] for warning in applied["warnings"]]) == ("", ["secrets"])
         assert system.at.ctx.state.expanded.roles["web1"].params["command"] == ["/bin/web", "80"]
         assert await system.fetch("n1") == b"two"
         assert (await system.use(pin=(await records.get(system.at.ctx, NAME)).versions[0].pin))[1][
@@ -193,6 +193,11 @@ async def test_the_plan_names_old_servers_and_programs_that_may_run_as_root():
         assert any("n2" in refusal["message"] for refusal in planned["plan"]["refusals"])
         (warning,) = (warning for warning in planned["plan"]["warnings"] if warning["rule"] == "root")
         assert warning["message"].endswith("web1, web2")
+        system.tree.leave(system.ids["n2"])
+        planned = (await plan(system, secret_world.document()))[1]
+        assert [finding["message"][-2:] for finding in planned["findings"]] == ["n2"]
+        system.tree.say(system.ids["n1"], old)  # it runs the site's relay
+        assert (await plan(system, secret_world.document(("n3",))))[1]["verdict"] == "refused"
 
 
 async def test_a_token_writes_only_below_its_prefix_and_only_an_administrator_reads():

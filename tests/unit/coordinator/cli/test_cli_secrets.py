@@ -1,0 +1,67 @@
+"""`tiercast secret`: where a value comes from, and what is printed."""
+
+import pytest
+
+from coordinator import limits
+from coordinator.apitypes import base
+from tests.support import terminal
+
+PUT = base.Verb.SECRET_PUT
+
+
+@pytest.fixture
+def driven(tmp_path):
+    return terminal.Terminal(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("piped", "stored"),
+    [
+        (b"word", b"word"),
+        (b"word\n", b"word"),
+        (b" two w\xc3\xb6rds \r\n", b" two w\xc3\xb6rds "),
+        (b"first\nsecond\n", b"first\nsecond\n"),
+        (b"word\n\n", b"word\n\n"),
+        (b"\xff\xfe\n", b"\xff\xfe\n"),
+        (b"\0\n", b"\0\n"),
+    ],
+)
+def test_only_the_ending_of_a_single_line_of_text_is_removed(driven, piped, stored):
+    assert driven.run("secret", "put", "db/b001", stdin=piped).exit == 0
+    assert driven.system.request(PUT).value == stored
+
+
+def test_a_file_is_stored_unchanged(driven, tmp_path):
+    (tmp_path / "value").write_bytes(b"\xef\xbb\xbfword\r\n")
+    assert driven.run("secret", "put", "db/b001", "--from-file", str(tmp_path / "value")).exit == 0
+    assert driven.system.request(PUT).value == b"\xef\xbb\xbfword\r\n"
+
+
+def test_a_generated_value_is_not_printed(driven):
+    done = driven.run("secret", "put", "db/b001", "--generate", "-o", "json")
+    value = driven.system.request(PUT).value
+    assert (len(value), value.isalnum(), done.json()["version"]) == (32, True, 1)
+    assert value.decode() not in done.out + done.talk
+
+
+@pytest.mark.parametrize(
+    ("words", "piped"),
+    [
+        (("db/b001", "hunter2"), b""),
+        (("db/b001=hunter2",), b""),
+        (("db/b001", "--from-file", "/missing"), b""),
+        (("db/b001", "--generate", "--from-file", "-"), b""),
+        (("db/b001",), b"x" * (limits.SECRET_BYTES + 1)),
+    ],
+    ids=range(5),
+)
+def test_bad_input_is_rejected_before_anything_is_sent(driven, words, piped):
+    done = driven.run("secret", "put", *words, stdin=piped)
+    assert done.exit != 0
+    assert not driven.system.asked
+    assert "hunter2" not in done.talk
+
+
+def test_the_status_groups_servers_by_version(driven):
+    rows = [line.split() for line in driven.run("secret", "status", "db/").out.splitlines()[1:]]
+    assert rows == [["db/b001", "2", "current", "n1"], ["db/b001", "1", "outdated,", "offline", "n2"]]
