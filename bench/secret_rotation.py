@@ -8,13 +8,14 @@ import asyncio
 import pathlib
 import tempfile
 import time
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import Iterator, Sequence
 
+import anyio
 import click
 import msgspec
 
 from bench import chain_document, measures, showing
-from bench.propagation import drivers, roster
+from bench.propagation import cpu_load, drivers, roster
 from coordinator import names
 from coordinator.apitypes import base, secrets
 from coordinator.cli.output import printing
@@ -54,17 +55,19 @@ templates:
 @printing.output("table", "json")
 def secret_rotation(form: str, sizes: tuple[int, ...]) -> int:
     """Rotate one secret that every server uses, and measure the coordinator's CPU time and the bytes for each site."""
-    return showing.run(showing.Showing(form, None), _measured(sizes))
+    return showing.drain(showing.Showing(form, None), _measured(sizes))
 
 
-async def _measured(sizes: Sequence[int]) -> AsyncGenerator[showing.Item, None]:
+def _measured(sizes: Sequence[int]) -> Iterator[measures.Measure]:
     for size in sizes:
         showing.progress(f"{size} servers")
+        watch = cpu_load.Watch()
         with tempfile.TemporaryDirectory() as directory:
-            figures = await _rotate(size // chain_document.SITE_SERVERS, pathlib.Path(directory))
+            figures = anyio.run(_rotate, size // chain_document.SITE_SERVERS, pathlib.Path(directory))
+        foreign = round(watch.beside_children(), 3)
         for figure, value in figures.items():
             yield measures.Measure(
-                bench="secrets", case=f"{size} servers", figure=figure, value=round(value, 3)
+                bench="secrets", case=f"{size} servers", figure=figure, value=round(value, 3), foreign=foreign
             )
 
 

@@ -38,6 +38,8 @@ class Stored(msgspec.Struct, frozen=True):
     """The secret already had this value."""
     applied: base.Applied | None = None
     """The revision that rolls the version out, or None if no role uses the secret."""
+    previous: int = 0
+    """The version that was in use before, or 0."""
 
 
 class Remove(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

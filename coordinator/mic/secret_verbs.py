@@ -52,7 +52,7 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
         raise errors.ConflictError(
             f"another change has just removed the roles that use {name}", hint="try again"
         )
-    return secrets.Stored(name, number, applied.unchanged, applied)
+    return secrets.Stored(name, number, applied.unchanged, applied, active.version)
 
 
 def _check(caller: context.Caller, arguments: secrets.Put) -> None:

@@ -162,6 +162,7 @@ def test_a_missing_secret_fails_the_apply_and_a_stored_one_reaches_both_branches
         "--auth-host=scram-sha-256",
         "--auth-local=peer",
         "--locale=C",
+        "--wal-segsize=1",
         "-D",
         template / "data",
     ]
@@ -179,6 +180,8 @@ def test_a_missing_secret_fails_the_apply_and_a_stored_one_reaches_both_branches
         run(world, "server", "init", *words, "--dir", str(world.directory("c1")))
         world.start("c1")
         town.until(lambda: world.run("status").code == 0, "the API responds")
+    for unused in ("1", "4"):  # template1 and template0, which are two thirds of the files
+        shutil.rmtree(template / "data" / "base" / unused, ignore_errors=True)
     with (template / "data" / "pg_hba.conf").open("a") as rules:
         rules.write("host all all 127.0.0.0/8 scram-sha-256\n")
     for name in ("n1", "n2", "s1"):
@@ -225,7 +228,7 @@ def leaks(world, tokens):
 
 def searchable(world, tokens):
     for path in world.root.rglob("*"):
-        if path.is_file() and not path.is_symlink() and "data" not in path.parts[-4:-1]:
+        if path.is_file() and not path.is_symlink():
             yield from contents(path)
     for name in ("c1", "n1"):
         yield f"memory of {name}", MARKER.encode() if memory_directory.roles(world.directory(name)) else b""

@@ -221,7 +221,7 @@ async def test_a_server_that_deletes_its_fallback_is_noticed(monkeypatch):
     )
 
     async def several():
-        for seed in range(10):
+        for seed in range(5, 25):
             await simulate(seed)
 
     with pytest.raises(AssertionError, match="cannot start its role"):

@@ -85,13 +85,20 @@ def put(name: str, misplaced: tuple[str, ...], file: str | None, *, generate: bo
         _print_structured(console, choice.form, answer)
         return exits.Exit.OK
     try:
-        return change.follow(answer, stored.applied)
+        code = change.follow(answer, stored.applied)
     except api_client.ProblemError as problem:
         if api_client.code_of(problem) != errors.NotAllowedError.code:
             raise
         console.message("cannot wait for the rollout, because this token lacks the scope cfg:r")
         _print_structured(console, choice.form, answer)
         return exits.Exit.OK
+    is_reverted_otherwise = stored.applied.staged or stored.applied.auto_revert
+    if code == exits.Exit.FAILED and not (stored.unchanged or is_reverted_otherwise):
+        console.message(
+            "  note: a rollback does not change secrets; to restore the previous value, run "
+            f"`tiercast secret get {name} --version {stored.previous} | tiercast secret put {name} --from-file -`"
+        )
+    return code
 
 
 def _generated() -> bytes:
