@@ -20,6 +20,7 @@ COMMANDS = {
     "propagation": "bench.propagation.command:propagation",
     "report": "bench.report:report",
     "roles": "bench.idle_roles:roles",
+    "secrets": "bench.secret_rotation:secret_rotation",
     "store": "bench.store.command:store",
 }
 

@@ -32,6 +32,7 @@ from coordinator.store.backends.raft import store as raft
 from coordinator.trust import authority, certificates, secret_transfer, secret_values, tokens
 
 NAME = "db/shop"
+MOST_SERVERS = 9990  # the head office is one of the 1,000 sites that a document may have
 AT_ONCE = 500  # requests in progress, and membership records in one transaction
 _HEAD = f"""\
 schema: tiercast/2
@@ -46,9 +47,9 @@ templates:
 @click.option(
     "--servers",
     "sizes",
-    type=click.IntRange(10, 10_000),
+    type=click.IntRange(10, MOST_SERVERS),
     multiple=True,
-    default=(1000, 10_000),
+    default=(1000, MOST_SERVERS),
     show_default=True,
     help="The number of servers. Can be repeated.",
 )

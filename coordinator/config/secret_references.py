@@ -5,7 +5,7 @@ document, so a rotation is an ordinary revision, and the signature of that revis
 """
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -33,6 +33,17 @@ class Reference(NamedTuple):
 def may_be_in(body: bytes) -> bool:
     """Return whether a document with these canonical bytes may name secrets."""
     return b'"secrets":{' in body
+
+
+def are_taken(catalogue: role.Catalogue, type_name: names.RoleTypeName) -> bool:
+    """Return whether roles of this type use secrets. Another type may have its own parameter of the same name."""
+    return type_name in catalogue and catalogue[type_name].takes_secrets
+
+
+def abbreviated(text: str) -> str:
+    """Shorten a pin for a plan, as in `version 3 (9f1c04d2)`. Any other text is returned unchanged."""
+    number, _, digest = text.partition("-")
+    return f"version {number} ({digest[:8]})" if _PIN.fullmatch(text) else text
 
 
 def entries(params: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
@@ -72,7 +83,7 @@ def newest(expanded: expansion.Expanded) -> dict[str, Reference]:
 
 
 def pinned(
-    expanded: expansion.Expanded, pins: Mapping[str, str], takes_secrets: Callable[[names.RoleTypeName], bool]
+    expanded: expansion.Expanded, pins: Mapping[str, str], catalogue: role.Catalogue
 ) -> model.Document:
     """Return the document with these pins, by the name of the secret, in place of any that it has.
 
@@ -82,11 +93,11 @@ def pinned(
     templates = {
         name: msgspec.structs.replace(template, params=_with_pins(template.params, pins))
         for name, template in document.templates.items()
-        if PARAMETER in template.params and takes_secrets(template.type)
+        if PARAMETER in template.params and are_taken(catalogue, template.type)
     }
     roles = {}
     for name, placed in expanded.roles.items():
-        if PARAMETER not in placed.params or not takes_secrets(placed.type):
+        if PARAMETER not in placed.params or not are_taken(catalogue, placed.type):
             continue
         written = document.roles[name]
         template = templates.get(written.like or "") or document.templates.get(written.like or "")

@@ -144,13 +144,7 @@ class Run:
             case "reboot":
                 server.boot()
             case ("rotate" | "stage") as kind:
-                value = self.rng.randbytes(self.rng.choice([20, 20, 70_000]))
-                code, stored = await system.put(
-                    value, stages=("1", "rest") if kind == "stage" else (), stage_s=5.0
-                )
-                if not code:
-                    self.values[stored["version"]] = value
-                    self.counts["rotations"] += 1
+                await self.rotate(kind)
             case "abort":
                 await system.steer("abort")
             case "move":
@@ -166,6 +160,14 @@ class Run:
                 if server.is_online:
                     await server.follow()
                 await server.fetch(system.active, system.world.clock.now)
+
+    async def rotate(self, kind):
+        system = self.system
+        value = self.rng.randbytes(self.rng.choice([20, 20, 70_000]))
+        code, stored = await system.put(value, stages=("1", "rest") if kind == "stage" else (), stage_s=5.0)
+        if not code:
+            self.values[stored["version"]] = value
+            self.counts["rotations"] += 1
 
     async def tick(self):
         self.system.later(TICK_S)

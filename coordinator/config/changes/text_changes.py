@@ -8,6 +8,7 @@ from collections.abc import Hashable, Iterator, Mapping
 
 import msgspec
 
+from coordinator.config import secret_references
 from coordinator.config.changes import diff, groups, line_diff
 from coordinator.support import wording
 
@@ -69,6 +70,8 @@ def inline(value: object) -> str | None:
     """Return a short value as JSON, or None for a value that is better compared line by line."""
     if value is None:
         return "none"
+    if isinstance(value, str) and (pin := secret_references.abbreviated(value)) != value:
+        return pin
     return None if _long(_key(value)) else _encode(value).decode()
 
 

@@ -331,7 +331,10 @@ def unreadable(
         holders = [name for name, speaks in older.items() if speaks == protocol]
         for key in document_keys.newer(target.document, protocol):
             yield _too_new(key, f"the key {key}", holders)
-    holders_of: dict[tuple[str, str], list[names.ServerName]] = {}
+    relays = _relays_too_old_for_secrets(target, older)
+    holders_of = (
+        {("process.secrets", "the parameter secrets of roles of type process"): relays} if relays else {}
+    )
     for server, protocol in older.items():
         for placed in target.by_server.get(server, ()):
             known = catalogue.get(placed.type)
@@ -343,10 +346,6 @@ def unreadable(
                 for reference in placed.references:
                     part = f"{{{reference}}}", f"the reference {{{reference}}}"
                     holders_of.setdefault(part, []).append(server)
-    if relays := _relays_too_old_for_secrets(target, older):
-        holders_of.setdefault(
-            ("process.secrets", "the parameter secrets of roles of type process"), []
-        ).extend(relays)
     for (key, named), servers in sorted(holders_of.items()):
         yield _too_new(key, named, sorted(set(servers)))
 
@@ -358,10 +357,10 @@ def _relays_too_old_for_secrets(
     relays = [
         (placed.site, placed.server)
         for placed in target.by_type.get(core_params.IC, ())
-        if placed.server in older and older[placed.server] < secret_references.PROTOCOL
+        if placed.server and older.get(placed.server, secret_references.PROTOCOL) < secret_references.PROTOCOL
     ]
     sites = {placed.site for _reference, placed in secret_references.users(target)} if relays else ()
-    return [server for site, server in relays if site in sites and server is not None]
+    return [server for site, server in relays if site in sites]
 
 
 def _too_new(key: str, named: str, holders: Collection[names.ServerName]) -> Obstacle:

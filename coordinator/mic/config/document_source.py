@@ -12,7 +12,16 @@ import msgspec
 
 from coordinator import errors, names, role
 from coordinator.apitypes import base
-from coordinator.config import equivalence, expansion, findings, model, reading, validation
+from coordinator.config import (
+    artifact_references,
+    equivalence,
+    expansion,
+    findings,
+    model,
+    reading,
+    secret_references,
+    validation,
+)
 from coordinator.config.changes import rendering
 from coordinator.host import compatibility
 from coordinator.mic.config import kept_source
@@ -116,6 +125,10 @@ def _check_names(called: Sequence[str]) -> None:
 async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared:
     """Return the valid document that a request refers to. Raises `InvalidError`, `NotFoundError`, `UsageError`."""
     ready = await _named(ctx, source)
+    if not source.revision and any(
+        kind.may_be_in(ready.body) for kind in (artifact_references, secret_references)
+    ):
+        ready = await anyio.to_thread.run_sync(_with_active_pins, ctx, ready)
     if len(ready.body) < INLINE_BYTES:
         ready = as_written_now(ctx, ready)
     else:
@@ -180,6 +193,16 @@ def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
             rule="S08", severity="warning", path=("roles", next(iter(texts))), message=message, hint=hint
         )
     ]
+
+
+def _with_active_pins(ctx: context.RequestContext, ready: Prepared) -> Prepared:
+    """Add the pins of the active revision, so that the files from which it was made compare equal to it."""
+    active, document = ctx.state.expanded, ready.document
+    if digests := dict(reference for _role, reference in artifact_references.in_use(active)):
+        document = artifact_references.pinned(document, digests)
+    if pins := {name: reference.pin for name, reference in secret_references.newest(active).items()}:
+        document = secret_references.pinned(expansion.expand(document), pins, ctx.catalogue)
+    return msgspec.structs.replace(of_document(document, ready.texts), warnings=ready.warnings)
 
 
 def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:

@@ -4,21 +4,19 @@ Every apply, rollback and plan passes through `pinned`, which ignores the pins t
 that is in use keeps its version unless the request rotates it, so an old document never brings back an old value.
 """
 
-import functools
 from collections.abc import Iterator, Mapping
 
 import anyio.to_thread
 import msgspec
 
-from coordinator import limits, names, role
+from coordinator import limits, names
 from coordinator.apitypes import base
 from coordinator.config import core_params, expansion, findings, model, references, secret_references
 from coordinator.config.changes import transition
-from coordinator.mic.config import document_source
+from coordinator.mic.config import document_source, kept_source
 from coordinator.mic.request import context
 from coordinator.mic.secrets import records, revisions
-from coordinator.mic.state import keys, secret_index
-from coordinator.mic.state import records as state_records
+from coordinator.mic.state import secret_index
 from coordinator.store import commands
 from coordinator.support import wording
 
@@ -37,8 +35,7 @@ class Rotation(msgspec.Struct, frozen=True):
 async def active_document(ctx: context.RequestContext) -> document_source.Prepared:
     """Return the document that a rotation starts from. It keeps the uploaded files, which contain no pins."""
     state = ctx.state
-    files = await document_source.texts(ctx, keys.document(state.version.revision))
-    texts = tuple(state_records.Text(file.name, file.text) for file in files)
+    texts = await kept_source.of_revision(ctx, state.version.revision)
     return document_source.Prepared(state.document, state.body, state.content.digest, (), texts)
 
 
@@ -74,23 +71,22 @@ def _pinned(
     if rotation is not None:
         stored[rotation.secret.name], pins[rotation.secret.name] = rotation.secret, rotation.version.pin
     expanded = expansion.expand(ready.document)
-    takes_secrets = functools.partial(_takes_secrets, ctx.catalogue)
-    roles = [placed for placed in expanded.roles.values() if placed.running and takes_secrets(placed.type)]
+    roles = [
+        placed
+        for placed in expanded.roles.values()
+        if placed.running and secret_references.are_taken(ctx.catalogue, placed.type)
+    ]
     problems = tuple(_problems(roles, stored, pins))
     if errors := [problem for problem in problems if problem.severity == "error"]:
         message = wording.listing((error.message for error in errors), separator="; ")
         raise document_source.InvalidError(message, document_source.faults(errors), hint=errors[0].hint)
-    document = secret_references.pinned(expanded, pins, takes_secrets)
+    document = secret_references.pinned(expanded, pins, ctx.catalogue)
     body = model.canonical(document)
     problems += (*_newer_than_written(roles, pins, rotation), *_offline_and_too_old(expanded, too_old))
     warnings: tuple[base.Fault, ...] = (*ready.warnings, *document_source.faults(problems))
     return msgspec.structs.replace(
         ready, document=document, body=body, digest=model.digest(body), warnings=warnings
     )
-
-
-def _takes_secrets(catalogue: role.Catalogue, type_name: names.RoleTypeName) -> bool:
-    return type_name in catalogue and catalogue[type_name].takes_secrets
 
 
 def _problems(

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from coordinator import errors, limits, names
-from coordinator.apitypes import base, holds, people, secrets, servers
+from coordinator.apitypes import base, holds, people, secrets, servers, views
 from coordinator.config import secret_references
 from coordinator.mic.request import context
 from coordinator.mic.rollout import controller
@@ -77,6 +77,7 @@ async def test_a_rotation_is_one_revision_that_changes_only_the_roles_that_use_t
         assert {
             name for name, role in after.expanded.roles.items() if role != before.expanded.roles[name]
         } == {"web1", "web2"}
+        assert "-> version 2 (" in stored["applied"]["plan_text"]
         assert await states(system) == {"n1": (1, "outdated"), "n2": (1, "outdated")}
         system.obey("n2")
         assert await states(system) == {"n1": (2, "current"), "n2": (0, "unknown")}
@@ -84,6 +85,8 @@ async def test_a_rotation_is_one_revision_that_changes_only_the_roles_that_use_t
             await system.fetch("n1", old)
         assert (await system.put(b"two"))[1]["unchanged"]
         assert (await system.use())[1]["unchanged"]
+        files = base.Source(files=(mic_world.file(secret_world.document()),))
+        assert (await system.ask(Verb.DIFF, views.Diff(new=files)))[1]["same"]
 
 
 async def test_a_rollback_keeps_the_current_value():
@@ -95,9 +98,8 @@ async def test_a_rollback_keeps_the_current_value():
         assert (code, [warning.partition(":")[0] for warning in applied["warnings"]]) == ("", ["secrets"])
         assert system.at.ctx.state.expanded.roles["web1"].params["command"] == ["/bin/web", "80"]
         assert await system.fetch("n1") == b"two"
-        assert (await system.use(pin=(await records.get(system.at.ctx, NAME)).versions[0].pin))[1][
-            "unchanged"
-        ]
+        await system.use(pin=(await records.get(system.at.ctx, NAME)).versions[0].pin)
+        assert system.active.version == 2
 
 
 async def test_an_aborted_rotation_is_never_rolled_out_by_a_later_change():
@@ -301,3 +303,17 @@ async def test_a_role_that_overrides_the_name_in_its_template_gets_its_own_pin()
             for server in shops.SERVERS
         }
         assert values == {"n1": [b"shared"], "n2": [b"own"], "n3": [], "n4": [b"shared"]}
+
+
+async def test_a_rotation_keeps_the_source_and_a_new_source_keeps_the_rotation():
+    async with secret_world.running(b"one") as system:
+        source = mic_world.file(secret_world.document())
+        await system.put(b"two")
+        shown = (await system.ask(Verb.SHOW, base.Show(document=True)))[1]
+        assert [file["text"] for file in shown["files"]] == [source.text]
+        before = system.at.ctx.state
+        await system.ask(
+            Verb.APPLY, base.Apply(source=base.Source(files=(base.File("a.yaml", f"# new\n{source.text}"),)))
+        )
+        after = system.at.ctx.state
+        assert (after.version.revision, after.body) == (before.version.revision + 1, before.body)
