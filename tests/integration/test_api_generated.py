@@ -255,7 +255,7 @@ def test_two_administrators_at_once_do_not_overwrite_each_other(running: Running
     assert running.post(f"{CFG}/apply", mic_world.file(first).text.encode(), **headers)[0] == 202
     got, told = running.post(f"{CFG}/apply", mic_world.file(second).text.encode(), **headers)
     assert (got, told.code) == (412, "precondition")
-    assert "plan again" in told.hint
+    assert "tiercast plan" in told.hint
     stale = msgspec.json.encode({"source": {"revision": 1}, "if_revision": version.revision})
     assert running.post(f"{CFG}/apply", stale, kind="application/json")[1].code == "conflict"
 

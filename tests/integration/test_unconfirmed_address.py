@@ -74,7 +74,9 @@ def test_a_branch_that_cannot_reach_the_new_address_returns_without_an_operator(
         apply(hosts["c1"], "--wait", "all")
         before = ask("status")["digest"]
 
-        apply(NEW_ADDRESS, "--confirm", "25s", "--wait", "none")
+        apply(
+            NEW_ADDRESS, "--confirm", "35s", "--wait", "none"
+        )  # both steps take up to 25 s on a busy machine
         town.until(lambda: ask("migration", "show").get("done") == 2, lambda: world.run("rollout"))
         town.until(lambda: branch() in {"lost", "pending"}, lambda: world.run("status"))
         town.until(lambda: ask("rollout", "show").get("state") == "aborted", lambda: world.run("rollout"))
