@@ -124,6 +124,13 @@ KV_WRITES_UNDER_WAY = 32  # half of what a session remembers
 KV_REQUESTS_PER_S = 2000.0  # of one token, sustained
 KV_REQUESTS_BURST = 4000.0
 KV_KEYS_PER_REQUEST = 1000.0  # read at once; every further thousand counts as another request of the token
+PUBLISHED_BYTES = 64 * 1024 * 1024  # keys and values of one site; each of its servers holds them in memory
+PUBLISHED_KEYS = 100_000  # of one site; each costs about 500 bytes of memory on every server
+PUBLISHED_PREFIXES = 32  # every signed snapshot lists them all
+PUBLISHED_PART_BYTES = (
+    64 * 1024
+)  # in flight on one connection, and so the most that can queue ahead of a revision
+PUBLISHED_CONFIRM_S = 5.0  # between two signed confirmations of unchanged keys
 KV_REPEATABLE = (
     200_000  # request ids remembered at a time, about 150 MB at every member: 220 a second continuously
 )

@@ -383,6 +383,10 @@ its present place. Such a module is one of its own, since the present one may us
 """
 
 ATTRIBUTES: dict[str, str] = {
+    "coordinator.cli.commands.keys.kv_requests:coded": "coordinator.cli.http.key_requests:coded",
+    "coordinator.cli.commands.keys.kv_requests:get": "coordinator.cli.http.key_requests:get",
+    "coordinator.cli.commands.keys.kv_requests:key_bytes": "coordinator.cli.http.key_requests:key_bytes",
+    "coordinator.cli.commands.keys.kv_requests:pages": "coordinator.cli.http.key_requests:pages",
     "coordinator.propagation.failover.succession:lease_end": "coordinator.propagation.failover.voting:lease_end",
     "coordinator.mic.request.context:Switchover": "coordinator.mic.state.failover:Pending",
     "coordinator.cli.catalogue:loaded": "coordinator.cli.session:_installed",

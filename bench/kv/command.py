@@ -5,6 +5,7 @@ watchers.
 import asyncio
 import contextlib
 import pathlib
+import resource
 import shutil
 import tempfile
 from collections.abc import AsyncIterator, Sequence
@@ -13,7 +14,8 @@ import click
 import msgspec
 
 from bench import machine, measures
-from bench.kv import load, local, systems
+from bench.kv import fan_out, load, local, systems
+from bench.kv import published as published_keys
 from bench.propagation.report import results
 from coordinator import errors
 from coordinator.cli.output import printing
@@ -55,21 +57,33 @@ SYSTEMS = ("https", "etcd-api", "etcd")
 @click.option(
     "--system", "wanted", type=click.Choice(SYSTEMS), multiple=True, default=SYSTEMS, show_default=True
 )
+@click.option(
+    "--published",
+    is_flag=True,
+    help="Measure published keys instead, beside etcd and NATS.",
+)
+@click.option(
+    "--servers", type=click.IntRange(1, 5_000), default=1_000, show_default=True, help="With --published."
+)
+@click.option("--sites", type=click.IntRange(1, 100), default=10, show_default=True, help="With --published.")
 @click.option("--none", "local_only", is_flag=True, help="Only the local watchers.")
 @click.option(
     "-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True
 )
 def kv(  # noqa: PLR0913 one for each option
-    *, seconds: float, events: int, watchers: int, changes: int, wanted: Sequence[str], local_only: bool, form: str
+    *, seconds: float, events: int, watchers: int, changes: int, wanted: Sequence[str], local_only: bool, form: str,
+    published: bool, servers: int, sites: int,
 ) -> None:  # fmt: skip
     """Measure puts per second from one and from 64 clients, events to watchers, memory and CPU, and a thousand local
     watchers.
     """
     event_loop.tune()
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:
-        result = [] if local_only else runner.run(_systems(wanted, seconds, events))
-        if watchers:
-            result += runner.run(local.measure(watchers, changes))
+        if published:
+            result = runner.run(_published(servers, sites, changes))
+        else:
+            result = [] if local_only else runner.run(_systems(wanted, seconds, events))
+            result += runner.run(local.measure(watchers, changes)) if watchers else []
     if form == "json":
         where = msgspec.json.encode(machine.described(None)).decode()
         click.echo("\n".join([where, *(measures.line(item) for item in result)]))
@@ -90,6 +104,19 @@ def _cells(measure: measures.Measure) -> tuple[str, ...]:
         rate,
         f"loaded {measure.foreign:.0%}" if measure.foreign > results.LOADED else "quiet",
     )
+
+
+async def _published(servers: int, sites: int, changes: int) -> list[measures.Measure]:
+    _, open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (open_files, open_files))
+    result = await published_keys.measure(servers, sites, changes)
+    for program, measure in (("etcd", fan_out.of_etcd), ("nats-server", fan_out.of_nats)):
+        if shutil.which(program) is None:
+            click.echo(f"{program} is not installed and is left out", err=True)
+            continue
+        with tempfile.TemporaryDirectory(prefix="tiercast-bench-") as directory:
+            result += await measure(pathlib.Path(directory), servers, changes)
+    return result
 
 
 async def _systems(wanted: Sequence[str], seconds: float, events: int) -> list[measures.Measure]:

@@ -66,23 +66,25 @@ def _pids(running: cluster.World) -> list[int]:
 async def ours() -> AsyncIterator[cluster.World]:
     """One server with an active document."""
     with cluster.World({"c1": C1}) as running:
-        await asyncio.to_thread(_begin, running)
+        await asyncio.to_thread(begin, running)
         yield running
 
 
-def _begin(running: cluster.World) -> None:
+def begin(running: cluster.World) -> None:
     words = ("--name", "c1", "--address", C1.address, "--site", "central", "--master-domain", "acme")
-    _good(running, "server", "init", *words, "--dir", str(running.directory("c1")))
+    succeed(running, "server", "init", *words, "--dir", str(running.directory("c1")))
     running.start("c1")
     document = running.root / "system.yaml"
     document.write_text(DOCUMENT, encoding="utf-8")
     for _ in range(int(BEGIN_S)):
         if running.run("status").code == 0:
             break
-    _good(running, "apply", str(document), "--yes", "--timeout", durations.written(BEGIN_S).replace(" ", ""))
+    succeed(
+        running, "apply", str(document), "--yes", "--timeout", durations.written(BEGIN_S).replace(" ", "")
+    )
 
 
-def _good(running: cluster.World, *words: str) -> None:
+def succeed(running: cluster.World, *words: str) -> None:
     ran = running.run(*words)
     if ran.code:
         raise observe.UnseenError(f"`tiercast {' '.join(words)}` failed: {ran.talk.strip()[-500:]}")

@@ -91,6 +91,9 @@ class Connection(asyncio.Protocol):
         async with asyncio.timeout(crowd.STARTED_S):
             return await self.requests
 
+    async def create_bucket(self) -> None:
+        await self.ask(f"$JS.API.STREAM.CREATE.{STREAM}", _BUCKET)
+
     async def watch(self, keys: str) -> None:
         """Watch these keys. Raises `RuntimeError` where the server refuses."""
         config = {
@@ -138,7 +141,7 @@ async def publisher(line: program.Line) -> None:
     """Arguments: port, agents."""
     acks = crowd.Acks(int(sys.argv[3]))
     made = await crowd.reached(lambda: Publisher(acks), int(sys.argv[2]))
-    await made.ask(f"$JS.API.STREAM.CREATE.{STREAM}", _BUCKET)
+    await made.create_bucket()
     await made.watch(f"{ACK}.>")
     line.say(ready=True)
     await crowd.publishing(line, acks, made.publish)

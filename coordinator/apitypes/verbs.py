@@ -46,6 +46,7 @@ class Verb(enum.StrEnum):
     KV_DELETE = "kv.delete"
     KV_TXN = "kv.txn"
     KV_WATCH = "kv.watch"
+    KV_DELIVERY = "kv.delivery"
     KV_USAGE = "kv.usage"
     KV_GRANT = "kv.grant"
     KV_KEEPALIVE = "kv.keepalive"

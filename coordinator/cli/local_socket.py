@@ -1,5 +1,6 @@
 """A blocking client of the server agent's local socket, for `kv get --local`, `kv watch --local` and `tiercast.Local`."""
 
+import contextlib
 import os
 import socket
 import time
@@ -63,7 +64,8 @@ def _lines(place: str, request: Mapping[str, object]) -> Generator[bytes]:
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(None if "watch" in request else RESPONSE_S)
             connection.connect(place)
-            connection.sendall(msgspec.json.encode(request) + b"\n")
+            with contextlib.suppress(BrokenPipeError):  # a denial is sent before the request is read
+                connection.sendall(msgspec.json.encode(request) + b"\n")
             with connection.makefile("rb") as responses:
                 while True:
                     yield checked(responses.readline())

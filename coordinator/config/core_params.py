@@ -50,6 +50,18 @@ class IcParams(role.Params, frozen=True):
     port: Annotated[Port, msgspec.Meta(description="The port to which the servers of the site connect.")] = (
         limits.PORT_IC
     )
+    etcd_port: Annotated[
+        Port | None,
+        msgspec.Meta(
+            description="The port on which the relay serves the site's published keys through the etcd v3 API. It requires `schema: tiercast/2`."
+        ),
+    ] = None
+    etcd_tokens: Annotated[
+        tuple[str, ...],
+        msgspec.Meta(
+            description="The IDs of the tokens whose certificates may use `etcd_port`. The site's own servers always may."
+        ),
+    ] = ()
 
 
 class DcParams(role.Params, frozen=True):
@@ -84,9 +96,13 @@ class WsParams(role.Params, frozen=True):
             )
 
 
-_SINCE_2 = {MIC: ("etcd_certificates",), WS: ("certificate", "certificate_key")}
+_SINCE: Mapping[int, Mapping[names.RoleTypeName, tuple[str, ...]]] = {
+    2: {MIC: ("etcd_certificates",), WS: ("certificate", "certificate_key")},
+    4: {IC: ("etcd_port", "etcd_tokens")},
+}
 
 
 def newer(kind: names.RoleTypeName, params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
     """Return the given parameters of a core role that a server with this protocol version rejects (rule D13)."""
-    return tuple(name for name in _SINCE_2.get(kind, ()) if name in params) if protocol < 2 else ()
+    unknown = (name for since, table in _SINCE.items() if since > protocol for name in table.get(kind, ()))
+    return tuple(name for name in unknown if name in params)

@@ -36,8 +36,13 @@ SINCE: Final[Mapping[int, Mapping[str, tuple[str, ...]]]] = {
         ),
     },
     2: {"Rollout": ("stages", "stage_time", "keep"), "Document": ("rollout",)},
-    # No server ever receives these keys: `rollout_settings.portable` moves them into labels.
-    4: {"Site": ("timezone",), "Rollout": ("by", "keep_per", "window", "auto_revert")},
+    4: {
+        "Keys": ("publish",),
+        "Document": ("keys",),
+        # No server ever receives the following keys: `rollout_settings.portable` moves them into labels.
+        "Site": ("timezone",),
+        "Rollout": ("by", "keep_per", "window", "auto_revert"),
+    },
 }
 _OLD_STAGE_TIME = re.compile(r"[0-9]{1,5}[smh]")
 

@@ -8,9 +8,12 @@ from collections.abc import Iterator, Mapping
 
 from coordinator.config import findings, model
 
-SECTIONS: tuple[str, ...] = ()
+SECTIONS: tuple[str, ...] = ("keys",)
 """Fields of `model.Document`. The compiler passes every such field on as it is written."""
-PARAMETERS: Mapping[str, tuple[str, ...]] = {"process": ("artifacts", "secrets")}
+PARAMETERS: Mapping[str, tuple[str, ...]] = {
+    "ic": ("etcd_port", "etcd_tokens"),
+    "process": ("keys", "artifacts", "secrets"),
+}
 """Role parameters, by role type. The compiler fills in their variables and `{site}`, `{server}` and `{role}`."""
 
 

@@ -41,17 +41,18 @@ async def serve(
     path: str,
     attend: Callable[[anyio.abc.SocketStream], Awaitable[None]],
     *,
+    mode: int = 0o600,
     task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until cancelled; reports its start once it listens. Raises `OSError` if the path cannot be used at first."""
-    listener = await _listen(path)
+    listener = await _listen(path, mode)
     task_status.started()
     try:
         async with anyio.create_task_group() as connections:
             while True:
                 async with listener, anyio.create_task_group() as listening:
                     listening.start_soon(listener.serve, attend, connections)
-                    fresh = await _replaced(path)
+                    fresh = await _replaced(path, mode)
                     listening.cancel_scope.cancel()
                 listener = fresh
     finally:
@@ -59,12 +60,12 @@ async def serve(
             os.unlink(path)  # noqa: PTH108 no await may stand here
 
 
-async def _listen(path: str) -> anyio.abc.SocketListener:
+async def _listen(path: str, mode: int) -> anyio.abc.SocketListener:
     make_folder(path)
-    return await anyio.create_unix_listener(path, mode=0o600, backlog=limits.LISTEN_BACKLOG)
+    return await anyio.create_unix_listener(path, mode=mode, backlog=limits.LISTEN_BACKLOG)
 
 
-async def _replaced(path: str) -> anyio.abc.SocketListener:
+async def _replaced(path: str, mode: int) -> anyio.abc.SocketListener:
     """Wait until the socket file disappears, and then return a listener on a new one."""
     report = False
     while True:
@@ -72,7 +73,7 @@ async def _replaced(path: str) -> anyio.abc.SocketListener:
         if there(path):
             continue
         try:
-            fresh = await _listen(path)
+            fresh = await _listen(path, mode)
         except OSError as problem:
             if not report:
                 _LOG.warning("cannot recreate the socket file", path=path, reason=redaction.reason(problem))

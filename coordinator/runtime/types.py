@@ -45,6 +45,10 @@ def _mic_ports(params: Any) -> tuple[int, ...]:  # noqa: ANN401 as above
     return (params.port, limits.PORT_RAFT, *etcd)
 
 
+def _ic_ports(params: Any) -> tuple[int, ...]:  # noqa: ANN401 as above
+    return (params.port,) if params.etcd_port is None else (params.port, params.etcd_port)
+
+
 def _stateful(_params: role.Params) -> bool:
     return True
 
@@ -56,7 +60,14 @@ MIC = role.RoleType(
     ports=_mic_ports,
     newer=functools.partial(core_params.newer, core_params.MIC),
 )
-IC = role.RoleType(core_params.IC, core_params.IcParams, _load_ic, stateful=_stateful, ports=_port)
+IC = role.RoleType(
+    core_params.IC,
+    core_params.IcParams,
+    _load_ic,
+    stateful=_stateful,
+    ports=_ic_ports,
+    newer=functools.partial(core_params.newer, core_params.IC),
+)
 DC = role.RoleType(core_params.DC, core_params.DcParams, _load_dc, stateful=_stateful)
 WS = role.RoleType(
     core_params.WS,

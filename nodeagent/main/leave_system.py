@@ -36,7 +36,17 @@ _OUT = (authorization.REVOKED, authorization.EXPELLED)
 OUT_S = 10.0  # until its parents have refused the new connection
 STOPS_S = limits.SERVER_STOP_TIMEOUT_S + 15.0
 LOOK_S = 0.1
-DELETED = ("active.json", "joining", "ledger", "nodes", "releases", "run", "secrets", "snapshots")
+DELETED = (
+    "active.json",
+    "joining",
+    "ledger",
+    "nodes",
+    "published",
+    "releases",
+    "run",
+    "secrets",
+    "snapshots",
+)
 """The entries that are deleted before the identity."""
 
 

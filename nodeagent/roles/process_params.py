@@ -71,7 +71,7 @@ SINCE: Final[Mapping[int, tuple[str, ...]]] = {
         "umask",
         "user",
     ),
-    4: ("artifacts", "position", "ready.done", "secrets"),
+    4: ("keys", "artifacts", "position", "ready.done", "secrets"),
 }
 """The parameters that each protocol version introduced. Parameters that are not listed exist since version 1.
 Rule D13 uses this table to warn about older servers.
@@ -232,6 +232,12 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             "is the value itself, in `files` and `environment`. It requires `schema: tiercast/2`."
         ),
     ] = msgspec.field(default_factory=dict)
+    keys: Annotated[
+        tuple[Annotated[str, msgspec.Meta(min_length=1, max_length=200)], ...],
+        _described(
+            "The prefixes of the published keys that a program with its own `user` may read. It requires `schema: tiercast/2`."
+        ),
+    ] = ()
 
     standby: Annotated[
         Words | None,

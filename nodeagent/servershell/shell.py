@@ -43,6 +43,7 @@ from nodeagent.servershell import (
     events,
     failover,
     listeners,
+    local_keys,
     local_view,
     node_folder,
     own_metrics,
@@ -129,7 +130,8 @@ class ServerShell:
         self.driver = driver.Driver(self._timed, place.ground, self._perform, self._book)
         self._releases = releases.Releases(place.layout, self.machine, place.ground, self.driver.feed)
         self._node_boots = boot * _BOOTS_PER_START
-        self._window = view_socket.Window(self._outlook)
+        self._keys = local_keys.LocalKeys(place.layout, self.machine, place.ground)
+        self._window = view_socket.Window(self._outlook, self._keys)
         self._programs = programs.Programs(place.layout, lambda: self.machine.nodes)
         self._looks = {
             requests.CHECK: self._check,
@@ -171,6 +173,8 @@ class ServerShell:
                 ) in gone:  # before anything starts: these programs may run elsewhere by this time
                     await self._clear(directory)
                 self.driver.feed(events.Begin())
+                tasks.start_soon(self._keys.run)
+                tasks.start_soon(self._window.serve_other_users, str(self._layout.keys_socket))
                 await tasks.start(self._window.serve, self._layout.socket(view_socket.SOCKET))
                 await tasks.start(self._listeners.run)
                 tasks.start_soon(self._renewing.run)
@@ -351,6 +355,7 @@ class ServerShell:
                 self._upward.answered(number, code, data)
             case events.ContentChanged():
                 self._window.notify()
+                self._keys.notify()
                 self._listeners.notify()
                 self._releases.notify()
                 self._failover.notify()

@@ -1,15 +1,18 @@
-"""Serve the socket `run/view.sock`, from which programs on this machine read their server's view of the
-configuration.
+"""The socket `run/view.sock`, through which local programs read their server's configuration and the published keys.
 
-A request is one line of JSON, such as `{"watch": "view"}` or `{"get": "document"}`. The response is a line with
-the current view and, for `watch`, another line after each change. No network or parent is needed.
+A request is one line of JSON, such as `{"watch": "view"}`. The response is one line with the current state and, for a
+watch, another line after each change. Neither needs a network or a parent.
 
-A slow reader receives only the newest view. All readers receive the same bytes, which are encoded once. Only
-programs of the agent's user and of root are served.
+Invariants: a slow reader skips to the newest state and never has a queue. Only root and the server agent's user may
+read the configuration. Other users connect to `keys.sock`, and read only the prefixes that their roles list.
 """
 
 import contextlib
-from collections.abc import Callable
+import functools
+import os
+import socket
+import struct
+from collections.abc import Awaitable, Callable
 from typing import Literal
 
 import anyio
@@ -17,16 +20,16 @@ import anyio.abc
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.hop import link
+from coordinator.config import published_keys
 from coordinator.host import logs, unix_socket
 from coordinator.support import redaction
-from nodeagent.servershell import local_view
+from nodeagent.servershell import local_keys, local_view
 
 _LOG = logs.Log("window")
 SOCKET = "view"
 ASK_S = 5.0
 STUCK_S = 60.0  # for a client that does not read although there is new data
-ASK_BYTES = 1024
+ASK_BYTES = 8 * limits.STORE_KEY_BYTES  # a key, escaped as JSON
 
 _GONE = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError, OSError)
 """The client has disconnected, or did not read in time (`TimeoutError` is an `OSError`)."""
@@ -37,22 +40,27 @@ Look = Callable[[], tuple[local_view.Outlook, bytes]]
 
 
 class Asked(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request; exactly one field is set."""
+    """A request; exactly one of `get` and `watch` is set."""
 
-    get: What | None = None
-    watch: What | None = None
+    get: Literal[What, "keys"] | None = None
+    watch: Literal[What, "keys"] | None = None
+    key: str = ""
+    prefix: bool = False
 
 
-class Refused(msgspec.Struct, frozen=True):
+class Refused(msgspec.Struct, frozen=True, omit_defaults=True):
     """The answer to an invalid request; the connection closes after it."""
 
     error: str
+    code: str = ""
+    hint: str = ""
 
 
 class Window:
     """Serves the view to local programs."""
 
-    def __init__(self, look: Look) -> None:
+    def __init__(self, look: Look, keys: local_keys.Keys | None = None) -> None:
+        self._keys = keys
         self._look = look
         self._seen: local_view.Outlook | None = None
         self._lines: dict[What, bytes] = {}
@@ -84,36 +92,72 @@ class Window:
         """Serve until cancelled. Raises `OSError` if the path cannot be used."""
         await unix_socket.serve(path, self._attend, task_status=task_status)
 
+    async def serve_other_users(self, path: str) -> None:
+        """Serve the socket that every user can open, until cancelled. An error is only logged."""
+        try:
+            await unix_socket.serve(path, self._attend, mode=0o666)
+        except OSError as error:
+            _LOG.warning(
+                "cannot open the socket for published keys", path=path, reason=redaction.reason(error)
+            )
+
     async def _attend(self, stream: anyio.abc.SocketStream) -> None:
         self._open += 1
         try:
             async with stream:
-                await self._answer(stream)
+                try:
+                    await self._answer(stream)
+                except errors.TiercastError as error:
+                    await _refuse(stream, error)
         except _GONE as gone:
             _LOG.debug("a program has gone", reason=type(gone).__name__)
         finally:
             self._open -= 1
 
     async def _answer(self, stream: anyio.abc.SocketStream) -> None:
-        try:
-            raw = stream.extra(anyio.abc.SocketAttribute.raw_socket)  # noqa: S610 anyio's, no query
-            link.unix_peer(raw)
-            if self._open > limits.LOCAL_WATCHERS:
-                raise errors.TooLargeError(f"too many programs are connected (limit {limits.LOCAL_WATCHERS})")
-            request = await _read_request(stream)
-        except errors.TiercastError as problem:
-            await stream.send(msgspec.json.encode(Refused(problem.message)) + b"\n")
+        raw = stream.extra(anyio.abc.SocketAttribute.raw_socket)  # noqa: S610 anyio's, no query
+        uid = _uid_of(raw)
+        is_owner = uid in {0, os.geteuid()}
+        if not is_owner and (self._keys is None or not self._keys.granted(uid)):
+            raise errors.NotAllowedError(
+                f"the client belongs to another user (uid {uid}), and no role of that user lists any keys",
+                hint="run as root, or list prefixes in the `keys` parameter of the program's role",
+            )
+        if self._open > limits.LOCAL_WATCHERS:
+            raise errors.TooLargeError(f"too many programs are connected (limit {limits.LOCAL_WATCHERS})")
+        request = await _read_request(stream)
+        what = request.get or request.watch
+        assert what is not None, "one of them is asked for"
+        if what == "keys":
+            await self._answer_keys(stream, request, None if is_owner else uid)
             return
+        if not is_owner:
+            raise errors.NotAllowedError("only root and the server agent's user may read the configuration")
         self.notify()  # for all clients: those already connected must receive the change too
         if request.watch is None:
-            assert request.get is not None, "one of them is asked for"
-            await stream.send(self._line(request.get))
-            return
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(_until_gone, stream, tasks.cancel_scope)
-            with contextlib.suppress(*_GONE):
-                await self._follow(stream, request.watch)
-            tasks.cancel_scope.cancel()
+            await stream.send(self._line(what))
+        else:
+            await _while_connected(stream, functools.partial(self._follow, stream, what))
+
+    async def _answer_keys(self, stream: anyio.abc.SocketStream, request: Asked, uid: int | None) -> None:
+        keys = self._keys
+        if keys is None:
+            raise errors.UsageError("this socket does not serve keys")
+        selection = local_keys.Selection(
+            published_keys.absolute(request.key),
+            request.prefix,
+            lambda: (b"",) if uid is None else keys.granted(uid),
+        )
+
+        async def follow() -> None:
+            async with contextlib.aclosing(keys.reader.watch(selection)) as watch:
+                async for changes in watch:
+                    await _send(stream, changes)
+
+        if request.watch is None:
+            await _send(stream, await keys.reader.read(selection))
+        else:
+            await _while_connected(stream, follow)
 
     async def _follow(self, stream: anyio.abc.SocketStream, what: What) -> None:
         sent: bytes = b""
@@ -125,6 +169,34 @@ class Window:
                 sent = line
             elif news is self._news:
                 await news.wait()
+
+
+def _uid_of(connected: socket.socket) -> int:
+    credentials = struct.Struct("3i")  # pid, uid, gid
+    return int(
+        credentials.unpack(connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, credentials.size))[1]
+    )
+
+
+async def _send(stream: anyio.abc.SocketStream, response: msgspec.Struct) -> None:
+    with anyio.fail_after(STUCK_S):
+        await stream.send(msgspec.json.encode(response) + b"\n")
+
+
+async def _refuse(stream: anyio.abc.SocketStream, error: errors.TiercastError) -> None:
+    await _send(stream, Refused(error.message, error.code, error.hint))
+
+
+async def _while_connected(stream: anyio.abc.SocketStream, follow: Callable[[], Awaitable[None]]) -> None:
+    """Run a watch until it fails or the client disconnects."""
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(_until_gone, stream, tasks.cancel_scope)
+        with contextlib.suppress(*_GONE):
+            try:
+                await follow()
+            except errors.TiercastError as error:
+                await _refuse(stream, error)
+        tasks.cancel_scope.cancel()
 
 
 async def _read_request(stream: anyio.abc.SocketStream) -> Asked:

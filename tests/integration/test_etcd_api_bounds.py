@@ -136,10 +136,10 @@ async def test_a_token_that_reaches_some_keys_does_not_forget_the_history_of_all
         assert "compacted revision" in await shop.good("compact", str(revision))
 
 
-def event(revision: int, size: int) -> watches._Told:
+def event(revision: int, size: int) -> watches.Change:
     """Half of it is what the key was before."""
     item = port.KeyValue(b"/kv/a", b"x" * (size // 2), revision, revision, 1, 0)
-    return watches._Told(port.Event(item), item)
+    return watches.Change(port.Event(item), item)
 
 
 def test_events_are_told_in_parts_of_whole_transactions() -> None:

@@ -14,10 +14,10 @@ from coordinator.api.http import answer_cache as kept_answers
 from coordinator.api.http import forwarding
 from coordinator.api.requests import parameters
 from coordinator.api.responses import headers as api_answers
-from coordinator.apitypes import base, people, programs, routes, sessions, stages, views
+from coordinator.apitypes import base, kv, people, programs, routes, sessions, stages, views
 from coordinator.artifacts import manifest, pack, retention, worker
 from coordinator.artifacts import messages as artifact_messages
-from coordinator.cli import plan_file
+from coordinator.cli import local_socket, plan_file
 from coordinator.cli.commands import domains, enroll
 from coordinator.cli.commands.configuration import apply, plan
 from coordinator.cli.commands.keys import kv_copy
@@ -45,6 +45,8 @@ from coordinator.mic.state import (
 from coordinator.mic.views import status as views_status
 from coordinator.propagation import stopwatch
 from coordinator.propagation.failover import records as failover_records
+from coordinator.propagation.keys import messages as key_messages
+from coordinator.propagation.keys import records as key_records
 from coordinator.propagation.protocol import (
     activity,
     effective,
@@ -118,6 +120,11 @@ def _tagged(name: str, union: Any) -> Iterator[Format]:
 
 
 _MSGPACK: dict[str, Any] = {
+    "published keys head": key_messages.Head,
+    "published keys hello": key_messages.Hello,
+    "published keys update": key_messages.Update,
+    "published keys ack": key_messages.Ack,
+    "published keys record": key_records.Record,
     "signed object": signing.Envelope,
     "trust": signing.TrustBody,
     "target": objects.Target,
@@ -221,6 +228,9 @@ _JSON: dict[str, Any] = {
     "store order's file": receive.Order,
     "store socket request": control_socket.Ask,
     "store socket answer": control_socket.Answer,
+    "view socket keys": kv.LocalKeys,
+    "view socket key changes": kv.LocalChanges,
+    "view socket error": local_socket._Refusal,
     "view socket request": view_socket.Asked,
     "exits of a program": exits.History,
     "progress of a worker process": ready_marks.Progress,

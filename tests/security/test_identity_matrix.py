@@ -79,6 +79,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.METRICS: Who(V, True, False),
     Verb.KV_GET: Who(V, False, False),
     Verb.KV_WATCH: Who(V, False, False),
+    Verb.KV_DELIVERY: Who(V, True, False),
     Verb.KV_USAGE: Who(V, False, False),
     Verb.KV_LEASES: Who(V, False, False),
     Verb.KV_PUT: Who(O, False, True),

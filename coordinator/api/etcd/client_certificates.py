@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from cryptography import x509
 
-from coordinator import errors
+from coordinator import errors, names
 from coordinator.domains import accounts
 from coordinator.mic.request import context as request_context
 from coordinator.propagation.protocol import objects
@@ -47,7 +47,7 @@ class ClientCertificates:
         if pem not in self._parsed:
             if len(self._parsed) >= PARSED:
                 self._parsed.clear()
-            self._parsed[pem] = _identified(pem, self._at)
+            self._parsed[pem] = identified(pem, self._at.deps.cluster, self._at.clock.wall())
         return self._parsed[pem]
 
     async def _check_token(self, identifier: str) -> None:
@@ -72,20 +72,26 @@ class ClientCertificates:
         self._check_issuer(shown.issuer, f"server {server}")
 
     def _check_issuer(self, issuer: str, owner: str) -> None:
-        if issuer not in _issuers(self._at.state.content.trust.content.roots):
-            raise errors.NotAllowedError(f"the certificate was issued by a retired CA ({owner})")
+        check_issuer(issuer, self._at.state.content.trust.content.roots, owner)
 
 
-def _identified(
-    pem: bytes, ctx: request_context.RequestContext
+def check_issuer(issuer: str, roots: tuple[bytes, ...], owner: str) -> None:
+    """Raise `NotAllowedError` unless the CA is still trusted."""
+    if issuer not in _issuers(roots):
+        raise errors.NotAllowedError(f"the certificate was issued by a retired CA ({owner})")
+
+
+def identified(
+    pem: bytes, cluster: names.ClusterId, wall: float
 ) -> peers.PeerIdentity | peers.ProgramIdentity:
+    """Return the owner of a certificate. Raises `IdentityError`."""
     try:
         program = certificates.program(x509.load_pem_x509_certificate(pem))
     except certificates.UNREADABLE:
         program = None
     if program is None:
-        return tls.identified_pem(pem, ctx.deps.cluster, ctx.clock.wall())
-    if program.cluster != ctx.deps.cluster:
+        return tls.identified_pem(pem, cluster, wall)
+    if program.cluster != cluster:
         raise errors.IdentityError(f"the certificate belongs to another cluster, {program.cluster}")
     return program
 

@@ -51,6 +51,16 @@ ROWS: Final[tuple[service.Row, ...]] = (
     _Row(_CLUSTER, "MemberList", rpc_pb2.MemberListRequest, rpc_pb2.MemberListResponse, None, about.member_list),
     _Row(_AUTH, "Authenticate", rpc_pb2.AuthenticateRequest, rpc_pb2.AuthenticateResponse, None, about.authenticate),
 )  # fmt: skip
+OPTIONS: Final = (
+    ("grpc.max_receive_message_length", 2 * limits.KV_TXN_BYTES),
+    ("grpc.max_send_message_length", 2 * limits.KV_ETCD_ANSWER_BYTES),
+    ("grpc.max_concurrent_streams", limits.KV_ETCD_STREAMS),
+    ("grpc.so_reuseport", 0),
+    ("grpc.server_handshake_timeout_ms", int(limits.HELLO_S * 1000)),
+    ("grpc.max_allowed_incoming_connections", limits.KV_ETCD_CONNECTIONS),
+    ("grpc.max_connection_idle_ms", int(limits.KV_ETCD_IDLE_S * 1000)),
+    ("grpc.http2.min_ping_interval_without_data_ms", int(limits.KV_ETCD_PING_S * 1000)),
+)
 
 
 class Tls(msgspec.Struct, frozen=True):
@@ -103,6 +113,14 @@ class _Shown:
         return self.now()
 
 
+def credentials(given: Callable[[], Tls], *, certificates: bool = True) -> Any:
+    """Return gRPC server credentials that use the current TLS settings for each connection."""
+    shown = _Shown(given)
+    return grpc.dynamic_ssl_server_credentials(
+        shown.now(), shown.changed, require_client_authentication=certificates
+    )
+
+
 class Listener:
     """The etcd API on one port. Create it inside the running event loop. If client `certificates` are not
     required, a token is enough.
@@ -110,17 +128,7 @@ class Listener:
 
     def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
         self._certificates = certificates
-        options = (
-            ("grpc.max_receive_message_length", 2 * limits.KV_TXN_BYTES),
-            ("grpc.max_send_message_length", 2 * limits.KV_ETCD_ANSWER_BYTES),
-            ("grpc.max_concurrent_streams", limits.KV_ETCD_STREAMS),
-            ("grpc.so_reuseport", 0),
-            ("grpc.server_handshake_timeout_ms", int(limits.HELLO_S * 1000)),
-            ("grpc.max_allowed_incoming_connections", limits.KV_ETCD_CONNECTIONS),
-            ("grpc.max_connection_idle_ms", int(limits.KV_ETCD_IDLE_S * 1000)),
-            ("grpc.http2.min_ping_interval_without_data_ms", int(limits.KV_ETCD_PING_S * 1000)),
-        )
-        self._server = grpc.aio.server(options=options, maximum_concurrent_rpcs=limits.KV_ETCD_STREAMS)
+        self._server = grpc.aio.server(options=OPTIONS, maximum_concurrent_rpcs=limits.KV_ETCD_STREAMS)
         self._service = service.Service(served, certificates=certificates)
         self._server.add_generic_rpc_handlers(self._service.handlers(ROWS))
         self._socket: grpc_proxy.GrpcSocket | None = None
@@ -139,12 +147,8 @@ class Listener:
             ) from problem
 
     async def _listen(self, address: str, port: int, given: Callable[[], Tls]) -> int:
-        shown = _Shown(given)
-        credentials = grpc.dynamic_ssl_server_credentials(
-            shown.now(), shown.changed, require_client_authentication=self._certificates
-        )
         self._socket = grpc_proxy.GrpcSocket()
-        self._server.add_secure_port(self._socket.target, credentials)
+        self._server.add_secure_port(self._socket.target, credentials(given, certificates=self._certificates))
         self._socket.bound()
         await self._server.start()
         app = json_gateway.application(self._service, ROWS)

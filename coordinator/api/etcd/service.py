@@ -73,7 +73,7 @@ class Service:
         """One generic handler for each service."""
         result: dict[str, dict[str, Any]] = {}
         for row in rows:
-            result.setdefault(row.service, {})[row.method] = self._handler(row)
+            result.setdefault(row.service, {})[row.method] = handler(row, self.behaviour(row))
         for name, methods in not_served.COMMANDS.items():
             for method, command in methods.items():
                 refusal = refusals.unsupported(method, command)
@@ -97,18 +97,6 @@ class Service:
             await self._allowed(row, context, _known)
         except errors.TiercastError as error:
             await context.abort(*refusals.status_and_message(error))
-
-    def _handler(self, row: Row) -> Any:
-        wires = {
-            "request_deserializer": row.takes.FromString,
-            "response_serializer": row.gives.SerializeToString,
-        }
-        kind = (
-            grpc.unary_unary_rpc_method_handler
-            if row.stream is None
-            else grpc.stream_stream_rpc_method_handler
-        )
-        return kind(self.behaviour(row), **wires)
 
     def _refusing(self, refusal: refusals.EtcdError) -> Any:
         async def answer(_request: bytes, context: Any) -> Any:
@@ -200,6 +188,14 @@ AGAIN_S = 5.0  # the longest time that a stream continues after its permission h
 SHARED_CHECK = (
     0.2  # the part of that time for which one check counts for all streams with the same credentials
 )
+
+
+def handler(row: Row, behaviour: Callable[[Any, Any], Awaitable[Any]]) -> Any:
+    """Wrap a method's behaviour as a gRPC handler."""
+    kind = (
+        grpc.unary_unary_rpc_method_handler if row.stream is None else grpc.stream_stream_rpc_method_handler
+    )
+    return kind(behaviour, row.takes.FromString, row.gives.SerializeToString)
 
 
 def _token(context: Any) -> str:

@@ -28,7 +28,7 @@ PROGRESS_S: Final = (
 )
 
 
-class _Told(msgspec.Struct, frozen=True):
+class Change(msgspec.Struct, frozen=True):
     """One event, and the pair before it if requested."""
 
     event: port.Event
@@ -230,27 +230,27 @@ class _Watches:
         report = [
             await self._with_before(followed, event)
             for event in events
-            if _kind(event) not in followed.request.filters
+            if kind(event) not in followed.request.filters
         ]
         for some in parts(report):
             last = some[-1].event.item.mod_revision
             revision = batch.revision if some[-1] is report[-1] else last
-            await self._say(revision, watch_id=followed.number, events=[_event(event) for event in some])
+            await self._say(revision, watch_id=followed.number, events=[encoded(event) for event in some])
             followed.sent, followed.noticed, self._newest = last, True, max(self._newest, last)
         followed.sent, followed.sending = max(followed.sent, batch.revision), False
         if self._asked:
             await self._progress()
         return True
 
-    async def _with_before(self, followed: _Followed, event: port.Event) -> _Told:
+    async def _with_before(self, followed: _Followed, event: port.Event) -> Change:
         item = event.item
         if not followed.request.prev_kv or (not event.deleted and item.create_revision == item.mod_revision):
-            return _Told(event)
+            return Change(event)
         try:
             page = await self._ctx.store.scan(item.key, limit=1, revision=item.mod_revision - 1)
         except errors.ConflictError:  # compacted, or there is none
-            return _Told(event)
-        return _Told(event, next((result for result in page.items if result.key == item.key), None))
+            return Change(event)
+        return Change(event, next((result for result in page.items if result.key == item.key), None))
 
     async def _forgotten(self, followed: _Followed, batch: port.Batch) -> bool:
         """The store has compacted the changes since `sent`; the watch continues if its range had none."""
@@ -298,7 +298,7 @@ async def watch(
         await made.take(requests)
 
 
-def parts(items: Sequence[_Told]) -> Iterator[Sequence[_Told]]:
+def parts(items: Sequence[Change]) -> Iterator[Sequence[Change]]:
     """Split events into messages at transaction boundaries: many clients accept no more than 4 MiB."""
     begin = size = 0
     for count, item in enumerate(items):
@@ -311,12 +311,12 @@ def parts(items: Sequence[_Told]) -> Iterator[Sequence[_Told]]:
         yield items[begin:]
 
 
-def _kind(event: port.Event) -> int:
+def kind(event: port.Event) -> int:
     """The type of an event, as the filters of a watch name it."""
     return int(rpc_pb2.WatchCreateRequest.NODELETE if event.deleted else rpc_pb2.WatchCreateRequest.NOPUT)
 
 
-def _event(report: _Told) -> Any:
+def encoded(report: Change) -> Any:
     kind = kv_pb2.Event.DELETE if report.event.deleted else kv_pb2.Event.PUT
     before = None if report.before is None else ranges.pair(report.before)
     return kv_pb2.Event(type=kind, kv=ranges.pair(report.event.item), prev_kv=before)

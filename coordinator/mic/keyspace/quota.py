@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 import anyio
 
 from coordinator import errors, limits
+from coordinator.mic.keyspace import site_quota
 from coordinator.mic.state import keys as state_keys
 from coordinator.store import port
 
@@ -22,7 +23,8 @@ class Usage:
     def __init__(self, store: port.Store) -> None:
         self._store = store
         self._sizes: dict[bytes, int] = {}
-        self._held: dict[object, tuple[int, int]] = {}
+        self._held: dict[Held, tuple[int, int]] = {}
+        self.published = site_quota.SiteQuota({}, {})
         self._counted = anyio.Event()
         self.size_bytes = 0
         self.revision = 0
@@ -30,6 +32,10 @@ class Usage:
     @property
     def keys(self) -> int:
         return len(self._sizes)
+
+    def by_site(self, sites: site_quota.Sites) -> site_quota.SiteQuota:
+        """Count the current keys for another assignment of published prefixes."""
+        return site_quota.SiteQuota(sites, self._sizes)
 
     async def follow(self) -> None:
         """Keep the count current until cancelled. Raises `NoQuorumError` once the store has closed."""
@@ -44,12 +50,14 @@ class Usage:
         if batch.reset is not None:
             self._sizes = {item.key: _size(item.key, item.value) for item in batch.reset.items}
             self.size_bytes = sum(self._sizes.values())
+            self.published = self.by_site(self.published.sites)
         for event in batch.events:
             key = event.item.key
-            self.size_bytes -= self._sizes.pop(key, 0)
-            if not event.deleted:
-                self._sizes[key] = _size(key, event.item.value)
-                self.size_bytes += self._sizes[key]
+            old, new = self._sizes.pop(key, 0), 0 if event.deleted else _size(key, event.item.value)
+            if new:
+                self._sizes[key] = new
+            self.size_bytes += new - old
+            self.published.count(key, bool(new) - bool(old), new - old)
         self.revision = batch.revision
         self._held = {
             value: held for value, held in self._held.items() if not held[0] or held[0] > batch.revision
@@ -71,8 +79,14 @@ class Usage:
         `NoCoordinatorError`.
         """
         await self.counted()
-        growth = sum(max(0, len(key) + size - self._sizes.get(key, 0)) for key, size in puts.items())
-        fresh = sum(key not in self._sizes for key in puts)
+        held = Held(
+            {
+                key: (int(key not in self._sizes), max(0, len(key) + size - self._sizes.get(key, 0)))
+                for key, size in puts.items()
+            }
+        )
+        fresh, growth = (sum(added[column] for added in held.growth.values()) for column in (0, 1))
+        self.published.check(held.growth, (other.growth for other in self._held))
         waiting = sum(size for _revision, size in self._held.values())
         if growth and self.size_bytes + waiting + growth > limits.KV_QUOTA_BYTES:
             raise errors.NoSpaceError(
@@ -84,7 +98,6 @@ class Usage:
                 f"too many keys under /kv/: the request adds {fresh} to the existing {self.keys} (limit {limits.KV_KEYS})",
                 hint="delete keys, or attach them to leases so that they expire; configuration changes are not affected",
             )
-        held = Held()
         self._held[held] = (0, growth)
         try:
             yield held
@@ -100,7 +113,9 @@ class Held:
     nothing was written.
     """
 
-    revision = 0
+    def __init__(self, growth: site_quota.Growth) -> None:
+        self.growth = growth
+        self.revision = 0
 
 
 def _size(key: bytes, value: bytes) -> int:

@@ -9,15 +9,15 @@ import contextlib
 import hashlib
 import math
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import TypeVar
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from typing import Protocol, TypeVar
 
 import anyio
 import msgspec
 
-from coordinator import effects, errors, limits
+from coordinator import effects, errors, limits, names
 from coordinator.apitypes import digests
-from coordinator.mic.keyspace import ack_keys, compactions, quiet_ranges, quota, write_lock
+from coordinator.mic.keyspace import ack_keys, compactions, quiet_ranges, quota, site_quota, write_lock
 from coordinator.mic.state import keys, leadership
 from coordinator.store import commands, mvcc, port
 from coordinator.support import rate_limit
@@ -44,6 +44,19 @@ class Branches(msgspec.Struct, frozen=True):
     failure: tuple[commands.Operation, ...] = ()
 
 
+class Publisher(Protocol):
+    """What requests need from `kv.publishing.Publisher`."""
+
+    @property
+    def stored(self) -> Mapping[names.ServerName, tuple[int, int]]: ...
+
+    def sites(self) -> site_quota.Sites: ...
+
+    def required(self, site: names.SiteName, revision: int) -> tuple[int, int] | None: ...
+
+    def ask_relays(self, site: names.SiteName) -> None: ...
+
+
 class Keyspace:
     """Writes users' keys on behalf of the `kv` operations. There is one instance per leadership term."""
 
@@ -52,6 +65,7 @@ class Keyspace:
     ) -> None:
         self.store = store
         self.usage = quota.Usage(store)
+        self.publisher: Publisher | None = None
         self.rates = rate_limit.Buckets()
         self.pace = rate_limit.Pace(limits.KV_REQUESTS_BURST, 1 / limits.KV_REQUESTS_PER_S)
         self._office = held

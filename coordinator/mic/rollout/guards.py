@@ -9,6 +9,7 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import errors
+from coordinator.config import published_keys
 from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import rendering, steps
 from coordinator.mic.config import plan
@@ -170,6 +171,21 @@ def _can_be_reverted(ctx: context.RequestContext, proposal: request.Proposal) ->
         )
 
 
+def _published_keys_fit(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """Reject new published prefixes under which a site would receive too many keys."""
+    active, wanted = (
+        published_keys.by_site(ctx.state.document),
+        published_keys.by_site(proposal.document.document),
+    )
+    changed = {site: prefixes for site, prefixes in wanted.items() if prefixes != active.get(site)}
+    if changed and ctx.kv is not None:
+        quota = ctx.kv.usage.by_site(changed)
+        if excess := next(filter(None, map(quota.excess, changed)), ""):
+            raise errors.RefusedError(
+                excess, hint="publish narrower prefixes, or delete keys under them first"
+            )
+
+
 GUARDS: tuple[Guard, ...] = (
     Guard(_expected_base, even_if_unchanged=True),
     Guard(_stranded_servers_exist, even_if_unchanged=True),
@@ -178,4 +194,5 @@ GUARDS: tuple[Guard, ...] = (
     Guard(_rules_of_change, in_plan=""),
     Guard(_removals_are_allowed, in_plan=""),
     Guard(_can_be_reverted),
+    Guard(_published_keys_fit),
 )

@@ -1,6 +1,6 @@
-"""Issues the HTTPS certificate of a web role, signed by the CA that contexts pin.
+"""Issues the HTTPS certificate of a web role or of a relay's etcd port, signed by the CA that contexts pin.
 
-The request needs no user token: the connection has authenticated the server, and the document must place the `ws`
+The request needs no user token: the connection has authenticated the server, and the document must place the
 role on that server. The certificate covers the addresses that the active document gives the server, regardless of
 what the request contains.
 """
@@ -9,7 +9,7 @@ import msgspec
 from cryptography import exceptions, x509
 
 from coordinator import errors, names
-from coordinator.config import core_params, model
+from coordinator.config import model
 from coordinator.mic.request import context
 from coordinator.mic.servers import enroll
 from coordinator.propagation.parent import children
@@ -17,7 +17,7 @@ from coordinator.propagation.protocol import messages
 from coordinator.trust import authority
 
 CERTIFICATE = "ws.certificate"
-OVER = frozenset({messages.ChildKind.WS})
+OVER = frozenset({messages.ChildKind.WS, messages.ChildKind.IC})
 """The kinds of connection on which this operation is accepted. The connection identifies the caller."""
 
 
@@ -37,10 +37,10 @@ class Issued(msgspec.Struct, frozen=True):
 def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes) -> Issued:
     """Issue the certificate. Raises `NotAllowedError`, `UsageError` or `IdentityError`."""
     if child is None or child.hello.kind not in OVER:
-        raise errors.NotAllowedError("only a ws role may request an HTTPS certificate")
+        raise errors.NotAllowedError("only a ws or ic role may request an HTTPS certificate")
     placed = ctx.state.expanded.roles.get(names.RoleName(child.hello.name))
-    if placed is None or placed.server != child.admit.server or placed.type != core_params.WS:
-        raise errors.NotAllowedError(f"the document does not place this ws role on {child.admit.server}")
+    if placed is None or placed.server != child.admit.server or placed.type != child.hello.kind.value:
+        raise errors.NotAllowedError(f"the document does not place this role on {child.admit.server}")
     try:
         wanted = msgspec.json.decode(data, type=Wanted)
         key = enroll.proven_key(x509.load_pem_x509_csr(wanted.request_pem.encode(errors="replace")))

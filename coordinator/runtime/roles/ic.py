@@ -23,6 +23,7 @@ from coordinator.propagation.protocol import effective, events, join_messages, m
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import credentials, server_state
 from coordinator.runtime import former_addresses as runtime_former
+from coordinator.runtime.roles import relay_etcd, relay_keys
 from coordinator.support import redaction
 from coordinator.trust import signing
 
@@ -43,6 +44,8 @@ class IcRole:
         self._relay: relay.Relay | None = None
         self._timed: timed_relay.TimedRelay
         self._driver: driver.Driver | None = None
+        self._keys: relay_keys.RelayKeys
+        self._etcd: relay_etcd.RelayEtcd | None = None
         self._params = core_params.IcParams()
         self._upward = parent_requests.Upward(self._ask)
         self._ready = anyio.Event()
@@ -64,8 +67,14 @@ class IcRole:
             self._home = server_state.find(context)
         except errors.TiercastError as problem:
             raise server_state.refused(problem, "") from problem
+        self._keys = relay_keys.RelayKeys(
+            context, self._home, self._content, keeps_history=params.etcd_port is not None
+        )
         await self._begin()
         context.background(self._watch)
+        if params.etcd_port is not None:
+            self._etcd = relay_etcd.RelayEtcd(context, self._home, self._content, lambda: self._params)
+            context.background(functools.partial(self._etcd.run, self._keys, self._upward, params.etcd_port))
         layout = settings.Layout(context.server_directory)
         context.background(functools.partial(credentials.follow, self._home, layout, self._learned))
 
@@ -88,6 +97,9 @@ class IcRole:
             await self._listen()
         else:
             context.background(self._listen_later)
+
+    def _content(self) -> mirror.Content:
+        return self._home.content if self._relay is None else self._relay.content
 
     def _learned(self, held: credentials.Papers) -> None:
         if held.returned and self._relay is not None and self._driver is not None:
@@ -125,7 +137,9 @@ class IcRole:
         assert self._driver is not None
         place = f"{self._context.address}:{self._params.port}"
         try:
-            await self._driver.listen(self._context.address, self._params.port, self._door())
+            await self._driver.listen(
+                self._context.address, self._params.port, self._keys.service.beside(self._door())
+            )
         except errors.TiercastError as problem:
             raise server_state.refused(problem, place) from problem
         self._listening = True
@@ -134,7 +148,7 @@ class IcRole:
 
     async def _listen_at(self, address: str) -> former_addresses.Listener:
         assert self._driver is not None
-        return await self._driver.listen(address, self._params.port, self._door())
+        return await self._driver.listen(address, self._params.port, self._keys.service.beside(self._door()))
 
     def _door(self) -> enrollment.Door:
         """Return the join endpoint, which forwards requests from new machines to the coordinator."""
@@ -201,6 +215,7 @@ class IcRole:
                 reason=problem.detail,
             )
             return
+        self._keys.follow(body)
         parents = server_state.coordinators(self._home, body)
         if parents:
             self._driver.act(self._relay.follow(parents, self._context.clock.monotonic()))
@@ -208,7 +223,10 @@ class IcRole:
     # --- the host -------------------------------------------------------------------------------------------------
 
     async def apply(self, old: core_params.IcParams, new: core_params.IcParams) -> role.Applied:
-        return role.AppliedHot() if old == new else role.RestartNeeded("changing the port requires a restart")
+        if (old.port, old.etcd_port) != (new.port, new.etcd_port):
+            return role.RestartNeeded("changing the port requires a restart")
+        self._params = new
+        return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:
         """Follow the server's document, which may have a newer coordinator address than the mirror, or may have
@@ -246,6 +264,8 @@ class IcRole:
             return self._without
         if self._driver is not None and self._driver.failed.done():
             return role.Report(role.Health.FAILED, "exception", str(self._driver.failed.result()))
+        if self._listening and self._etcd is not None and self._etcd.trouble is not None:
+            return self._etcd.trouble
         return role.Report(role.Health.HEALTHY) if self._listening else self._trouble
 
 

@@ -19,6 +19,7 @@ from coordinator.config import core_params
 from coordinator.hop import driver, enrollment, former_addresses
 from coordinator.host import compatibility, disk, logs, role_types, settings
 from coordinator.mic import passing_on, service, standby, startup
+from coordinator.mic.kv import publishing
 from coordinator.mic.members import prepare
 from coordinator.mic.people import login
 from coordinator.mic.request import context as request_context
@@ -58,6 +59,7 @@ class _Running(msgspec.Struct, frozen=True):
 
     mic: service.Mic
     driver: _Driver
+    keys: publishing.Publisher
 
 
 class MicRole:
@@ -349,17 +351,23 @@ class MicRole:
         await self._silence("this coordinator is becoming the leader")
         self._move.copies.active = True
         made = driver.Driver(served.machine, here.ground(context), served.perform)
-        await self._listen(made, functools.partial(served.answered, join_messages.JOIN, permissions.DOOR))
+        keys = publishing.Publisher(served.ctx, here.own)
+        await self._listen(
+            made, functools.partial(served.answered, join_messages.JOIN, permissions.DOOR), keys
+        )
         self._etcd = await etcd_listener.listen(served, self._context, self._params)
-        self._running = _Running(served, made)
+        self._running = _Running(served, made, keys)
         self._move.over()
         served.attach(made.act)
         made.start()
 
-    async def _listen(self, made: driver.Driver, join: enrollment.Ask) -> None:
+    async def _listen(
+        self, made: driver.Driver, join: enrollment.Ask, keys: publishing.Publisher | None = None
+    ) -> None:
         self._driver = made  # `stop` closes it from here on
         door = enrollment.Door(self._shown, join, self._context.clock)
         strangers = self._move.copies.beside(door)
+        strangers = strangers if keys is None else keys.service.beside(strangers)
         await made.listen(self._context.address, self._params.port, strangers)
         self._former = former_addresses.FormerAddresses(
             lambda address: made.listen(address, self._params.port, strangers)
@@ -483,6 +491,7 @@ async def _either(running: _Running) -> None:
     try:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(failing)
+            tasks.start_soon(running.keys.run)
             tasks.start_soon(running.mic.run)
     except BaseExceptionGroup as several:
         raise several.exceptions[0] from None

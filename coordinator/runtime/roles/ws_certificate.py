@@ -1,4 +1,4 @@
-"""Obtains, saves and renews the HTTPS certificate of a `ws` role.
+"""Obtains, saves and renews the HTTPS certificate of a `ws` role, or of the etcd port of an `ic` role.
 
 The certificate is issued locally if this server has the authority keys, and otherwise by the coordinator. All CAs
 of a cluster have the same name, so the issuer is identified by the signature.
@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import serialization
 
 from coordinator import effects, errors, role
 from coordinator.config import model
-from coordinator.hop import mic_client
+from coordinator.hop import mic_client, parent_requests
 from coordinator.host import disk, logs
 from coordinator.mic.servers import ws_certificate
 from coordinator.propagation.parent import authorization
@@ -67,7 +67,12 @@ class Pair(msgspec.Struct, frozen=True):
 class Certificate:
     """Obtains, saves and renews the certificate of one ws role."""
 
-    def __init__(self, context: role.Context, here: server_state.Home, link: mic_client.Upstream) -> None:
+    def __init__(
+        self,
+        context: role.Context,
+        here: server_state.Home,
+        link: mic_client.Upstream | parent_requests.Upward,
+    ) -> None:
         self._context = context
         self._home = here
         self._link = link

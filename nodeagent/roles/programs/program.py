@@ -97,9 +97,15 @@ class Program:
             "TIERCAST_STATE": str(self.state),
             **own,
             **notify,
-            "TIERCAST_SOCKET": context.socket,
+            "TIERCAST_SOCKET": self._socket(),
             **orphans.mark(pathlib.Path(context.node_directory), context.role),
         }
+
+    def _socket(self) -> str:
+        """Return the local socket that the program's user can open."""
+        if self.params.keys and self.account.user > 0:
+            return str(settings.Layout(self.context.server_directory).keys_socket)
+        return self.context.socket
 
     def check(self) -> None:
         """Check that this server has the program's directory, users and commands, and may set its limits.

@@ -14,7 +14,7 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
-from coordinator.cli.commands.keys import kv_copy, kv_lock, kv_programs, kv_requests
+from coordinator.cli.commands.keys import kv_copy, kv_lock, kv_programs, kv_published, kv_requests
 from coordinator.cli.http import api_client, key_requests
 from coordinator.cli.output import printing
 from coordinator.host import command_group
@@ -48,20 +48,35 @@ for _command in (kv_lock.lock, kv_copy.export, kv_copy.import_):
     help="Read the keys as they were at this store revision.",
 )
 @click.option("--keys-only", is_flag=True, help="No values.")
+@kv_published.local
 @options.system
 @printing.output("plain", "table", "value", "name", "json", "yaml")
-def get(key: str, limit: int | None, rev: int | None, form: str, *, prefix: bool, keys_only: bool) -> int:
+def get(  # noqa: PLR0913 one for each option
+    key: str,
+    limit: int | None,
+    rev: int | None,
+    form: str,
+    *,
+    prefix: bool,
+    keys_only: bool,
+    socket: str | None,
+) -> int:
     """Read one key, or all keys with a prefix.
 
     A single key is printed as its value, and several keys as a table. `--prefix` without KEY reads all keys. `-o
     value > FILE` saves a value byte for byte. The exit code is 1 if the key does not exist.
+
+    With --local, a published key is read from this server's own copy, which needs no token and no network.
     """
     console = session.current()
     if not key and not prefix:
         raise errors.UsageError("no key was specified", hint="to read all keys: tiercast kv get --prefix")
-    pages = key_requests.pages(
-        console.client(), {"key": key, "prefix": prefix, "keys_only": keys_only}, limit, rev or 0
-    )
+    if socket is None:
+        wanted = {"key": key, "prefix": prefix, "keys_only": keys_only}
+        pages = key_requests.pages(console.client(), wanted, limit, rev or 0)
+    else:
+        kv_published.reject_revision(rev)
+        pages = iter([kv_published.page(socket, key, limit, prefix=prefix, keys_only=keys_only)])
     result: list[apitypes_kv.Item] = []
     bodies: list[bytes] = []
     for page, body in pages:
@@ -107,15 +122,26 @@ def _row(item: apitypes_kv.Item) -> tuple[str, ...]:
     metavar="N",
     help="Write only if the key's `mod_revision` is N, as shown by `kv get -o json`.",
 )
+@kv_published.wait
 @options.system
 @printing.output("plain", *_STRUCTURED)
-def put(
-    key: str, value: str | None, lease: int, if_revision: int | None, form: str, *, if_absent: bool
+def put(  # noqa: PLR0913 one for each option
+    key: str,
+    value: str | None,
+    lease: int,
+    if_revision: int | None,
+    form: str,
+    *,
+    if_absent: bool,
+    wait_s: float | None,
 ) -> int:
     """Set the value of a key.
 
     If VALUE is `-` or missing, it is read from standard input. If --if-absent or --if-revision does not hold,
     nothing is changed and the exit code is 4.
+
+    With --wait, the command returns when every reachable server has stored the published key, and names the servers
+    that have not. The exit code is 6 if a reachable server is still missing after the timeout.
     """
     console = session.current()
     if if_absent and if_revision is not None:
@@ -130,11 +156,15 @@ def put(
     if request["value"] is None:
         coded = [key_requests.coded(part) for part in (key.encode(), data)]
         request = {"key": coded[0], "value": coded[1], "encoding": "base64", "lease": lease}
+    if wait_s is not None:
+        kv_published.check(console, key)
     if if_absent or if_revision is not None:
         answer = _put_if(console, request, if_revision or 0)
     else:
         answer = kv_requests.post(console, "put", request)
     done = answer.as_(apitypes_kv.Done)
+    if wait_s is not None:
+        return kv_published.await_delivery(console, key, done, wait_s, form)
     console.say(printing.structured(form, answer.body) or f"revision {done.revision}")
     return exits.Exit.OK
 
@@ -235,9 +265,10 @@ def _branch(done: apitypes_kv.Done) -> Iterator[str]:
 @click.argument("key", default="")
 @_PREFIX
 @click.option("--rev", type=click.IntRange(min=0), default=0, help="Start at this store revision.")
+@kv_published.local
 @options.system
 @printing.output("plain", "json")
-def watch(key: str, rev: int, form: str, *, prefix: bool) -> int:
+def watch(key: str, rev: int, form: str, *, prefix: bool, socket: str | None) -> int:
     """Print every change of a key, or run COMMAND for each change.
 
     The watch runs until you press Ctrl-C, and it misses no change while the coordinator restarts. COMMAND runs
@@ -245,6 +276,9 @@ def watch(key: str, rev: int, form: str, *, prefix: bool) -> int:
     environment contains TIERCAST_EVENT (`put` or `delete`), TIERCAST_KEY and TIERCAST_REVISION. If COMMAND fails,
     the watch stops with the same exit code. If the watch is stopped, COMMAND is stopped with all the processes
     that it started.
+
+    With --local, published keys are watched on this server. A local watch always reports the latest value, but it may
+    skip values that were replaced quickly or while the server was offline.
     """
     console = session.current()
     if not key and not prefix:
@@ -252,25 +286,37 @@ def watch(key: str, rev: int, form: str, *, prefix: bool) -> int:
     program = kv_programs.program()
     if not program:
         click.get_current_context().with_resource(console.streaming())
+    events: Iterator[tuple[apitypes_kv.Event, object]]
+    if socket is None:
+        events = ((event, event) for event in _events(console, key, rev, prefix=prefix, reread=bool(program)))
+    else:
+        kv_published.reject_revision(rev)
+        events = kv_published.events(console, socket, key, prefix=prefix)
     try:
-        for report in kv_requests.changes(console, key, rev, prefix=prefix):
-            events = report.events
-            if report.reset:
-                console.message(
-                    f"changes before revision {report.revision} are no longer stored; read the keys again"
-                )
-                events = _current(console, key, report.revision, prefix=prefix) if program else ()
-            for event in events:
-                if not program:
-                    console.say(_change(event) if form == "plain" else msgspec.json.encode(event).decode())
-                elif code := kv_programs.run_for(console, program, event, structured=form == "json"):
-                    console.message(
-                        f"the command exited with code {code}; use --rev {event.item.mod_revision} to process this change again"
-                    )
-                    return code
+        for event, printed in events:
+            if not program:
+                console.say(_change(event) if form == "plain" else msgspec.json.encode(printed).decode())
+            elif code := kv_programs.run_for(console, program, event, structured=form == "json"):
+                again = f"; use --rev {event.item.mod_revision} to process this change again"
+                console.message(f"the command exited with code {code}{again if socket is None else ''}")
+                return code
     except KeyboardInterrupt:
         pass
     return exits.Exit.INTERRUPTED
+
+
+def _events(
+    console: session.Session, key: str, revision: int, *, prefix: bool, reread: bool
+) -> Iterator[apitypes_kv.Event]:
+    """Yield the coordinator's changes. With `reread`, the current keys replace changes that are no longer stored."""
+    for report in kv_requests.changes(console, key, revision, prefix=prefix):
+        yield from report.events
+        if report.reset:
+            console.message(
+                f"changes before revision {report.revision} are no longer stored; read the keys again"
+            )
+            if reread:
+                yield from _current(console, key, report.revision, prefix=prefix)
 
 
 def _current(

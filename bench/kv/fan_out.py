@@ -1,0 +1,129 @@
+"""Measures one change that many watchers wait for, in etcd and in NATS, and defines the measurement for all systems."""
+
+import asyncio
+import pathlib
+import statistics
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+from bench import measures
+from bench.kv import load
+from bench.peers import crowd, etcd_clients, nats_clients
+from bench.store import etcd
+
+PAUSE_S = 0.05  # between two changes, so that each is measured alone
+_KEY = b"flag"
+
+Put = Callable[[bytes], Awaitable[object]]
+
+
+class Arrivals:
+    """Counts the watchers that have received the expected value."""
+
+    def __init__(self, watchers: int) -> None:
+        self._watchers = watchers
+        self._value = b""
+        self._count = 0
+        self._last: asyncio.Future[float] = asyncio.get_running_loop().create_future()
+
+    def note(self, value: bytes) -> None:
+        if value == self._value:
+            self._count += 1
+            if self._count == self._watchers:
+                self._last.set_result(time.monotonic())
+
+    async def time(self, put: Put) -> float:
+        """Make a change, and return the seconds until the last watcher has it."""
+        began = time.monotonic()
+        self._value, self._count = repr(began).encode(), 0
+        self._last = asyncio.get_running_loop().create_future()
+        await put(self._value)
+        return await asyncio.wait_for(self._last, load.SEEN_S) - began
+
+
+def cpu_s(pids: Sequence[int]) -> float:
+    """Return the CPU time of processes from their CPU clocks, which are finer than the ticks in /proc."""
+    return sum(
+        time.clock_gettime((~pid << 3) | 2) for pid in pids
+    )  # the id that clock_getcpuclockid(3) returns
+
+
+def figures(case: str, values: Mapping[str, float], used: load.Used) -> list[measures.Measure]:
+    foreign = used.foreign()
+    return [
+        measures.Measure(bench="kv", case=case, figure=name, value=round(value, 4), foreign=foreign)
+        for name, value in values.items()
+    ]
+
+
+async def measure(
+    case: str, put: Put, arrivals: Arrivals, pids: Mapping[str, Sequence[int]], changes: int
+) -> list[measures.Measure]:
+    """Return the median time to the last watcher, and the CPU time per change of each group of processes."""
+    await arrivals.time(put)
+    used = load.Used(list({pid for group in pids.values() for pid in group}))
+    before, times = {name: cpu_s(group) for name, group in pids.items()}, []
+    for _ in range(changes):
+        times.append(await arrivals.time(put))
+        await asyncio.sleep(PAUSE_S)
+    costs = {
+        f"{name}_cpu_ms_per_change": (cpu_s(pids[name]) - before[name]) * 1000 / changes for name in pids
+    }
+    return figures(case, {"last_watcher_ms": statistics.median(times) * 1000, **costs}, used)
+
+
+class _EtcdWatcher(etcd_clients.Watching):
+    def __init__(self, arrivals: Arrivals) -> None:
+        super().__init__(_KEY)
+        self._arrivals = arrivals
+
+    def changed(self, value: memoryview) -> None:
+        self._arrivals.note(bytes(value))
+
+
+class _NatsWatcher(nats_clients.Connection):
+    def __init__(self, arrivals: Arrivals) -> None:
+        super().__init__()
+        self._arrivals = arrivals
+
+    def changed(self, value: bytes) -> None:
+        self._arrivals.note(value)
+
+
+async def of_etcd(directory: pathlib.Path, servers: int, changes: int) -> list[measures.Measure]:
+    member, arrivals = etcd.Etcd(directory, 1), Arrivals(servers)
+    try:
+        await member.start()
+        watchers = [_EtcdWatcher(arrivals) for _ in range(servers)]
+        await crowd.connect_all(list(watchers), [member.port] * servers)
+        for watcher in watchers:
+            await watcher.watching.wait()
+        case = f"etcd, one key to {servers} servers"
+        return await measure(
+            case, lambda value: member.put(_KEY, value), arrivals, {"server": member.pids}, changes
+        )
+    finally:
+        await member.close()
+
+
+async def of_nats(directory: pathlib.Path, servers: int, changes: int) -> list[measures.Measure]:
+    port, arrivals = crowd.free_port(), Arrivals(servers)
+    argv = ("nats-server", "-a", crowd.HOST, "-p", str(port), "-js", "-sd", str(directory / "jetstream"))
+    server = await asyncio.create_subprocess_exec(*argv, stderr=asyncio.subprocess.DEVNULL)
+    try:
+        writer = await crowd.reached(nats_clients.Connection, port)
+        await writer.create_bucket()
+        watchers = [_NatsWatcher(arrivals) for _ in range(servers)]
+        await crowd.connect_all(list(watchers), [port] * servers)
+        for watcher in watchers:
+            await watcher.watch(nats_clients.CONFIG)
+
+        async def put(value: bytes) -> None:
+            writer.put(nats_clients.CONFIG, value)
+
+        return await measure(
+            f"nats, one key to {servers} servers", put, arrivals, {"server": [server.pid]}, changes
+        )
+    finally:
+        server.kill()
+        await server.wait()

@@ -1,0 +1,187 @@
+"""Measures published keys on a real coordinator and real site relays, each relay on a real server.
+
+The other servers are minimal clients in this process, like those of the compared systems. They use mutual TLS and
+acknowledge every update, but they neither verify nor store it. Local watchers connect to the real servers.
+"""
+
+import asyncio
+import contextlib
+import functools
+import itertools
+import time
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from typing import Any
+
+import msgspec
+
+import tiercast
+from bench import measures
+from bench.demo import addresses, cleanup, cluster, observe
+from bench.kv import fan_out, load, systems
+from coordinator import limits, names
+from coordinator.hop import credentials, store_stream
+from coordinator.hop.keys import follower
+from coordinator.host import clock, contexts, disk
+from coordinator.propagation.keys import messages
+from coordinator.propagation.protocol import objects
+from coordinator.trust import authority
+from tiercast import aio
+
+KEY = "flag"
+BURST_PER_S = 300
+BURST_S = 10.0
+CONNECTING = 32  # at a time
+
+Watcher = Callable[[asyncio.Event], Coroutine[Any, Any, None]]
+"""Watches until it is cancelled, and sets the event once it is connected."""
+
+
+def _document(relays: Sequence[addresses.Place]) -> bytes:
+    branch = {"type": "communication", "domains": ["branch"], "roles": {"ic": {"type": "ic", "order": 1}}}
+    sites = {relay.site: {"like": "branch", "servers": {"a": relay.address}} for relay in relays}
+    return msgspec.json.encode(
+        {
+            "schema": "tiercast/2",
+            "general": {"master_domain": "acme"},
+            "domains": {"acme": {"fqdn": "acme.example"}, "branch": {"fqdn": "branch.acme.example"}},
+            "keys": {"publish": [systems.PREFIX + KEY, systems.PREFIX + "{site}/"]},
+            "site_templates": {"branch": {**branch, "structure": {"a": ["ic"]}}},
+            "sites": {"central": {"type": "master", "domains": ["acme"]}, **sites},
+            "servers": {"c1": {"interfaces": {"lan": systems.C1.address}}},
+            "roles": {f"{kind}1": {"type": kind, "order": 1} for kind in ("mic", "dc", "ws", "ic")},
+            "structure": {"central": {"c1": ["mic1", "dc1", "ws1", "ic1"]}},
+        }
+    )
+
+
+def _begin(world: cluster.World, relays: Sequence[addresses.Place]) -> None:
+    systems.begin(world)
+    for relay in relays:
+        identity = world.root / f"{relay.name}.identity"
+        systems.succeed(world, "server", "enroll", relay.name, "-o", str(identity))
+        world.start(relay.name, identity)
+    document = world.root / "published.json"
+    document.write_bytes(_document(relays))
+    systems.succeed(world, "apply", str(document), "--yes", "--wait", "all", "--timeout", "100s")
+
+
+@contextlib.asynccontextmanager
+async def _watching(watchers: Sequence[Watcher]) -> AsyncIterator[None]:
+    async with asyncio.TaskGroup() as group:
+        tasks = []
+        for start in range(0, len(watchers), CONNECTING):
+            batch = [(watcher, asyncio.Event()) for watcher in watchers[start : start + CONNECTING]]
+            tasks += [group.create_task(watcher(connected)) for watcher, connected in batch]
+            for _, connected in batch:
+                await asyncio.wait_for(connected.wait(), load.SEEN_S)
+        yield
+        for task in tasks:
+            task.cancel()
+
+
+class _Tree:
+    """The running system."""
+
+    def __init__(self, world: cluster.World, relays: Sequence[addresses.Place], http: systems.Http) -> None:
+        self._world, self._relays, self._http = world, relays, http
+        self._authority = authority.Authority.load(disk.DirectoryDisk(world.directory("c1")))
+        self._on_value: Callable[[bytes], None] = lambda _value: None
+        self._pids = {
+            "coordinator": [observe.holder((systems.C1.address, limits.PORT_MIC)).pid],
+            "head_office": http.pids(),
+            "sites": [
+                process.pid for relay in relays for process in cleanup.belonging(world.directory(relay.name))
+            ],
+        }
+
+    async def _server(self, number: int, connected: asyncio.Event) -> None:
+        relay, name = self._relays[number % len(self._relays)], f"bench{number}"
+        identity = authority.enrolled(self._authority, names.ServerId(name), time.time())
+        member = objects.Admission(
+            1, 1, identity.server_id, key_digest="", name=names.ServerName(name), site=names.SiteName(relay.site),
+            state=objects.AdmissionState.PLACED, parents=(),
+        )  # fmt: skip
+        signed = self._authority.signer().sign(objects.Kind.ADMISSION, objects.encode(member))
+        own = credentials.Credentials(identity, clock.SystemClock())
+        ack = msgspec.msgpack.encode(messages.Ack((0, 0)))
+        with contextlib.closing(
+            await store_stream.dial(relay.address, limits.PORT_IC, own, None, follower.SERVICE)
+        ) as stream:
+            await stream.send(msgspec.msgpack.encode(messages.Hello(signed, False, messages.NOWHERE, {})))
+            while True:
+                for patch in messages.UPDATE.decode(await stream.receive()).patches:
+                    for entry in patch.puts:
+                        self._on_value(entry.value)
+                await stream.send(ack)
+                connected.set()
+
+    async def _program(self, number: int, key: str, connected: asyncio.Event) -> None:
+        local = aio.Local(self._world.directory(self._relays[number % len(self._relays)].name))
+        async for changes in local.watch(systems.PREFIX + key):
+            connected.set()
+            for event in changes.events:
+                self._on_value(event.item.data)
+
+    async def _measure(self, case: str, key: str, watchers: int, changes: int) -> list[measures.Measure]:
+        arrivals = fan_out.Arrivals(watchers)
+        self._on_value = arrivals.note
+        put = functools.partial(self._http.put, key)
+        return await fan_out.measure(f"tiercast, {case}", put, arrivals, self._pids, changes)
+
+    async def servers(self, count: int, changes: int) -> list[measures.Measure]:
+        async with _watching([functools.partial(self._server, number) for number in range(count)]):
+            case = f"one key to {count} servers on {len(self._relays)} sites"
+            return [*await self._measure(case, KEY, count, changes), *await self._burst(count)]
+
+    async def _burst(self, servers: int) -> list[measures.Measure]:
+        """Measure the age of the values that arrive, and the memory, in each half of a burst of changes."""
+        lags: list[float] = []
+        self._on_value = lambda value: lags.append(time.monotonic() - float(value))
+        pids, values = [*self._pids["head_office"], *self._pids["sites"]], {}
+        used, began, numbers = load.Used(pids), time.monotonic(), itertools.count()
+
+        async def write(until: float) -> None:
+            while time.monotonic() < until:
+                await asyncio.sleep(began + next(numbers) / BURST_PER_S - time.monotonic())
+                await self._http.put(KEY, repr(time.monotonic()).encode())
+
+        for half, name in enumerate(("first", "second"), 1):
+            await asyncio.gather(*(write(began + half * BURST_S / 2) for _ in range(2 * CONNECTING)))
+            values[f"{name}_half_max_lag_ms"] = max(lags) * 1000
+            values[f"{name}_half_rss_bytes"] = load.rss_bytes(pids)
+            lags.clear()
+        values["changes_per_s"] = next(numbers) / (time.monotonic() - began)
+        return fan_out.figures(f"tiercast, {BURST_PER_S} changes a second to {servers} servers", values, used)
+
+    async def programs(self, count: int, changes: int) -> list[measures.Measure]:
+        async with _watching([functools.partial(self._program, number, KEY) for number in range(count)]):
+            return await self._measure(f"one key to {count} local watchers", KEY, count, changes)
+
+    async def among(self, count: int, changes: int) -> list[measures.Measure]:
+        """Measure a change of one key when its site has `count` keys."""
+        known = contexts.read(self._world.context_file)
+        context, ca = known.contexts[known.current], self._world.directory("c1") / "identity" / "ca.pem"
+        client = aio.Client(tiercast.Client(servers=context.servers, ca=ca, token=context.token))
+        site = self._relays[0].site
+        puts = [tiercast.Put(f"{systems.PREFIX}{site}/{number}", load.VALUE) for number in range(count - 1)]
+        for start in range(0, len(puts), limits.KV_TXN_OPERATIONS):
+            await client.txn(success=puts[start : start + limits.KV_TXN_OPERATIONS])
+        async with _watching([functools.partial(self._program, 0, f"{site}/0")]):
+            return await self._measure(f"one of {count} keys", f"{site}/0", 1, changes)
+
+
+async def measure(servers: int, sites: int, changes: int) -> list[measures.Measure]:
+    """Return all figures of published keys. The numbers of local watchers and keys grow with `servers`."""
+    relays = [
+        addresses.Place(f"s{number}-a", f"s{number}", f"127.0.72.{number + 1}") for number in range(sites)
+    ]
+    with cluster.World({"c1": systems.C1, **{relay.name: relay for relay in relays}}) as world:
+        await asyncio.to_thread(_begin, world, relays)
+        async with systems.Http.made(world) as http:
+            tree = _Tree(world, relays, http)
+            results = await tree.servers(servers, changes)
+            for watchers in (servers, min(10 * servers, sites * limits.LOCAL_WATCHERS)):
+                results += await tree.programs(watchers, changes)
+            for keys in (100, min(100 * servers, limits.PUBLISHED_KEYS)):
+                results += await tree.among(keys, changes)
+            return results

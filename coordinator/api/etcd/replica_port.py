@@ -1,0 +1,180 @@
+"""The etcd port of a site relay: serves published keys from the relay's copy, and forwards writes to the coordinator.
+
+Leases are not served. A lock or an election that read this copy, which may lag, could have two holders.
+"""
+
+import contextlib
+import functools
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+import anyio
+import grpc
+import grpc.aio
+import msgspec
+from aetcd.rpc import rpc_pb2
+
+from coordinator import errors, limits
+from coordinator.api.etcd import about, client_certificates, listener, refusals, replica_reads, service
+from coordinator.propagation.keys import snapshot
+from coordinator.support import endpoints
+
+CONNECT_S = 2.0
+FORWARD_S = 3.0
+_UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
+_OFFLINE = "tiercast: this site cannot reach the coordinator, so its keys are read-only; nothing was written"
+_NO_PORT = "tiercast: this site relay cannot forward writes, because the coordinator has no `etcd_port`"
+_NO_RESPONSE = "tiercast: the coordinator did not respond; the write may or may not have been made"
+_LEASES = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases")
+_NO_LEASES = "tiercast: a site relay serves no leases, locks or elections; use the coordinator's etcd port"
+
+
+class Surroundings(msgspec.Struct, frozen=True):
+    """What the port needs from its relay."""
+
+    authorize: Callable[[bytes], None]
+    """Checks a client's certificate (PEM). Raises `TiercastError`."""
+    coordinators: Callable[[], Sequence[endpoints.Endpoint]]
+    is_online: Callable[[], bool]
+    server_tls: Callable[[], listener.Tls]
+    client_tls: Callable[[], listener.Tls]
+
+
+class Port:
+    """The gRPC server of one relay."""
+
+    def __init__(
+        self, reads: replica_reads.Reads, surroundings: Surroundings, own: endpoints.Endpoint
+    ) -> None:
+        self._reads, self._relay, self._own = reads, surroundings, own
+        self._channels: dict[endpoints.Endpoint, tuple[listener.Tls, Any]] = {}
+        self._server = grpc.aio.server(
+            options=listener.OPTIONS, maximum_concurrent_rpcs=limits.KV_ETCD_STREAMS
+        )
+        local: dict[str, Callable[[Any, Any], Awaitable[Any]]] = {
+            "Range": self._range,
+            "Watch": self._watch,
+            "Status": self._status,
+            "MemberList": self._member_list,
+            "Authenticate": self._authenticate,
+            **dict.fromkeys(_LEASES, _no_leases),
+        }
+        for row in listener.ROWS:
+            is_write = row.method in {"Put", "DeleteRange", "Txn"}
+            act = functools.partial(self._forward, row) if is_write else local.get(row.method)
+            if act is not None:
+                handlers = {row.method: service.handler(row, self._guarded(act))}
+                self._server.add_generic_rpc_handlers(
+                    [grpc.method_handlers_generic_handler(row.service, handlers)]
+                )
+
+    async def listen(self) -> None:
+        """Start listening. Raises `InUseError`."""
+        try:
+            self._server.add_secure_port(str(self._own), listener.credentials(self._relay.server_tls))
+        except RuntimeError as error:
+            raise errors.InUseError(f"cannot listen on {self._own}, which may be in use") from error
+        await self._server.start()
+
+    async def close(self) -> None:
+        await self._server.stop(0)
+        for _, channel in self._channels.values():
+            await channel.close()
+
+    def _authorize(self, context: Any) -> None:
+        self._relay.authorize(
+            next(iter(context.auth_context().get(client_certificates.AUTH_PROPERTY, ())), b"")
+        )
+
+    def _guarded(self, act: Callable[[Any, Any], Awaitable[Any]]) -> Callable[[Any, Any], Awaitable[Any]]:
+        async def answer(request: Any, context: Any) -> Any:
+            try:
+                self._authorize(context)
+                return await act(request, context)
+            except errors.TiercastError as error:
+                await context.abort(*refusals.status_and_message(error))
+
+        return answer
+
+    async def _range(self, request: Any, _context: Any) -> Any:
+        return self._reads.range_(request)
+
+    async def _watch(self, requests: Any, context: Any) -> None:
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._serve_watches, requests, context, tasks.cancel_scope)
+            with contextlib.suppress(errors.TiercastError):
+                while True:
+                    await anyio.sleep(service.AGAIN_S)
+                    self._authorize(context)
+            tasks.cancel_scope.cancel()
+        self._authorize(context)
+
+    async def _serve_watches(self, requests: Any, context: Any, call: anyio.CancelScope) -> None:
+        try:
+            await replica_reads.WatchStream(self._reads, context.write).serve(aiter(requests))
+        except* (grpc.aio.InternalError, ConnectionError):  # the client is gone
+            call.cancel()
+
+    async def _status(self, _request: Any, _context: Any) -> Any:
+        header, current = self._reads.header(), self._reads.copy.current
+        size_bytes = 0 if current is None else snapshot.size_bytes(current.trees)
+        return rpc_pb2.StatusResponse(
+            header=header, version=about.VERSION, dbSize=size_bytes, leader=header.member_id
+        )
+
+    async def _member_list(self, _request: Any, _context: Any) -> Any:
+        header = self._reads.header()
+        member = rpc_pb2.Member(ID=header.member_id, name="site relay", clientURLs=[f"https://{self._own}"])
+        return rpc_pb2.MemberListResponse(header=header, members=[member])
+
+    async def _authenticate(self, request: Any, _context: Any) -> Any:
+        """Return the password, which is an API token. The coordinator checks it with every write."""
+        return rpc_pb2.AuthenticateResponse(header=self._reads.header(), token=request.password)
+
+    async def _forward(self, row: service.Row, request: Any, context: Any) -> Any:
+        call = (await self._channel()).unary_unary(
+            f"/{row.service}/{row.method}",
+            request_serializer=row.takes.SerializeToString,
+            response_deserializer=row.gives.FromString,
+        )
+        metadata = [(name, value) for name, value in context.invocation_metadata() if name == service.TOKEN]
+        try:
+            return await call(request, metadata=metadata, timeout=FORWARD_S)
+        except grpc.aio.AioRpcError as error:
+            details = error.details() or ""
+            if details.startswith(("etcdserver:", "tiercast:")):
+                raise refusals.refused(error.code(), details) from error
+            raise refusals.refused(_UNAVAILABLE, _NO_RESPONSE) from error
+
+    async def _channel(self) -> Any:
+        """Return a connection to any coordinator, because a standby forwards to the leader. Raises `EtcdError`."""
+        targets = self._relay.coordinators()
+        if not targets:
+            raise refusals.refused(grpc.StatusCode.FAILED_PRECONDITION, _NO_PORT)
+        if self._relay.is_online():
+            channels = [await self._open(target) for target in targets]
+            with anyio.move_on_after(CONNECT_S):
+                while True:
+                    for channel in channels:
+                        if channel.get_state(try_to_connect=True) is grpc.ChannelConnectivity.READY:
+                            return channel
+                    await anyio.sleep(0.02)
+        raise refusals.refused(_UNAVAILABLE, _OFFLINE)
+
+    async def _open(self, target: endpoints.Endpoint) -> Any:
+        tls, old = self._relay.client_tls(), self._channels.get(target)
+        if old is None or old[0] != tls:
+            options = (
+                ("grpc.max_reconnect_backoff_ms", 1000),
+                ("grpc.enable_http_proxy", 0),
+                *listener.OPTIONS[:2],
+            )
+            credentials = grpc.ssl_channel_credentials(tls.roots, tls.key, tls.cert)
+            self._channels[target] = tls, grpc.aio.secure_channel(str(target), credentials, options)
+            if old is not None:
+                await old[1].close()
+        return self._channels[target][1]
+
+
+async def _no_leases(_request: Any, _context: Any) -> None:
+    raise refusals.refused(grpc.StatusCode.UNIMPLEMENTED, _NO_LEASES)

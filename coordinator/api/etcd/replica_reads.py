@@ -1,0 +1,189 @@
+"""Answers etcd's `Range` and `Watch` requests from a site relay's copy of the published keys.
+
+The relay may skip store revisions, so a watch delivers the differences between the snapshots that it has seen, and only
+the revisions of recent snapshots can be read.
+"""
+
+import itertools
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
+
+import anyio
+import grpc
+import msgspec
+from aetcd.rpc import rpc_pb2
+
+from coordinator import errors, limits
+from coordinator.api.etcd import ranges, refusals, service, spans, watches
+from coordinator.hop.keys import replica
+from coordinator.propagation.keys import hash_tree, snapshot
+from coordinator.store import commands, port
+
+
+def _stored(entry: hash_tree.Entry) -> port.KeyValue:
+    return port.KeyValue(*msgspec.structs.astuple(entry))
+
+
+class Reads:
+    """Reads from a replica that keeps a history."""
+
+    def __init__(self, copy: replica.Replica, cluster_id: int, member_id: int) -> None:
+        self.copy = copy
+        self._ids = {"cluster_id": cluster_id, "member_id": member_id}
+        assert copy.history is not None
+        self.history = copy.history
+
+    def header(self, revision: int | None = None) -> Any:
+        current = self.copy.current
+        if revision is None:
+            revision = 0 if current is None else current.revision
+        return rpc_pb2.ResponseHeader(**self._ids, revision=revision, raft_term=1)
+
+    def covering(self, wanted: spans.Span) -> snapshot.Snapshot:
+        """Return the current snapshot. Raises `EtcdError` unless it has a part of the span."""
+        current, (start, end) = self.copy.current, wanted.bounds
+        if current is None:
+            raise refusals.refused(
+                grpc.StatusCode.UNAVAILABLE, "tiercast: this site relay has no published keys"
+            )
+        if not any(prefix < end and start < commands.prefix_end(prefix) for prefix in current.trees):
+            raise refusals.refused(
+                grpc.StatusCode.FAILED_PRECONDITION,
+                "tiercast: these keys are not published to this site; add their prefix to `keys.publish`",
+            )
+        return current
+
+    def range_(self, request: Any) -> Any:
+        """Read a key or a range of keys. Raises `EtcdError`."""
+        ranges.check(request)
+        wanted = spans.span(request.key, request.range_end)
+        current, positions = self.covering(wanted), self.copy.span(*wanted.bounds)
+        if 0 < request.revision != current.revision:
+            entries, omitted = self._earlier(wanted, current, request.revision), 0
+        else:
+            entries = self.copy.entries(positions[: ranges.scan_limit(request) or None])
+            omitted = len(positions) - len(entries)
+        response = ranges.ranged([_stored(entry) for entry in entries], request, omitted)
+        response.header.CopyFrom(self.header())
+        return response
+
+    def _earlier(
+        self, wanted: spans.Span, current: snapshot.Snapshot, revision: int
+    ) -> list[hash_tree.Entry]:
+        earlier = self.history.at_or_before(revision)
+        if earlier is None or earlier.revision != revision:
+            reason = refusals.FUTURE if revision > current.revision else refusals.COMPACTED
+            raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, reason)
+        entries: dict[bytes, hash_tree.Entry | None] = {
+            entry.key: entry for entry in self.copy.entries(self.copy.span(*wanted.bounds))
+        }
+        entries.update(
+            change for change in snapshot.changes(current.trees, earlier.trees) if wanted.has(change[0])
+        )
+        return [entry for key in sorted(entries) if (entry := entries[key]) is not None]
+
+
+class _Watch(msgspec.Struct):
+    request: Any
+    wanted: spans.Span
+    start: int
+    seen: snapshot.Snapshot
+
+
+class WatchStream:
+    """The watches of one stream. They advance together, so the stream's progress is a single revision."""
+
+    def __init__(self, reads: Reads, write: service.Write) -> None:
+        self._reads, self._write = reads, write
+        self._open: dict[int, _Watch] = {}
+        self._numbers = itertools.count()
+        self._turn = anyio.Lock()
+
+    async def serve(self, requests: AsyncIterator[Any]) -> None:
+        """Serve until the client disconnects."""
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._follow)
+            async for request in requests:
+                async with self._turn:
+                    await self._handle(request)
+
+    async def _follow(self) -> None:
+        while True:
+            changed = self._reads.copy.changed
+            async with self._turn:
+                await self._catch_up()
+            with anyio.move_on_after(watches.PROGRESS_S) as idle:
+                await changed.wait()
+            if idle.cancelled_caught:
+                async with self._turn:
+                    for number, watch in self._open.items():
+                        if watch.request.progress_notify:
+                            await self._send(watch.seen.revision, watch_id=number)
+
+    async def _handle(self, request: Any) -> None:
+        match request.WhichOneof("request_union"):
+            case "create_request":
+                await self._create(request.create_request)
+                await self._catch_up()
+            case "cancel_request" if self._open.pop(request.cancel_request.watch_id, None) is not None:
+                await self._send(None, watch_id=request.cancel_request.watch_id, canceled=True)
+            case "progress_request":
+                await self._catch_up()
+                reached = min((watch.seen.revision for watch in self._open.values()), default=None)
+                await self._send(reached, watch_id=watches.WHOLE_STREAM)
+            case _:
+                pass
+
+    async def _send(self, revision: int | None, **fields: Any) -> None:
+        await self._write(rpc_pb2.WatchResponse(header=self._reads.header(revision), **fields))
+
+    async def _create(self, request: Any) -> None:
+        try:
+            wanted = spans.span(request.key or spans.FROM_KEY, request.range_end)
+            current, number = self._reads.covering(wanted), self._number(request.watch_id)
+        except errors.TiercastError as error:
+            reason = refusals.reason(error)
+            await self._send(
+                None, watch_id=watches.WHOLE_STREAM, created=True, canceled=True, cancel_reason=reason
+            )
+            return
+        start = request.start_revision if request.start_revision > 0 else current.revision + 1
+        base = self._reads.history.at_or_before(start - 1)
+        await self._send(current.revision, watch_id=number, created=True)
+        if base is None:
+            await self._send(0, watch_id=number, canceled=True, compact_revision=self._reads.history.oldest)
+        else:
+            self._open[number] = _Watch(request, wanted, start, base)
+
+    def _number(self, requested: int) -> int:
+        if len(self._open) >= limits.KV_ETCD_WATCHES:
+            raise errors.TooLargeError(f"too many watches on one stream (limit {limits.KV_ETCD_WATCHES})")
+        if requested and (requested < 0 or requested in self._open):
+            raise refusals.refused(grpc.StatusCode.FAILED_PRECONDITION, refusals.WATCH_ID)
+        return requested or next(number for number in self._numbers if number not in self._open)
+
+    async def _catch_up(self) -> None:
+        for number, watch in tuple(self._open.items()):
+            current = self._reads.copy.current
+            if current is None or current.generation != watch.seen.generation:
+                del self._open[number]
+                await self._send(
+                    0, watch_id=number, canceled=True, compact_revision=self._reads.history.oldest
+                )
+                continue
+            changes = sorted(self._changes(watch, current), key=lambda change: change.event.item.mod_revision)
+            watch.seen = current
+            for part in watches.parts(changes):
+                revision = current.revision if part[-1] is changes[-1] else part[-1].event.item.mod_revision
+                await self._send(
+                    revision, watch_id=number, events=[watches.encoded(change) for change in part]
+                )
+
+    def _changes(self, watch: _Watch, current: snapshot.Snapshot) -> Iterator[watches.Change]:
+        for key, entry in self._reads.copy.since(watch.seen):
+            item = port.KeyValue(key, b"", 0, current.revision, 0) if entry is None else _stored(entry)
+            event = port.Event(item, deleted=entry is None)
+            is_filtered = watches.kind(event) in watch.request.filters
+            if watch.wanted.has(key) and current.revision >= watch.start and not is_filtered:
+                before = watch.seen.get(key) if watch.request.prev_kv else None
+                yield watches.Change(event, None if before is None else _stored(before))

@@ -1,0 +1,140 @@
+"""The options of `tiercast kv` for published keys: `--local` for reads and watches, and `--wait` for writes."""
+
+import functools
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import click
+import msgspec
+
+from coordinator import errors, limits
+from coordinator.apitypes import kv
+from coordinator.cli import exits, local_socket, options, session
+from coordinator.cli.http import key_requests
+from coordinator.cli.output import printing
+from coordinator.host import durations
+from coordinator.support import wording
+
+WAIT_S = 60.0
+NAMED = 20  # servers in one message
+
+
+def local(command: Callable[..., int]) -> Callable[..., int]:
+    """Add `--local` and `--dir`. The command receives `socket`, which is None without them."""
+
+    @click.option("--local", "is_local", is_flag=True, help="Use this server's copy of the published keys.")
+    @click.option("--dir", "directory", default=None, help="The server's directory. It implies --local.")
+    @functools.wraps(command)
+    def wrapped(*, is_local: bool, directory: str | None, **arguments: object) -> int:
+        is_local |= directory is not None
+        socket = local_socket.path(session.current().environment, directory) if is_local else None
+        return command(socket=socket, **arguments)
+
+    return wrapped
+
+
+def wait(command: Callable[..., int]) -> Callable[..., int]:
+    """Add `--wait` and `--timeout`. The command receives `wait_s`, which is None without them."""
+
+    @click.option(
+        "--wait", "waits", is_flag=True, help="Wait until every reachable server has the published key."
+    )
+    @click.option(
+        "--timeout",
+        type=options.Duration(),
+        default=None,
+        help="Stop waiting after this time [default: 60s].",
+    )
+    @functools.wraps(command)
+    def wrapped(*, waits: bool, timeout: float | None, **arguments: object) -> int:
+        if timeout is not None and not waits:
+            raise errors.UsageError("--timeout requires --wait")
+        return command(wait_s=(WAIT_S if timeout is None else timeout) if waits else None, **arguments)
+
+    return wrapped
+
+
+def reject_revision(revision: int | None) -> None:
+    if revision:
+        raise errors.UsageError(
+            "--rev cannot be used with --local, because a server keeps only the latest keys",
+            hint="omit --local to read the history from the coordinator",
+        )
+
+
+def page(
+    socket: str, key: str, limit: int | None, *, prefix: bool, keys_only: bool
+) -> tuple[kv.Ranged, bytes]:
+    """Read local keys in the form of the API's only page, and warn if the copy is stale."""
+    keys = local_socket.read(socket, key, prefix=prefix)
+    if keys.age_s > limits.STALE_S:
+        session.current().message(
+            f"this server's copy is from revision {keys.revision}, and was last confirmed {durations.written(keys.age_s)} ago"
+        )
+    items = tuple(
+        msgspec.structs.replace(item, value="") if keys_only else item for item in keys.items[:limit]
+    )
+    ranged = kv.Ranged(revision=keys.revision, items=items, more=len(items) < len(keys.items))
+    return ranged, msgspec.json.encode(msgspec.structs.asdict(keys) | msgspec.structs.asdict(ranged))
+
+
+def events(
+    console: session.Session, socket: str, key: str, *, prefix: bool
+) -> Iterator[tuple[kv.Event, object]]:
+    """Yield each local change from now on, with its form for `-o json`."""
+    known: dict[bytes, kv.Item] | None = None
+    for changes in local_socket.watch(
+        socket, key, prefix=prefix, on_outage=lambda reason: console.progress(f"{reason}; retrying")
+    ):
+        if known is None:
+            known = {key_requests.key_bytes(event.item): event.item for event in changes.events}
+            continue
+        state = {"generation": changes.generation, "revision": changes.revision, "age_s": changes.age_s}
+        for event in _missed(known, changes) if changes.reset else changes.events:
+            if event.type == "delete":
+                known.pop(key_requests.key_bytes(event.item), None)
+            else:
+                known[key_requests.key_bytes(event.item)] = event.item
+            yield event, msgspec.structs.asdict(event) | state
+
+
+def _missed(known: dict[bytes, kv.Item], reset: kv.LocalChanges) -> list[kv.Event]:
+    """Return what changed while the server agent was restarting."""
+    current = {key_requests.key_bytes(event.item): event for event in reset.events}
+    deleted = (
+        kv.Event(
+            type="delete", item=kv.Item(key=item.key, encoding=item.encoding, mod_revision=reset.revision)
+        )
+        for key, item in known.items()
+        if key not in current
+    )
+    return [*(event for key, event in current.items() if known.get(key) != event.item), *deleted]
+
+
+def check(console: session.Session, key: str) -> None:
+    """Fail before anything is written if the key is not published."""
+    key_requests.delivery(console.client(), key, 1, 0.0, console.clock.monotonic)
+
+
+def await_delivery(console: session.Session, key: str, done: kv.Done, wait_s: float, form: str) -> int:
+    """Wait for the servers, print the outcome, and return the exit code."""
+    if form == "plain":
+        console.say(f"revision {done.revision}")
+    try:
+        state = key_requests.delivery(console.client(), key, done.revision, wait_s, console.clock.monotonic)
+    except errors.TiercastError:
+        console.message(
+            f"the key was written at revision {done.revision}, but its delivery could not be checked"
+        )
+        raise
+    whole: dict[str, Any] = msgspec.structs.asdict(done) | {"delivery": state}
+    total = state.confirmed + len(state.waiting) + len(state.offline)
+    lines = [f"stored on {state.confirmed} of {wording.count(total, 'server')}"]
+    if state.offline:
+        lines.append(f"offline, will catch up after reconnecting: {wording.listing(state.offline, NAMED)}")
+    if state.waiting:
+        lines.append(
+            f"not confirmed after {durations.written(wait_s)}: {wording.listing(state.waiting, NAMED)}"
+        )
+    console.say(printing.structured(form, msgspec.json.encode(whole)) or "\n".join(lines))
+    return exits.Exit.TIMED_OUT if state.waiting else exits.Exit.OK

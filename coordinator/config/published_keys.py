@@ -1,0 +1,45 @@
+"""Works out which key prefixes the document's `keys.publish` sends to each site."""
+
+from collections.abc import Iterable
+
+from coordinator import names
+from coordinator.config import model
+
+ROOT = b"/kv/"
+
+
+def absolute(name: str) -> bytes:
+    """Return the store's key for a name. A name without a leading slash is relative to `/kv/`."""
+    key = name.encode(errors="surrogateescape")
+    return key if key.startswith(b"/") else ROOT + key
+
+
+def outermost(prefixes: Iterable[bytes]) -> tuple[bytes, ...]:
+    """Return the prefixes in order, without those that lie inside another one."""
+    kept: list[bytes] = []
+    for prefix in sorted(prefixes):
+        if not kept or not prefix.startswith(kept[-1]):
+            kept.append(prefix)
+    return tuple(kept)
+
+
+def of_site(document: model.Document, site: str) -> tuple[bytes, ...]:
+    """Return the absolute prefixes that a site receives."""
+    written = document.keys.publish if document.keys else ()
+    return outermost(absolute(prefix.replace("{site}", site)) for prefix in written)
+
+
+def by_site(document: model.Document) -> dict[names.SiteName, tuple[bytes, ...]]:
+    """Return the prefixes of every site. The result is empty if the document publishes nothing."""
+    return {site: prefixes for site in document.sites if (prefixes := of_site(document, site))}
+
+
+class Matcher:
+    """Finds the prefixes of a key, in a time that does not depend on the number of sites."""
+
+    def __init__(self, prefixes: Iterable[bytes]) -> None:
+        self._prefixes = frozenset(prefixes)
+        self._lengths = sorted({len(prefix) for prefix in self._prefixes})
+
+    def of(self, key: bytes) -> list[bytes]:
+        return [key[:size] for size in self._lengths if size <= len(key) and key[:size] in self._prefixes]

@@ -1,0 +1,48 @@
+"""What the services that share the configuration's ports have in common: routing by preface, and authorization."""
+
+import socket
+
+from coordinator import errors
+from coordinator.hop import serve
+from coordinator.propagation import mirror
+from coordinator.propagation.parent import authorization, publisher
+from coordinator.propagation.protocol import events, messages, objects
+from coordinator.trust import peers, signing
+
+
+class Router:
+    """Passes the connections that start like `preface` to `service`, and all others to `others`."""
+
+    def __init__(self, preface: bytes, service: serve.Strangers, others: serve.Strangers) -> None:
+        self._preface, self._service, self._others = preface, service, others
+
+    async def attend(self, connected: socket.socket, until: float) -> None:
+        is_ours = connected.recv(1, socket.MSG_PEEK) == self._preface[:1]
+        await (self._service if is_ours else self._others).attend(connected, until)
+
+
+def admitted(content: mirror.Content, peer: peers.PeerIdentity, admission: bytes) -> objects.Admission:
+    """Judge a client as its server agent would be judged, and return its record. Raises `NotAllowedError`."""
+    situation = authorization.Situation(content, signing.Keyring(peer.cluster, content.trust.content), None)
+    as_agent = messages.Hello(
+        messages.GREETING,
+        peer.cluster,
+        messages.ChildKind.SHELL,
+        "",
+        0,
+        objects.Numbers(),
+        "",
+        admission,
+        None,
+    )
+    proof = events.Proof(key=peer.key, expired=peer.expired)
+    verdict = authorization.judge(authorization.MIC, situation, peer.server_id, as_agent, proof)
+    if isinstance(verdict, publisher.Refuse):
+        raise errors.NotAllowedError(verdict.reason)
+    if peer.expired:
+        raise errors.NotAllowedError("this server's certificate has expired")
+    if verdict.scope is not publisher.Scope.SERVER:
+        raise errors.NotAllowedError("this server is not assigned to a site")
+    member = authorization.admission_of(situation, peer.server_id, as_agent)
+    assert member is not None
+    return member

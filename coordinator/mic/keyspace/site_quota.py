@@ -1,0 +1,58 @@
+"""Counts the keys that are published to each site, and rejects whatever would exceed a site's limits."""
+
+from collections.abc import Iterable, Mapping
+
+from coordinator import errors, limits, names
+from coordinator.config import published_keys
+
+Sites = Mapping[names.SiteName, tuple[bytes, ...]]
+Growth = Mapping[bytes, tuple[int, int]]
+"""For each key or prefix, the number of added keys and bytes."""
+
+
+class SiteQuota:
+    """The usage under each published prefix."""
+
+    def __init__(self, sites: Sites, sizes: Mapping[bytes, int]) -> None:
+        """`sizes` has the size of every key, including the key's name."""
+        self.sites = sites
+        self._used = {prefix: [0, 0] for prefixes in sites.values() for prefix in prefixes}
+        self._matcher = published_keys.Matcher(self._used)
+        for key, size_bytes in sizes.items() if sites else ():
+            self.count(key, 1, size_bytes)
+
+    def count(self, key: bytes, keys: int, size_bytes: int) -> None:
+        """Record a change of one key."""
+        for prefix in self._matcher.of(key):
+            self._used[prefix][0] += keys
+            self._used[prefix][1] += size_bytes
+
+    def check(self, growth: Growth, pending: Iterable[Growth]) -> None:
+        """Check a write, together with the writes that are not counted yet. Raises `NoSpaceError`."""
+        grown = {prefix for key, added in growth.items() if any(added) for prefix in self._matcher.of(key)}
+        if not grown:
+            return
+        used = {prefix: list(counts) for prefix, counts in self._used.items()}
+        for write in (growth, *pending):
+            for key, (keys, size_bytes) in write.items():
+                for prefix in self._matcher.of(key):
+                    used[prefix][0] += keys
+                    used[prefix][1] += size_bytes
+        for site, prefixes in self.sites.items():
+            if not grown.isdisjoint(prefixes) and (excess := _excess(site, prefixes, used)):
+                raise errors.NoSpaceError(
+                    excess, hint="delete published keys, or use a key that is not published"
+                )
+
+    def excess(self, site: names.SiteName) -> str:
+        """Describe the limit that a site exceeds, or return an empty string."""
+        return _excess(site, self.sites[site], self._used)
+
+
+def _excess(site: names.SiteName, prefixes: tuple[bytes, ...], used: Mapping[bytes, list[int]]) -> str:
+    keys, size_bytes = (sum(used[prefix][column] for prefix in prefixes) for column in (0, 1))
+    if keys > limits.PUBLISHED_KEYS:
+        return f"too many keys would be published to site {site}: {keys} (limit {limits.PUBLISHED_KEYS})"
+    if size_bytes > limits.PUBLISHED_BYTES:
+        return f"the keys published to site {site} would be too large: {size_bytes} bytes (limit {limits.PUBLISHED_BYTES})"
+    return ""

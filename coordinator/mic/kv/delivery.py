@@ -1,0 +1,66 @@
+"""Tells a client which servers have stored a change of a published key.
+
+The relays are asked only while a client waits, so the coordinator's work for other changes does not depend on the
+number of servers.
+"""
+
+import anyio
+
+from coordinator import errors, names
+from coordinator.apitypes import kv
+from coordinator.mic.keyspace import key_access, transactions
+from coordinator.mic.kv import operations
+from coordinator.mic.request import context
+from coordinator.support import backoff
+
+ASK_FIRST_S, ASK_LIMIT_S = 0.01, 0.5
+SETTLE_S = 0.1  # the least time for the relays to respond
+
+
+async def wait(ctx: context.RequestContext, caller: context.Caller, request: kv.AwaitDelivery) -> kv.Delivery:
+    """Respond once every reachable server has the change. Raises `UsageError` if the key is not published."""
+    access = operations.Access(ctx, caller)
+    key, publisher = access.key(request.key, "", writes=False), access.space.publisher
+    published = {} if publisher is None else publisher.sites()
+    sites = {site for site, prefixes in published.items() if key.startswith(prefixes)}
+    if publisher is None or not sites:
+        raise errors.UsageError(
+            f"the key {key_access.shown(key)} is not published to any site",
+            hint="add its prefix to `keys.publish` in the document",
+        )
+    revision = request.revision or access.space.usage.revision
+    deadline = ctx.clock.monotonic() + min(max(request.wait_s, SETTLE_S), operations.WAIT_S)
+    delays_s = backoff.delays_s(ASK_FIRST_S, ASK_LIMIT_S)
+    while True:
+        state, behind = _state(ctx, publisher, sites, revision)
+        left_s = deadline - ctx.clock.monotonic()
+        if not state.waiting or left_s <= 0:
+            return state
+        for site in behind:
+            publisher.ask_relays(site)
+        await anyio.sleep(min(next(delays_s), left_s))
+        ctx.may_change()
+
+
+def _state(
+    ctx: context.RequestContext, publisher: transactions.Publisher, sites: set[names.SiteName], revision: int
+) -> tuple[kv.Delivery, set[names.SiteName]]:
+    """Return the state of the delivery, and the sites that it is waiting for."""
+    convergence = ctx.master.convergence
+    required = {site: publisher.required(site, revision) for site in sites}
+    confirmed, waiting, offline, behind = 0, [], [], set()
+    for server, target in convergence.asked.items():
+        if target.site not in sites:
+            continue
+        least = required[target.site]
+        if least is not None and publisher.stored.get(target.name, (0, 0)) >= least:
+            confirmed += 1
+        elif convergence.facts[server].links or not ctx.settled:
+            waiting.append(target.name)
+            behind.add(target.site)
+        else:
+            offline.append(target.name)
+    state = kv.Delivery(
+        revision=revision, confirmed=confirmed, waiting=tuple(sorted(waiting)), offline=tuple(sorted(offline))
+    )
+    return state, behind

@@ -1,0 +1,127 @@
+"""Publishes keys from the active coordinator: follows the store and the document, and feeds the sites' connections."""
+
+import contextlib
+from collections.abc import Iterator
+
+import anyio
+import anyio.to_thread
+
+from coordinator import errors, limits, names
+from coordinator.config import core_params, model, published_keys
+from coordinator.hop import link
+from coordinator.hop.keys import service
+from coordinator.mic.request import context
+from coordinator.mic.state import keys
+from coordinator.propagation.keys import hash_tree, origin, snapshot
+from coordinator.propagation.protocol import objects
+from coordinator.store import port
+
+
+class Publisher:
+    """The published keys of one leadership term."""
+
+    def __init__(self, ctx: context.RequestContext, own: link.Own) -> None:
+        self._ctx = ctx
+        source = service.Source(lambda: ctx.state.content, self._accepts, self._current)
+        self.service = service.Service(source, own, ctx.clock)
+        self.origin: origin.Origin | None = None
+        self._document: model.Document | None = None
+        self._sites: origin.Sites = {}
+        self._restart = anyio.CancelScope()
+        term = 0 if ctx.office is None else ctx.office.term
+        self._signer = origin.Signer(0, term, lambda kind, payload: ctx.signer.sign(kind, payload))  # noqa: PLW0108 the key is rotated
+        if ctx.kv is not None:
+            ctx.kv.publisher = self
+
+    def sites(self) -> origin.Sites:
+        """Return the prefixes of each site in the active document, after adapting to a new document."""
+        document = self._ctx.state.document
+        if document is not self._document:
+            self._document, sites = document, published_keys.by_site(document)
+            if sites != self._sites:
+                self._sites, self.origin = sites, None
+                self._restart.cancel()
+                if self._ctx.kv is not None:
+                    self._ctx.kv.usage.published = self._ctx.kv.usage.by_site(sites)
+            elif self.origin is not None:  # a server that moves to another site must not go backwards there
+                self.origin.advance(sites)
+        return self._sites
+
+    def required(self, site: names.SiteName, revision: int) -> tuple[int, int] | None:
+        """Return what a server of a site must have stored to include `revision`, or None while that is unknown."""
+        if self.origin is None or self.origin.revision < revision or site not in self.origin.revisions:
+            return None
+        return self._ctx.state.version.generation, min(revision, self.origin.revisions[site])
+
+    @property
+    def stored(self) -> dict[names.ServerName, tuple[int, int]]:
+        return self.service.stored
+
+    def ask_relays(self, site: names.SiteName) -> None:
+        self.service.ask_relays(site)
+
+    def _accepts(self, member: objects.Admission, is_relay: bool) -> bool:
+        roles = self._ctx.state.expanded.by_server.get(member.name, ())
+        return not is_relay or any(placed.type == core_params.IC for placed in roles)
+
+    def _current(self, site: names.SiteName) -> snapshot.Snapshot | None:
+        ctx = self._ctx
+        if self.origin is None or ctx.office is None or not ctx.office.left_s or ctx.recovery or ctx.moving:
+            return None
+        self._signer.generation = ctx.state.version.generation
+        return self.origin.snapshot(site, self._signer, ctx.clock.monotonic())
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        try:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(self._follow_document)
+                tasks.start_soon(self._confirm)
+                while True:
+                    sites = self.sites()
+                    with anyio.CancelScope() as self._restart:
+                        if sites:
+                            with contextlib.suppress(errors.NoQuorumError):  # the store has closed
+                                await self._follow_store(sites)
+                        await anyio.sleep_forever()
+        finally:
+            self.service.close()
+
+    async def _follow_document(self) -> None:
+        while True:
+            await self._ctx.notifier.changed()
+            self.sites()
+
+    async def _confirm(self) -> None:
+        while True:
+            await anyio.sleep(limits.PUBLISHED_CONFIRM_S)
+            if self.origin is not None:
+                self.origin.confirm()
+                for site in self.origin.sites:
+                    self.service.notify(site)
+
+    async def _follow_store(self, sites: origin.Sites) -> None:
+        with contextlib.closing(self._ctx.store.watch(keys.KV)) as watch:
+            while True:
+                batch = await watch.next()
+                if batch.reset is not None:
+                    entries = map(_entry, batch.reset.items)
+                    built = await anyio.to_thread.run_sync(origin.Origin, sites, entries, batch.revision)
+                    if self.sites() is not sites:
+                        return
+                    self.origin = built
+                if self.origin is None:
+                    return
+                affected = self.origin.apply(_changes(batch), batch.revision)
+                for site in affected if batch.reset is None else sites:
+                    self.service.notify(site)
+
+
+def _entry(item: port.KeyValue) -> hash_tree.Entry:
+    return hash_tree.Entry(
+        item.key, item.value, item.create_revision, item.mod_revision, item.version, item.lease
+    )
+
+
+def _changes(batch: port.Batch) -> Iterator[snapshot.Change]:
+    return ((event.item.key, None if event.deleted else _entry(event.item)) for event in batch.events)

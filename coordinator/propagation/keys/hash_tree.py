@@ -1,0 +1,136 @@
+"""An immutable Merkle tree of keys. Each key belongs to one of 4,096 buckets, which are the leaves.
+
+Invariants: equal contents have equal digests, whatever the order of the changes. A change copies one path, and a
+comparison skips equal subtrees, so both cost about the same in a large tree as in a small one.
+"""
+
+import hashlib
+import zlib
+from collections.abc import Iterable, Iterator, Mapping
+
+import msgspec
+
+FAN_OUT = 16
+BUCKETS = FAN_OUT**3
+
+
+class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A key with its value and its revisions in the store."""
+
+    key: bytes
+    value: bytes
+    create_revision: int
+    mod_revision: int
+    version: int
+    lease: int = 0
+
+
+class Node(msgspec.Struct, frozen=True, eq=False, gc=False):
+    """A subtree. An inner node has `children`, and a leaf has `entries` with their `hashes`."""
+
+    digest: bytes
+    size_bytes: int
+    children: tuple["Node", ...] = ()
+    entries: Mapping[bytes, Entry] = {}
+    hashes: Mapping[bytes, bytes] = {}
+
+
+EMPTY = Node(bytes(32), 0)
+_NO_CHILDREN = (EMPTY,) * FAN_OUT
+_ENCODE = msgspec.msgpack.Encoder().encode
+ENTRY_BYTES = 32  # what the encoding adds to a key and its value
+
+Changes = Mapping[bytes, Entry | None]
+"""The new entry of each key, or None for a deletion."""
+
+
+def bucket_of(key: bytes) -> int:
+    return zlib.crc32(key) % BUCKETS
+
+
+def size_of(entry: Entry) -> int:
+    return len(entry.key) + len(entry.value) + ENTRY_BYTES
+
+
+def leaf(root: Node, bucket: int) -> Node:
+    """Return the leaf of a bucket."""
+    node, width = root, BUCKETS
+    while node.children:
+        width //= FAN_OUT
+        node = node.children[bucket // width % FAN_OUT]
+    return node
+
+
+def get(root: Node, key: bytes) -> Entry | None:
+    return leaf(root, bucket_of(key)).entries.get(key)
+
+
+def changed(root: Node, changes: Changes) -> Node:
+    """Return the tree with these changes."""
+    by_bucket: dict[int, dict[bytes, Entry | None]] = {}
+    for key, entry in changes.items():
+        by_bucket.setdefault(bucket_of(key), {})[key] = entry
+    return _changed(root, by_bucket, BUCKETS) if by_bucket else root
+
+
+def _changed(node: Node, by_bucket: Mapping[int, Changes], width: int) -> Node:
+    if width == 1:
+        (changes,) = by_bucket.values()
+        return _changed_leaf(node, changes)
+    width //= FAN_OUT
+    by_child: dict[int, dict[int, Changes]] = {}
+    for bucket, changes in by_bucket.items():
+        by_child.setdefault(bucket // width % FAN_OUT, {})[bucket] = changes
+    children, size_bytes = list(node.children or _NO_CHILDREN), node.size_bytes
+    for index, below in by_child.items():
+        size_bytes -= children[index].size_bytes
+        children[index] = _changed(children[index], below, width)
+        size_bytes += children[index].size_bytes
+    if not size_bytes:
+        return EMPTY
+    digest = hashlib.sha256(b"".join([child.digest for child in children])).digest()
+    return Node(digest, size_bytes, tuple(children))
+
+
+def _changed_leaf(node: Node, changes: Changes) -> Node:
+    entries, hashes, size_bytes = dict(node.entries), dict(node.hashes), node.size_bytes
+    for key, entry in changes.items():
+        if key in entries:
+            size_bytes -= size_of(entries.pop(key))
+            del hashes[key]
+        if entry is not None:
+            entries[key], hashes[key] = entry, hashlib.sha256(_ENCODE(entry)).digest()
+            size_bytes += size_of(entry)
+    if not entries:
+        return EMPTY
+    return Node(hashlib.sha256(b"".join(sorted(hashes.values()))).digest(), size_bytes, (), entries, hashes)
+
+
+def differing_leaves(
+    old: Node, new: Node, first: int = 0, width: int = BUCKETS
+) -> Iterator[tuple[int, Node, Node]]:
+    """Yield each bucket whose content differs, with its old and its new leaf."""
+    if old.digest == new.digest:
+        return
+    if width == 1:
+        yield first, old, new
+        return
+    width //= FAN_OUT
+    for index, pair in enumerate(
+        zip(old.children or _NO_CHILDREN, new.children or _NO_CHILDREN, strict=True)
+    ):
+        if pair[0] is not pair[1]:
+            yield from differing_leaves(*pair, first + index * width, width)
+
+
+def difference(old: Node, new: Node) -> Iterator[tuple[bytes, Entry | None]]:
+    """Yield the changes that turn `old` into `new`."""
+    for _, before, after in differing_leaves(old, new):
+        for key, _ in after.hashes.items() - before.hashes.items():
+            yield key, after.entries[key]
+        for key in before.entries.keys() - after.entries.keys():
+            yield key, None
+
+
+def build(entries: Iterable[Entry]) -> Node:
+    return changed(EMPTY, {entry.key: entry for entry in entries})

@@ -1,0 +1,43 @@
+"""The recent snapshots of a site, from which a relay serves etcd clients that page or resume a watch."""
+
+import collections
+
+from coordinator import limits
+from coordinator.propagation.keys import hash_tree, snapshot
+
+SNAPSHOTS_KEPT = 1024
+REPLACED_BYTES_KEPT = limits.PUBLISHED_BYTES
+
+
+class History:
+    """Snapshots of one generation. They share their unchanged keys."""
+
+    def __init__(self) -> None:
+        self._recent: collections.deque[tuple[snapshot.Snapshot, int]] = collections.deque()
+        """Each snapshot, with the size of the entries that it replaced."""
+        self._replaced_bytes = 0
+
+    def add(self, new: snapshot.Snapshot | None) -> None:
+        """Add the next snapshot. None forgets all snapshots."""
+        last = self._recent[-1][0] if self._recent else None
+        if new is None or last is None or new.generation != last.generation:
+            self._recent, self._replaced_bytes = collections.deque([] if new is None else [(new, 0)]), 0
+            return
+        if new.revision == last.revision and new.head.digests == last.head.digests:
+            return
+        replaced = (entry for _, entry in snapshot.changes(new.trees, last.trees) if entry is not None)
+        self._recent.append((new, sum(map(hash_tree.size_of, replaced))))
+        self._replaced_bytes += self._recent[-1][1]
+        while len(self._recent) > 1 and (
+            len(self._recent) > SNAPSHOTS_KEPT or self._replaced_bytes > REPLACED_BYTES_KEPT
+        ):
+            self._recent.popleft()
+            self._replaced_bytes -= self._recent[0][1]
+
+    def at_or_before(self, revision: int) -> snapshot.Snapshot | None:
+        return next((kept for kept, _ in reversed(self._recent) if kept.revision <= revision), None)
+
+    @property
+    def oldest(self) -> int:
+        """The first revision from which a watch can start."""
+        return self._recent[0][0].revision + 1 if self._recent else 1

@@ -1,0 +1,75 @@
+"""The messages of a connection for published keys.
+
+The child sends `Hello`. From then on the parent sends one `Update` at a time, and the child responds with an `Ack`.
+"""
+
+from collections.abc import Mapping
+from typing import Annotated
+
+import msgspec
+
+from coordinator import names
+from coordinator.propagation.keys import hash_tree
+
+PREFACE = b"keys/1\n"
+KIND = "keys"
+"""The kind under which a `Head` is signed."""
+MARK_BYTES = 8  # of a bucket's digest; the signed digest of the whole tree detects a collision
+
+Position = tuple[int, int, int, int]
+"""The generation, store revision, term and sequence number of a head, which order the heads."""
+NOWHERE: Position = (0, 0, 0, 0)
+Stored = tuple[int, int]
+"""The generation and store revision that a server has on disk."""
+Bucket = Annotated[int, msgspec.Meta(ge=0, lt=hash_tree.BUCKETS)]
+Summary = Mapping[bytes, Mapping[Bucket, bytes]]
+"""For each prefix, the start of the digest of every bucket that has keys."""
+
+
+class Head(msgspec.Struct, frozen=True, array_like=True):
+    """The coordinator's statement of what one site's keys were at one revision."""
+
+    position: Position
+    site: names.SiteName
+    digests: Mapping[bytes, bytes]
+    """The digest of each prefix's tree."""
+
+
+class Patch(msgspec.Struct, frozen=True, array_like=True):
+    """Changes to one prefix. The buckets in `cleared` are emptied first."""
+
+    prefix: bytes
+    puts: list[hash_tree.Entry]
+    deletes: list[bytes]
+    cleared: list[Bucket]
+
+
+class Hello(msgspec.Struct, frozen=True, array_like=True):
+    admission: bytes
+    """The child's signed membership record."""
+    is_relay: bool
+    position: Position
+    summary: Summary
+
+
+class Update(msgspec.Struct, frozen=True, array_like=True):
+    """A part of a change. The last part has the signed head, and an empty update keeps the connection alive."""
+
+    patches: tuple[Patch, ...] = ()
+    head: bytes = b""
+    age_s: Annotated[float, msgspec.Meta(ge=0, le=1e12)] = 0.0
+    """The time since the coordinator confirmed the head. It is a duration, so the clocks need not agree."""
+    wants_servers: bool = False
+    refusal: str = ""
+
+
+class Ack(msgspec.Struct, frozen=True, array_like=True):
+    stored: Stored
+    servers: Mapping[names.ServerName, Stored] = {}
+    """What the servers of a relay have stored, if the update asked for it."""
+
+
+HEAD = msgspec.msgpack.Decoder(Head)
+HELLO = msgspec.msgpack.Decoder(Hello)
+UPDATE = msgspec.msgpack.Decoder(Update)
+ACK = msgspec.msgpack.Decoder(Ack)

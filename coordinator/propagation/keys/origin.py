@@ -1,0 +1,81 @@
+"""Turns the store's changes into a signed snapshot for each site, on the active coordinator.
+
+Invariants: a snapshot has exactly the store's keys under its prefixes at its revision. Sites that share a prefix share
+its tree. A head is signed only when a connection needs it.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import published_keys
+from coordinator.propagation.keys import hash_tree, messages, snapshot
+
+Sites = Mapping[names.SiteName, tuple[bytes, ...]]
+
+
+class Origin:
+    """The published keys of one leadership term, for one assignment of prefixes to sites."""
+
+    def __init__(self, sites: Sites, entries: Iterable[hash_tree.Entry], revision: int) -> None:
+        self.sites = sites
+        self.revision = revision
+        """The store revision up to which all changes have been applied."""
+        self._readers: dict[bytes, list[names.SiteName]] = {}
+        for site, prefixes in sites.items():
+            for prefix in prefixes:
+                self._readers.setdefault(prefix, []).append(site)
+        self._matcher = published_keys.Matcher(self._readers)
+        self._trees = dict.fromkeys(self._readers, hash_tree.EMPTY)
+        self._snapshots: dict[names.SiteName, snapshot.Snapshot] = {}
+        self.revisions = dict.fromkeys(sites, revision)
+        """The revision of each site's snapshot. It stays the same while only other keys change."""
+        self.apply(((entry.key, entry) for entry in entries), revision)
+
+    def apply(self, changes: Iterable[snapshot.Change], revision: int) -> set[names.SiteName]:
+        """Apply the changes of whole transactions up to `revision`, and return the sites that they affect."""
+        by_prefix: dict[bytes, dict[bytes, hash_tree.Entry | None]] = {}
+        for key, entry in changes:
+            for prefix in self._matcher.of(key):
+                by_prefix.setdefault(prefix, {})[key] = entry
+        for prefix, of_prefix in by_prefix.items():
+            self._trees[prefix] = hash_tree.changed(self._trees[prefix], of_prefix)
+        self.revision = max(self.revision, revision)
+        affected = {site for prefix in by_prefix for site in self._readers[prefix]}
+        self.advance(affected)
+        return affected
+
+    def advance(self, sites: Iterable[names.SiteName]) -> None:
+        """Move the snapshots of these sites to the current revision."""
+        for site in sites:
+            self.revisions[site] = self.revision
+            self._snapshots.pop(site, None)
+
+    def confirm(self) -> None:
+        """Make the next snapshots newly signed ones, which tell the sites that their keys are still current."""
+        self._snapshots.clear()
+
+    def snapshot(self, site: names.SiteName, signer: "Signer", now: float) -> snapshot.Snapshot | None:
+        """Return the current snapshot of a site, or None if nothing is published to it."""
+        if site not in self._snapshots and site in self.sites:
+            trees = {prefix: self._trees[prefix] for prefix in self.sites[site]}
+            digests = {prefix: tree.digest for prefix, tree in trees.items()}
+            head = messages.Head(signer.next_position(self.revisions[site]), site, digests)
+            signed = signer.sign(messages.KIND, msgspec.msgpack.encode(head))
+            self._snapshots[site] = snapshot.Snapshot(head, signed, trees, now)
+        return self._snapshots.get(site)
+
+
+class Signer:
+    """Numbers and signs the heads of one leadership term."""
+
+    def __init__(self, generation: int, term: int, sign: Callable[[str, bytes], bytes]) -> None:
+        self.generation = generation
+        self.sign = sign
+        self._term = term
+        self._count = 0
+
+    def next_position(self, revision: int) -> messages.Position:
+        self._count += 1
+        return self.generation, revision, self._term, self._count

@@ -1,0 +1,59 @@
+"""The child's end of a connection: collects updates in a draft, and verifies the draft against the signed head.
+
+Invariants: a snapshot is returned only if the coordinator signed exactly its keys for this site, and only if it is
+newer than the current one. The draft outlasts a connection, so an interrupted transfer continues where it stopped.
+"""
+
+import msgspec
+
+from coordinator import errors, limits, names
+from coordinator.propagation.keys import messages, snapshot
+from coordinator.trust import signing
+
+DRAFT_BYTES = 2 * limits.KV_QUOTA_BYTES  # old and new keys together
+DRAFT_PREFIXES = 4 * limits.PUBLISHED_PREFIXES
+
+
+class Receiver:
+    """The keys of one relay or server."""
+
+    def __init__(self, current: snapshot.Snapshot | None) -> None:
+        self.current = current
+        """The snapshot that is on disk. The caller sets it after storing the result of `take`."""
+        self._draft: snapshot.Trees = {} if current is None else current.trees
+
+    def hello(self, admission: bytes, *, is_relay: bool) -> messages.Hello:
+        return messages.Hello(admission, is_relay, self.position, snapshot.summary(self._draft))
+
+    @property
+    def position(self) -> messages.Position:
+        return messages.NOWHERE if self.current is None else self.current.head.position
+
+    def take(
+        self, update: messages.Update, keyring: signing.Keyring, site: names.SiteName, now: float
+    ) -> snapshot.Snapshot | None:
+        """Add an update, and return the snapshot if the update completes one.
+
+        Raises `SignatureError` or `ProtocolError`, after which the connection must be closed.
+        """
+        self._draft = snapshot.patched(self._draft, update.patches)
+        if len(self._draft) > DRAFT_PREFIXES or snapshot.size_bytes(self._draft) > DRAFT_BYTES:
+            self._draft = {}
+            raise errors.ProtocolError("the parent sent more keys than the store can hold")
+        if not update.head:
+            return None
+        try:
+            head = messages.HEAD.decode(keyring.verify(update.head, messages.KIND))
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise errors.ProtocolError("the signed description of the keys cannot be read") from error
+        if head.site != site:
+            raise errors.ProtocolError(f"the parent sent the keys of site {head.site} (expected {site})")
+        if head.position <= self.position:
+            raise errors.ProtocolError("the parent sent keys that are not newer than the stored ones")
+        trees = snapshot.matching(self._draft, head)
+        self._draft = trees or {}
+        if trees is None:
+            raise errors.SignatureError(
+                "the keys that the parent sent are not those that the coordinator signed"
+            )
+        return snapshot.Snapshot(head, update.head, trees, now - update.age_s)

@@ -1,0 +1,89 @@
+"""The format of the file that holds a copy of the published keys: a sequence of records, each with one snapshot's changes.
+
+Invariants: a record that a power cut left incomplete is ignored, which yields the last snapshot that any reader saw.
+Damage to an earlier record is an error, because an older snapshot would take readers backwards.
+"""
+
+import struct
+import zlib
+
+import msgspec
+
+from coordinator import errors
+from coordinator.propagation.keys import hash_tree, history, messages, snapshot
+from coordinator.trust import signing
+
+_SIZE_AND_CHECKSUM = struct.Struct(">II")
+HEADER_BYTES = _SIZE_AND_CHECKSUM.size + 4  # followed by a checksum of its own
+
+
+class Record(msgspec.Struct, frozen=True, array_like=True):
+    head: bytes
+    confirmed_wall: float
+    patches: tuple[messages.Patch, ...]
+
+
+_RECORD = msgspec.msgpack.Decoder(Record)
+
+
+def encode(old: snapshot.Trees, new: snapshot.Snapshot, wall_offset: float) -> bytes:
+    """Return the record that turns `old` into `new`. `wall_offset` is the wall time minus the monotonic time."""
+    patches = []
+    for prefix, tree in new.trees.items():
+        if changes := list(hash_tree.difference(old.get(prefix, hash_tree.EMPTY), tree)):
+            puts = [entry for _, entry in changes if entry is not None]
+            patches.append(messages.Patch(prefix, puts, [key for key, entry in changes if entry is None], []))
+    body = msgspec.msgpack.encode(Record(new.signed, new.confirmed + wall_offset, tuple(patches)))
+    return _header(len(body), zlib.crc32(body)) + body
+
+
+def _header(size: int, checksum: int) -> bytes:
+    fields = _SIZE_AND_CHECKSUM.pack(size, checksum)
+    return fields + zlib.crc32(fields).to_bytes(4, "big")
+
+
+def decode(
+    data: bytes, wall_offset: float, past: history.History | None = None
+) -> tuple[snapshot.Snapshot | None, bool]:
+    """Return the last snapshot in a file, and whether the file ends with a complete record.
+
+    Every snapshot is added to `past`. Raises `DamagedError`.
+    """
+    start, last = 0, None
+    while (body := _body(data, start)) is not None:
+        try:
+            record = _RECORD.decode(body)
+            head = messages.HEAD.decode(signing.opened(record.head).payload)
+        except (msgspec.DecodeError, UnicodeDecodeError, errors.SignatureError) as error:
+            raise _damaged(start) from error
+        trees = snapshot.matching(snapshot.patched({} if last is None else last.trees, record.patches), head)
+        if trees is None:
+            raise _damaged(start)
+        last = snapshot.Snapshot(head, record.head, trees, record.confirmed_wall - wall_offset)
+        if past is not None:
+            past.add(last)
+        start += HEADER_BYTES + len(body)
+    return last, start == len(data)
+
+
+def _body(data: bytes, start: int) -> memoryview | None:
+    """Return the record at `start`, or None at the end of the file and for an incomplete last record."""
+    header = data[start : start + HEADER_BYTES]
+    if len(header) < HEADER_BYTES:
+        return None
+    size, checksum = _SIZE_AND_CHECKSUM.unpack_from(header)
+    if header != _header(size, checksum):
+        if data[start + HEADER_BYTES :].strip(b"\0"):
+            raise _damaged(start)
+        return None
+    end = start + HEADER_BYTES + size
+    body = memoryview(data)[start + HEADER_BYTES : end]
+    if len(body) == size and zlib.crc32(body) == checksum:
+        return body
+    if end < len(data) or (end == len(data) and not data.endswith(b"\0")):  # unwritten blocks read as zeros
+        raise _damaged(start)
+    return None
+
+
+def _damaged(offset: int) -> errors.DamagedError:
+    return errors.DamagedError(f"the local copy of the published keys is damaged at byte {offset}")

@@ -1,0 +1,69 @@
+"""The parent's end of a connection: works out the updates that bring one child to a snapshot.
+
+The sender keeps only a reference to the last snapshot that it sent. A slow child therefore costs no queue; its next
+update simply skips the snapshots in between.
+"""
+
+from collections.abc import Iterator, Mapping
+
+from coordinator import limits
+from coordinator.propagation.keys import hash_tree, messages, snapshot
+
+_Step = hash_tree.Entry | bytes | int
+"""An entry to put, a key to delete, or a bucket to clear."""
+
+
+class Sender:
+    """What one child has."""
+
+    def __init__(self, hello: messages.Hello) -> None:
+        self._position = hello.position
+        self._summary = hello.summary
+        self._trees: snapshot.Trees = {}
+
+    def is_behind(self, target: snapshot.Snapshot) -> bool:
+        return self._position < target.head.position
+
+    def updates(
+        self, target: snapshot.Snapshot, part_bytes: int = limits.PUBLISHED_PART_BYTES
+    ) -> Iterator[messages.Update]:
+        """Yield the parts of the change to `target`. The caller adds the age to the last one, which has the head."""
+        patches: dict[bytes, messages.Patch] = {}
+        size_bytes = 0
+        for prefix, tree in target.trees.items():
+            for step in self._steps(prefix, tree):
+                if size_bytes >= part_bytes:
+                    yield messages.Update(tuple(patches.values()))
+                    patches, size_bytes = {}, 0
+                if prefix not in patches:
+                    patches[prefix] = messages.Patch(prefix, [], [], [])
+                size_bytes += _add(patches[prefix], step)
+        self._position, self._trees, self._summary = target.head.position, target.trees, {}
+        yield messages.Update(tuple(patches.values()), target.signed)
+
+    def _steps(self, prefix: bytes, tree: hash_tree.Node) -> Iterator[_Step]:
+        if prefix in self._summary:
+            return _replaced_buckets(self._summary[prefix], tree)
+        changes = hash_tree.difference(self._trees.get(prefix, hash_tree.EMPTY), tree)
+        return (key if entry is None else entry for key, entry in changes)
+
+
+def _replaced_buckets(marks: Mapping[int, bytes], tree: hash_tree.Node) -> Iterator[_Step]:
+    leaves = {bucket: leaf for bucket, _, leaf in hash_tree.differing_leaves(hash_tree.EMPTY, tree)}
+    yield from sorted(marks.keys() - leaves.keys())
+    for bucket, leaf in leaves.items():
+        if marks.get(bucket) != leaf.digest[: messages.MARK_BYTES]:
+            yield bucket
+            yield from leaf.entries.values()
+
+
+def _add(patch: messages.Patch, step: _Step) -> int:
+    """Add a step to a patch, and return its approximate size."""
+    if isinstance(step, hash_tree.Entry):
+        patch.puts.append(step)
+        return hash_tree.size_of(step)
+    if isinstance(step, bytes):
+        patch.deletes.append(step)
+        return len(step) + hash_tree.ENTRY_BYTES
+    patch.cleared.append(step)
+    return messages.MARK_BYTES

@@ -1,0 +1,93 @@
+"""The published keys of one site at one store revision, as an immutable value."""
+
+from collections.abc import Iterable, Iterator, Mapping
+
+import msgspec
+
+from coordinator.propagation.keys import hash_tree, messages
+
+Trees = Mapping[bytes, hash_tree.Node]
+"""The keys under each prefix. No prefix lies inside another."""
+Change = tuple[bytes, hash_tree.Entry | None]
+
+
+class Snapshot(msgspec.Struct, frozen=True, eq=False):
+    """Keys that match their signed head."""
+
+    head: messages.Head
+    signed: bytes
+    trees: Trees
+    confirmed: float
+    """The monotonic time at which the coordinator last confirmed these keys."""
+
+    @property
+    def generation(self) -> int:
+        return self.head.position[0]
+
+    @property
+    def revision(self) -> int:
+        return self.head.position[1]
+
+    @property
+    def stored(self) -> messages.Stored:
+        return self.head.position[:2]
+
+    def age_s(self, now: float) -> float:
+        return max(0.0, now - self.confirmed)
+
+    def get(self, key: bytes) -> hash_tree.Entry | None:
+        for prefix, tree in self.trees.items():
+            if key.startswith(prefix):
+                return hash_tree.get(tree, key)
+        return None
+
+
+def size_bytes(trees: Trees) -> int:
+    return sum(tree.size_bytes for tree in trees.values())
+
+
+def matching(trees: Trees, head: messages.Head) -> Trees | None:
+    """Return the trees that a head lists, or None unless they have the head's digests."""
+    listed = {prefix: trees.get(prefix, hash_tree.EMPTY) for prefix in head.digests}
+    return listed if all(tree.digest == head.digests[prefix] for prefix, tree in listed.items()) else None
+
+
+def patched(trees: Trees, patches: Iterable[messages.Patch]) -> Trees:
+    """Return the trees with these patches."""
+    result = dict(trees)
+    for patch in patches:
+        tree = result.pop(patch.prefix, hash_tree.EMPTY)
+        changes: dict[bytes, hash_tree.Entry | None] = dict.fromkeys(patch.deletes)
+        for bucket in set(patch.cleared):
+            changes.update(dict.fromkeys(hash_tree.leaf(tree, bucket).entries))
+        changes.update((entry.key, entry) for entry in patch.puts)
+        if (tree := hash_tree.changed(tree, changes)) is not hash_tree.EMPTY:
+            result[patch.prefix] = tree
+    return result
+
+
+def changes(old: Trees, new: Trees) -> list[Change]:
+    """Return every key that differs, in order, with its new entry or None."""
+    if old.keys() == new.keys():
+        found = [change for prefix in new for change in hash_tree.difference(old[prefix], new[prefix])]
+        return sorted(found, key=lambda change: change[0])
+    before, after = dict(_entries(old)), dict(_entries(new))  # a key may have moved to another prefix
+    return [
+        (key, after.get(key)) for key in sorted(before.keys() | after) if before.get(key) != after.get(key)
+    ]
+
+
+def _entries(trees: Trees) -> Iterator[Change]:
+    for tree in trees.values():
+        yield from hash_tree.difference(hash_tree.EMPTY, tree)
+
+
+def summary(trees: Trees) -> messages.Summary:
+    """Describe the trees to a parent, which then sends only the buckets that differ."""
+    return {
+        prefix: {
+            bucket: leaf.digest[: messages.MARK_BYTES]
+            for bucket, _, leaf in hash_tree.differing_leaves(hash_tree.EMPTY, tree)
+        }
+        for prefix, tree in trees.items()
+    }

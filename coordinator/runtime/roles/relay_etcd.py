@@ -1,0 +1,131 @@
+"""Runs the etcd port of the `ic` role: obtains its certificate, and decides which clients may read.
+
+The decision needs only the document and the membership records, so it also works while the site is offline.
+"""
+
+import contextlib
+import functools
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import anyio
+
+from coordinator import errors, role
+from coordinator.config import core_params
+from coordinator.hop import parent_requests, side_streams
+from coordinator.host import logs
+from coordinator.propagation import mirror
+from coordinator.propagation.parent import authorization
+from coordinator.runtime import server_state
+from coordinator.runtime.roles import etcd_relay, relay_keys, ws_certificate
+from coordinator.support import endpoints
+from coordinator.trust import peers
+
+if TYPE_CHECKING:
+    from coordinator.api.etcd import listener
+
+RETRY_S = 1.0
+RENEWAL_CHECK_S = 5.0
+
+_LOG = logs.Log("etcd_api")
+
+
+class RelayEtcd:
+    """The etcd port of one site relay."""
+
+    def __init__(
+        self,
+        context: role.Context,
+        home: server_state.Home,
+        content: Callable[[], mirror.Content],
+        params: Callable[[], core_params.IcParams],
+    ) -> None:
+        self._context, self._home, self._content, self._params = context, home, content, params
+        self._pair: ws_certificate.Pair | None = None
+        self.trouble: role.Report | None = role.Report(
+            role.Health.PROGRESSING, "no_certificate", "waiting for a certificate for the etcd port"
+        )
+
+    async def run(self, keys: relay_keys.RelayKeys, upward: parent_requests.Upward, port: int) -> None:
+        """Serve until cancelled."""
+        try:
+            from coordinator.api.etcd import replica_port, replica_reads, service  # noqa: PLC0415 gRPC is an extra
+        except ImportError:
+            self._report("etcd_unavailable", "the etcd port needs the package extra tiercast[etcd-api]")
+            return
+        certificate = ws_certificate.Certificate(self._context, self._home, upward)
+        self._pair = certificate.kept()
+        while self._pair is None:
+            await self._renew(certificate, RETRY_S)
+        await keys.copy.loaded.wait()
+        identity = self._home.identity
+        reads = replica_reads.Reads(
+            keys.copy, service.number(identity.cluster), service.number(identity.server_id)
+        )
+        surroundings = replica_port.Surroundings(
+            self._authorize,
+            self._coordinators,
+            lambda: keys.follower.is_connected,
+            functools.partial(self._tls, as_client=False),
+            functools.partial(self._tls, as_client=True),
+        )
+        server = replica_port.Port(reads, surroundings, endpoints.Endpoint(self._context.address, port))
+        try:
+            while self.trouble is not None:
+                try:
+                    await server.listen()
+                    self.trouble = None
+                    self._context.changed()
+                except errors.InUseError as error:
+                    self._report("port_taken", error.message)
+                    await anyio.sleep(RENEWAL_CHECK_S)
+            while True:
+                await self._renew(certificate, RENEWAL_CHECK_S)
+        finally:
+            with anyio.CancelScope(shield=True):
+                await server.close()
+
+    def _report(self, code: str, detail: str) -> None:
+        self.trouble = role.Report(role.Health.DEGRADED, code, detail)
+        self._context.changed()
+
+    async def _renew(self, certificate: ws_certificate.Certificate, pause_s: float) -> None:
+        """Replace the certificate if it is due, or else pause."""
+        had_none = self._pair is None
+        if self._pair is None or certificate.due(self._pair):
+            with contextlib.suppress(errors.TiercastError):  # the site is offline
+                self._pair = certificate.here() or await certificate.request()
+        if self._pair is None or not had_none:
+            await anyio.sleep(pause_s)
+
+    def _tls(self, *, as_client: bool) -> "listener.Tls":
+        from coordinator.api.etcd import listener  # noqa: PLC0415 gRPC is an extra
+
+        assert self._pair is not None
+        own = self._home.own
+        pair = (
+            (own.identity.cert_pem, own.identity.key_pem)
+            if as_client
+            else (self._pair.certificate, self._pair.key)
+        )
+        return listener.Tls(*pair, b"".join(own.roots))
+
+    def _coordinators(self) -> list[endpoints.Endpoint]:
+        view = self._context.view()
+        expanded = authorization.Reader().read(view.digest, view.body or None)
+        return [] if expanded is None else list(etcd_relay.served(expanded).values())
+
+    def _authorize(self, pem: bytes) -> None:
+        """Accept the servers of this site and the listed tokens. Raises `IdentityError` or `NotAllowedError`."""
+        from coordinator.api.etcd import client_certificates  # noqa: PLC0415 gRPC is an extra
+
+        client = client_certificates.identified(pem, self._home.identity.cluster, self._context.clock.wall())
+        content = self._content()
+        client_certificates.check_issuer(client.issuer, content.trust.content.roots, "the client")
+        if isinstance(client, peers.ProgramIdentity):
+            if client.token not in self._params().etcd_tokens:
+                raise errors.NotAllowedError(
+                    f"token {client.token} is not listed in the relay's `etcd_tokens`"
+                )
+        elif side_streams.admitted(content, client, b"").site != self._context.site:
+            raise errors.NotAllowedError("the server belongs to another site")

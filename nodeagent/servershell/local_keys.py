@@ -1,0 +1,225 @@
+"""Keeps this server's copy of the published keys, and answers the requests of local programs for them."""
+
+import base64
+import contextlib
+import pwd
+from collections.abc import AsyncGenerator, Callable, Iterable
+from typing import Protocol
+
+import anyio
+import msgspec
+
+from coordinator import errors, limits
+from coordinator.apitypes import kv
+from coordinator.config import published_keys, topology
+from coordinator.hop import driver
+from coordinator.hop.keys import follower, replica
+from coordinator.host import settings
+from coordinator.propagation.keys import hash_tree, snapshot
+from nodeagent.servershell import core
+
+FIRST_COPY_S = 3.0  # how long a read waits for keys that were published a moment ago
+_AFTER_EVERY_KEY = b"\xff" * limits.STORE_KEY_BYTES
+
+
+class Selection(msgspec.Struct, frozen=True):
+    """The keys that a program asks for."""
+
+    key: bytes
+    prefix: bool
+    allowed: Callable[[], tuple[bytes, ...]]
+    """Returns the prefixes that the program may currently read."""
+
+    def overlaps(self, prefixes: Iterable[bytes]) -> bool:
+        return any(
+            self.key.startswith(other) or (self.prefix and other.startswith(self.key)) for other in prefixes
+        )
+
+    def has(self, key: bytes) -> bool:
+        return key.startswith(self.key) if self.prefix else key == self.key
+
+
+class Reader:
+    """Reads and watches a replica. `published` returns the prefixes that the server's document publishes."""
+
+    def __init__(self, copy: replica.Replica, published: Callable[[], tuple[bytes, ...]]) -> None:
+        self._copy = copy
+        self._published = published
+
+    async def read(self, selection: Selection) -> kv.LocalKeys:
+        """Return the selected keys. Raises `UsageError`, `NotAllowedError` or `UnreachableError`."""
+        await self._copy.loaded.wait()
+        with anyio.move_on_after(FIRST_COPY_S):
+            current = await self._ready(selection)
+            items = tuple(map(_item, self._entries(selection, current)))
+            return kv.LocalKeys(
+                generation=current.generation,
+                revision=current.revision,
+                age_s=self._age_s(current),
+                items=items,
+            )
+        raise errors.UnreachableError(
+            "this server has no copy of these published keys yet",
+            hint="it receives them when it can reach its site relay or the coordinator; check `tiercast status`",
+        )
+
+    async def watch(self, selection: Selection) -> AsyncGenerator[kv.LocalChanges]:
+        """Yield the selected keys, and then their changes. Raises `UsageError` or `NotAllowedError`."""
+        await self._copy.loaded.wait()
+        seen: snapshot.Snapshot | None = None
+        allowed: tuple[bytes, ...] = ()
+        while True:
+            current, changed = await self._ready(selection), self._copy.changed
+            before, allowed = allowed, selection.allowed()
+            if seen is None or before != allowed or seen.generation != current.generation:
+                entries = self._entries(selection, current)
+                yield self._changes(current, [(entry.key, entry) for entry in entries], reset=True)
+            elif changes := [
+                change
+                for change in self._copy.since(seen)
+                if selection.has(change[0]) and change[0].startswith(allowed)
+            ]:
+                yield self._changes(current, changes, reset=False)
+            seen = current
+            await changed.wait()
+
+    async def _ready(self, selection: Selection) -> snapshot.Snapshot:
+        """Return the current snapshot, after waiting for one that covers the selection."""
+        while True:
+            if not selection.overlaps(selection.allowed()):
+                raise errors.NotAllowedError(
+                    f"this user may not read {_name(selection.key)}",
+                    hint="add the prefix to the `keys` parameter of the program's role",
+                )
+            current = self._copy.current
+            if current is not None and selection.overlaps(current.trees):
+                return current
+            if not selection.overlaps(published := self._published()):
+                listed = ", ".join(map(_name, published)) or "none"
+                raise errors.UsageError(
+                    f"{_name(selection.key)} is not published to this server (published prefixes: {listed})",
+                    hint="add the prefix to `keys.publish` in the document, or read the key from the coordinator",
+                )
+            await self._copy.changed.wait()
+
+    def _entries(self, selection: Selection, current: snapshot.Snapshot) -> list[hash_tree.Entry]:
+        if selection.prefix:
+            found = self._copy.entries(self._copy.span(selection.key, selection.key + _AFTER_EVERY_KEY))
+        else:
+            found = [entry] if (entry := current.get(selection.key)) is not None else []
+        allowed = selection.allowed()
+        return [entry for entry in found if entry.key.startswith(allowed)]
+
+    def _age_s(self, current: snapshot.Snapshot) -> float:
+        return round(current.age_s(self._copy.clock.monotonic()), 3)
+
+    def _changes(
+        self, current: snapshot.Snapshot, changes: list[snapshot.Change], *, reset: bool
+    ) -> kv.LocalChanges:
+        events = tuple(
+            kv.Event(
+                type="delete" if entry is None else "put",
+                item=_item(entry or hash_tree.Entry(key, b"", 0, current.revision, 0)),
+            )
+            for key, entry in changes
+        )
+        return kv.LocalChanges(
+            generation=current.generation,
+            revision=current.revision,
+            age_s=self._age_s(current),
+            events=events,
+            reset=reset,
+        )
+
+
+class Keys(Protocol):
+    """What the local socket needs."""
+
+    reader: Reader
+
+    def granted(self, uid: int) -> tuple[bytes, ...]: ...
+
+
+class LocalKeys:
+    """The published keys of one server."""
+
+    def __init__(self, layout: settings.Layout, shell: core.Shell, ground: driver.DriverEnv) -> None:
+        self._shell = shell
+        self._published: tuple[bytes, ...] = ()
+        self._granted: dict[int, tuple[bytes, ...]] = {}
+        copy = replica.Replica(layout.published, ground.clock)
+        self.reader = Reader(copy, lambda: self._published)
+        self._follower = follower.Follower(copy, ground, shell.me.cluster)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        self.notify()
+        await self._follower.run()
+
+    def notify(self) -> None:
+        """Adapt to the configuration that this server runs."""
+        shell, self._granted = self._shell, {}
+        own, expanded = shell.content.admissions.get(shell.me.server_id), shell.expanded
+        if own is None or expanded is None:
+            return
+        place = topology.place(expanded.document, own.content.name)
+        self._published = () if place is None else published_keys.of_site(expanded.document, place.site)
+        if not self._published:
+            self._follower.follow(None)
+            return
+        relays, coordinators = (
+            topology.ics(expanded, own.content.name),
+            topology.coordinator_parents(expanded),
+        )
+        self._follower.follow(
+            follower.Route(
+                own,
+                lambda: shell.content.trust.content,
+                [(parent.address, parent.port) for parent in relays],
+                [(parent.address, parent.port) for parent in coordinators],
+            )
+        )
+
+    def granted(self, uid: int) -> tuple[bytes, ...]:
+        """Return the prefixes that the roles on this server list for a user."""
+        if uid not in self._granted:
+            own, expanded = self._shell.admission, self._shell.expanded
+            roles = () if own is None or expanded is None else expanded.by_server.get(own.name, ())
+            self._granted[uid] = published_keys.outermost(
+                published_keys.absolute(prefix)
+                for placed in roles
+                if placed.type == "process" and placed.enabled and _uid(placed.params.get("user")) == uid
+                for prefix in placed.params.get("keys", ())
+            )
+        return self._granted[uid]
+
+
+def _uid(user: object) -> int | None:
+    with contextlib.suppress(KeyError):
+        if isinstance(user, str):
+            return int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid
+    return None
+
+
+def _name(key: bytes) -> str:
+    return key[:200].decode(errors="backslashreplace")
+
+
+def _item(entry: hash_tree.Entry) -> kv.Item:
+    try:
+        key, value, encoding = entry.key.decode(), entry.value.decode(), ""
+    except UnicodeDecodeError:
+        key, value, encoding = (
+            base64.b64encode(entry.key).decode(),
+            base64.b64encode(entry.value).decode(),
+            "base64",
+        )
+    return kv.Item(
+        key=key,
+        value=value,
+        encoding=encoding,
+        create_revision=entry.create_revision,
+        mod_revision=entry.mod_revision,
+        version=entry.version,
+        lease=entry.lease,
+    )

@@ -1,0 +1,254 @@
+"""Published keys and the Python client on real processes, with etcdctl at a branch through a line cut and a reboot."""
+
+import asyncio
+import contextlib
+import json
+import os
+import pathlib
+import shutil
+import subprocess
+
+import pytest
+import yaml
+
+import tiercast
+from bench.demo import addresses
+from coordinator.cli import exits
+from tests.integration import town
+from tests.support import loaded_commands
+from tiercast import aio
+
+pytestmark = [
+    pytest.mark.integration,
+    pytest.mark.story,
+    pytest.mark.etcd,
+    pytest.mark.root,
+    pytest.mark.skipif(shutil.which("nft") is None, reason="needs nftables"),
+]
+
+EXAMPLE = pathlib.Path(__file__).parents[2] / "examples" / "branch-etcd.yaml"
+HEAD_OFFICE, NORTH = "127.0.63.11", "127.0.64."
+BRANCH = ["north-a", "north-b", "north-c"]
+PLACES = {
+    "c1": addresses.Place("c1", "central", HEAD_OFFICE),
+    **{name: addresses.Place(name, "north", f"{NORTH}{11 + number}") for number, name in enumerate(BRANCH)},
+}
+CUT = f"""
+table ip published_keys {{
+  chain line {{
+    type filter hook input priority 0
+    ip saddr {NORTH}0/24 ip daddr {HEAD_OFFICE} drop
+    ip saddr {HEAD_OFFICE} ip daddr {NORTH}0/24 drop
+  }}
+}}
+"""
+READER = """
+import json, os, socket, time
+with open(os.environ["TIERCAST_STATE"] + "/responses", "w") as responses:
+    for request in ({"get": "view"}, {"get": "keys", "key": "sites/north/tax"}, {"watch": "keys", "prefix": True}):
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.connect(os.environ["TIERCAST_SOCKET"])
+            connection.sendall(json.dumps(request).encode() + b"\\n")
+            print(connection.makefile().readline(), end="", file=responses, flush=True)
+time.sleep(600)
+"""
+
+
+class System:
+    def __init__(self, world):
+        self.world = world
+        self.client = None
+        self.token = ""
+
+    def run(self, *words, code=0):
+        ran = self.world.run(*words)
+        assert ran.code == code, (ran, self.world.log_ends(10))
+        return ran.out
+
+    def local(self, server):
+        return tiercast.Local(self.world.directory(server))
+
+    def value(self, server, key):
+        with contextlib.suppress(tiercast.UnreachableError):
+            return item.text if (item := self.local(server).get(key)) else None
+        return None
+
+    def etcdctl(self, *words, account="app"):
+        """The command line for the relay's etcd port."""
+        files = self.world.root / account
+        tls = [f"--cacert={files}/ca.pem", f"--cert={files}/cert.pem", f"--key={files}/key.pem"]
+        return ["etcdctl", f"--endpoints=https://{NORTH}11:2479", *tls, *words]
+
+    def context_of(self, account):
+        (context,) = yaml.safe_load((self.world.root / account / "contexts.yaml").read_text())[
+            "contexts"
+        ].values()
+        return context
+
+
+def finished(command):
+    return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+
+
+@contextlib.contextmanager
+def line_cut():
+    subprocess.run(["nft", "-f", "-"], input=CUT, text=True, check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["nft", "delete", "table", "ip", "published_keys"], check=True)
+
+
+def document_for(system):
+    document = yaml.safe_load(EXAMPLE.read_text().replace("10.1.0.11", HEAD_OFFICE).replace("10.2.0.", NORTH))
+    branch = document["site_templates"]["branch"]
+    tokens = json.loads(system.run("admin", "token", "list", "-o", "json"))["tokens"]
+    branch["roles"]["relay"]["params"]["etcd_tokens"] = [
+        token["id"] for token in tokens if token["name"] == "app"
+    ]
+    reader = {"command": ["/usr/bin/python3", "-c", READER], "user": "nobody", "keys": ["flags/"]}
+    branch["roles"]["reader"] = {"type": "process", "params": reader}
+    branch["structure"]["b"].append("reader")
+    path = system.world.root / "system.json"
+    path.write_text(json.dumps(document))
+    return path
+
+
+@pytest.fixture(scope="module")
+def system():
+    with loaded_commands.World(PLACES) as world, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TIERCAST_CONTEXT_FILE", str(world.context_file))
+        os.chmod(world.root, 0o711)  # noqa: PTH101 a role runs as another user
+        system = System(world)
+        words = ("--name", "c1", "--address", HEAD_OFFICE, "--site", "central", "--master-domain", "acme")
+        system.run("server", "init", *words, "--dir", str(world.directory("c1")))
+        world.start("c1")
+        system.client = client = tiercast.Client(retry=60)
+        client.txn(
+            success=[tiercast.Put(key, "old") for key in ("flags/x", "sites/north/tax", "sites/south/tax")]
+        )
+        for name in BRANCH:
+            system.run("server", "enroll", name, "-o", str(world.root / f"{name}.identity"))
+            world.start(name, world.root / f"{name}.identity")
+        system.run("admin", "add", "root", "--role", "administrator", "--no-password")
+        for account in ("app", "unlisted"):
+            system.run("admin", "add", account, "--role", "operator", "--no-password")
+            system.run(
+                "admin", "token", "create", account, "--ttl", "1d", "--certificate", str(world.root / account)
+            )
+        applied = client.apply(document_for(system), message="publish keys")
+        town.until(
+            lambda: client.wait(applied).state == "converged",
+            lambda: (client.wait(applied), world.log_ends(10)),
+        )
+        yield system
+
+
+def test_put_with_wait_returns_once_every_server_has_the_value(system):
+    delivery = json.loads(system.run("kv", "put", "flags/x", "on", "--wait", "-o", "json"))["delivery"]
+    assert (delivery["confirmed"], delivery["waiting"], delivery["offline"]) == (4, [], [])
+    assert [system.value(server, "flags/x") for server in PLACES] == ["on"] * 4
+    local = ("--local", "--dir", str(system.world.directory("north-c")))
+    response = json.loads(system.run("kv", "get", "--prefix", *local, "-o", "json"))
+    assert [item["key"] for item in response["items"]] == ["/kv/flags/x", "/kv/sites/north/tax"]
+    assert response["revision"] == delivery["revision"]
+    assert 0 <= response["age_s"] < 60
+    system.run("kv", "get", "sites/south/tax", *local, code=exits.Exit.USAGE)
+    system.run("kv", "put", "private/x", "1", "--wait", code=exits.Exit.USAGE)
+    assert system.client.get("private/x") is None
+
+
+def test_a_role_with_its_own_user_reads_only_the_prefixes_that_it_lists(system):
+    path = system.world.directory("north-b") / "state" / "north-reader" / "responses"
+    town.until(lambda: path.exists() and path.read_text().count("\n") == 3, "the role has its responses")
+    view, unlisted, keys = map(json.loads, path.read_text().splitlines())
+    assert (view["code"], unlisted["code"]) == ("not_allowed", "not_allowed")
+    assert [event["item"]["key"] for event in keys["events"]] == ["/kv/flags/x"]
+
+
+def test_the_relay_forwards_writes_and_admits_only_listed_tokens(system):
+    user = f"--user=app:{system.context_of('app')['token']}"
+    assert finished(system.etcdctl(user, "put", "flags/y", "forwarded")).stdout == "OK\n"
+    assert system.client.get("flags/y").text == "forwarded"
+    assert "permission denied" in finished(system.etcdctl("get", "flags/x", account="unlisted")).stderr
+    assert "serves no leases" in finished(system.etcdctl(user, "lease", "grant", "10")).stderr
+
+
+def test_the_client_runs_transactions_locks_and_elections(system):
+    client = system.client
+    assert client.status().sites
+    watch = client.watch("app/", prefix=True)
+    assert next(watch).reset
+    absent = [tiercast.Compare("app/a", "version", "=", 0)]
+    assert client.txn(absent, [tiercast.Put("app/a", b"\xff")]).succeeded
+    assert client.txn(absent, failure=[tiercast.Get("app/a")]).responses[0].items[0].data == b"\xff"
+    assert [event.item.data for event in next(watch).events] == [b"\xff"]
+    with client.campaign("vote", "first") as leadership:
+        assert client.leader("vote").text == "first"
+        assert client.txn([leadership.condition], [tiercast.Put("app/b", "1")]).succeeded
+        with pytest.raises(tiercast.TimedOutError):
+            client.lock("vote", timeout=0.1).acquire()
+        system.run("kv", "lock", "vote", "--timeout", "1s", "--", "true", code=exits.Exit.TIMED_OUT)
+    assert client.leader("vote") is None
+    assert not client.txn([leadership.condition], [tiercast.Put("app/b", "2")]).succeeded
+    with pytest.raises(tiercast.NotAllowedError):
+        client.put("/config/x", "1")
+
+
+def test_asyncio_tasks_take_turns_at_a_lock_and_watch_locally(system):
+    client, order = aio.Client(system.client), []
+
+    async def work():
+        async with client.lock("turns") as lock:
+            order.append(lock.revision)
+            await client.put("flags/turn", str(lock.revision))
+            order.append(lock.revision)
+
+    async def main():
+        await asyncio.gather(work(), work(), work())
+        async with contextlib.aclosing(
+            aio.Local(system.world.directory("north-b")).watch("flags/turn")
+        ) as watch:
+            async for changes in watch:
+                if [event.item.text for event in changes.events] == [str(order[-1])]:
+                    return
+
+    asyncio.run(asyncio.wait_for(main(), 30))
+    assert order == sorted(order)
+    assert len(set(order)) == 3
+
+
+def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_reboot(system):
+    world, client = system.world, system.client
+    watch = system.local("north-b").watch("flags/", prefix=True)
+    world.launch("consumer", system.etcdctl("watch", "flags/x"))
+    town.until(
+        lambda: client.put("flags/x", "on") and "PUT" in world.log("consumer").read_text(), "etcdctl watches"
+    )
+    assert not client.wait_published("flags/x", 0).waiting
+    before = next(watch)
+    with client.lease(ttl=3) as lease, line_cut():
+        world.cut_power(BRANCH)
+        for name in BRANCH:
+            world.start(name)
+        client.delete("flags/y")
+        delivery = json.loads(system.run("kv", "put", "flags/x", "off", "--wait", "-o", "json"))["delivery"]
+        assert (delivery["confirmed"], delivery["offline"]) == (1, BRANCH)
+        town.until(lambda: system.value("north-b", "flags/x") == "on", "the stored copy is served")
+        rebooted = next(watch)
+        assert (rebooted.reset, rebooted.revision, rebooted.events) == (True, before.revision, before.events)
+        assert rebooted.age_s > before.age_s
+        read = system.etcdctl("get", "flags/x", "--print-value-only")
+        town.until(lambda: finished(read).stdout == "on\n", "the relay serves its stored copy")
+        assert "read-only; nothing was written" in finished(system.etcdctl("put", "flags/x", "lost")).stderr
+        lock = ["etcdctl", f"--endpoints={NORTH}12:2379", "lock", "till", "echo", "locked"]
+        town.until(lambda: finished(lock).stdout == "locked\n", "the branch's etcd grants a lock")
+        assert lease.alive
+    caught_up = next(watch)
+    assert [(event.type, event.item.key) for event in caught_up.events] == [
+        ("put", "/kv/flags/x"),
+        ("delete", "/kv/flags/y"),
+    ]
+    log = world.log("consumer")
+    town.until(lambda: "PUT\nflags/x\noff\n" in log.read_text(), log.read_text, 30)
+    world.end_beside()

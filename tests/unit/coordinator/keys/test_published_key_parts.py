@@ -1,0 +1,133 @@
+"""The parts of published keys: the cost of a catch-up, the file, the limits and the document's section."""
+
+import anyio
+import msgspec
+import pytest
+from aetcd.rpc import rpc_pb2
+
+from coordinator import errors, limits
+from coordinator.api.etcd import refusals, replica_reads
+from coordinator.config import model, published_keys
+from coordinator.hop.keys import journal, replica
+from coordinator.host import clock
+from coordinator.mic.keyspace import site_quota
+from coordinator.propagation.keys import hash_tree, origin, receiver, sender
+from tests.simulation.published_keys import KEYRING, SIGNER, content
+
+SITES = {"north": (b"/kv/flags/", b"/kv/north/"), "south": (b"/kv/flags/", b"/kv/south/")}
+
+
+class Store:
+    def __init__(self, keys):
+        self.signer = origin.Signer(1, 1, SIGNER.sign)
+        entries = (hash_tree.Entry(b"/kv/flags/%04d" % number, b"v", 1, 1, 1) for number in range(keys))
+        self.origin = origin.Origin(SITES, entries, 1)
+
+    def snapshot(self):
+        return self.origin.snapshot("north", self.signer, 0.0)
+
+    def write(self, number, value):
+        key, revision = b"/kv/flags/%04d" % number, self.origin.revision + 1
+        self.origin.apply([(key, value and hash_tree.Entry(key, value, 1, revision, 2))], revision)
+        return self.snapshot()
+
+
+def transfer(child, target, parts=None):
+    """Connect, and return the number of keys that were sent."""
+    updates = list(sender.Sender(child.hello(b"", is_relay=False)).updates(target, 4096))[:parts]
+    for update in updates:
+        child.current = child.take(update, KEYRING, "north", 0.0) or child.current
+    return sum(len(patch.puts) for update in updates for patch in update.patches)
+
+
+def test_an_interrupted_transfer_resumes_and_a_catch_up_sends_only_the_changed_buckets():
+    store, child = Store(5000), receiver.Receiver(None)
+    first = transfer(child, store.snapshot(), parts=20)
+    assert first > 1000
+    assert child.current is None
+    assert first + transfer(child, store.snapshot()) < 5010
+    store.write(7, None)
+    assert transfer(child, store.write(8, b"new")) < 10
+    assert content(child.current.trees) == content(store.snapshot().trees)
+
+
+def test_damage_to_the_file_is_never_read_as_an_older_revision(tmp_path):
+    store, file = Store(3), journal.Journal(tmp_path)
+    for value in (b"a", b"b", b"c"):
+        file.store(store.write(1, value), 0.0)
+    path = tmp_path / journal.FILE
+    intact = path.read_bytes()
+    assert journal.Journal(tmp_path).load(0.0).revision == 4
+    for offset in range(0, len(intact), 7):
+        path.write_bytes(intact[:offset] + bytes([intact[offset] ^ 0x40]) + intact[offset + 1 :])
+        with pytest.raises(errors.DamagedError):
+            journal.Journal(tmp_path).load(0.0)
+
+
+def test_the_file_stays_proportional_to_its_keys(tmp_path):
+    store, file = Store(1), journal.Journal(tmp_path)
+    for number in range(30):
+        file.store(store.write(0, bytes([number]) * 100_000), 0.0)
+    assert (tmp_path / journal.FILE).stat().st_size < journal.SLACK_BYTES + 400_000
+    assert journal.Journal(tmp_path).load(0.0).get(b"/kv/flags/0000").value[0] == 29
+
+
+@pytest.mark.anyio
+async def test_the_relay_pages_through_one_revision_and_resumes_watches(tmp_path):
+    store, copy = Store(4), replica.Replica(tmp_path, clock.SystemClock(), keeps_history=True)
+    reads = replica_reads.Reads(copy, 1, 1)
+    for snapshot in (store.snapshot(), store.write(2, None), store.write(3, b"new")):
+        await copy.accept(snapshot)
+    span = {"key": b"flags/0001", "range_end": b"flags0"}
+    page = reads.range_(rpc_pb2.RangeRequest(**span, limit=2, revision=1))
+    assert ([pair.key for pair in page.kvs], page.more, page.count) == (
+        [b"flags/0001", b"flags/0002"],
+        True,
+        3,
+    )
+    assert [pair.value for pair in reads.range_(rpc_pb2.RangeRequest(**span)).kvs] == [b"v", b"new"]
+    with pytest.raises(refusals.EtcdError):
+        reads.range_(rpc_pb2.RangeRequest(key=b"south/x"))
+    responses = []
+
+    async def requests():
+        for start in (3, 1):
+            yield rpc_pb2.WatchRequest(
+                create_request=rpc_pb2.WatchCreateRequest(**span, start_revision=start)
+            )
+        scope.cancel()
+
+    async def write(response):
+        responses.append(response)
+
+    with anyio.CancelScope() as scope:
+        await replica_reads.WatchStream(reads, write).serve(requests())
+    assert [event.kv.value for response in responses for event in response.events] == [b"new"]
+    assert (responses[-1].canceled, responses[-1].compact_revision) == (True, 2)
+
+
+def test_a_write_is_rejected_only_if_it_grows_a_site_beyond_its_limits():
+    quota = site_quota.SiteQuota(SITES, {b"/kv/north/a": limits.PUBLISHED_BYTES - 10})
+    quota.check({b"/kv/flags/a": (1, 10), b"/kv/south/a": (1, 99), b"/kv/other": (1, 10**9)}, ())
+    for growth, pending in (
+        ({b"/kv/flags/a": (1, 11)}, ()),
+        ({b"/kv/flags/a": (1, 6)}, [{b"/kv/north/b": (1, 6)}]),
+        ({b"/kv/south/a": (limits.PUBLISHED_KEYS + 1, 0)}, ()),
+    ):
+        with pytest.raises(errors.NoSpaceError):
+            quota.check(growth, pending)
+    quota.count(b"/kv/north/b", 1, 100)
+    assert quota.excess("north")
+    quota.check({b"/kv/north/a": (0, 0)}, ())
+
+
+def test_prefixes_are_filled_in_for_each_site_and_never_overlap():
+    keys = msgspec.convert({"publish": ["a/b/", "a/", "s/{site}/", "/kv//skydns/"]}, model.Keys)
+    document = model.Document("tiercast/2", model.General("acme"), keys=keys)
+    assert published_keys.of_site(document, "north") == (b"/kv//skydns/", b"/kv/a/", b"/kv/s/north/")
+
+
+@pytest.mark.parametrize("prefix", ["", "/kv/", "/private/", "s/{site}", "s/{server}/"])
+def test_a_prefix_that_would_publish_other_keys_is_invalid(prefix):
+    with pytest.raises(msgspec.ValidationError):
+        msgspec.convert({"publish": [prefix]}, model.Keys)
