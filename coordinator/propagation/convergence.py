@@ -21,7 +21,7 @@ result does not depend on how the rows and disconnects of different connections 
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from coordinator import limits, names
+from coordinator import limits, names, role
 from coordinator.propagation import expected, server_facts, sync_words
 from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import messages, objects, split_acks
@@ -513,6 +513,7 @@ def _remarks(ack: messages.AckState) -> bool:
         "",
         messages.REVERTED,
         messages.ARTIFACT_PENDING,
+        role.SECRET_MISSING,
     )
 
 

@@ -54,14 +54,14 @@ class Configured(msgspec.Struct, frozen=True):
     view: role.View
     roles: tuple[WantedRole, ...]
     given_up: GivenUp | None = None
-    awaiting: frozenset[names.RoleName] = frozenset()
-    """The roles whose artifacts are not on this server yet."""
+    awaiting: dict[names.RoleName, str] = msgspec.field(default_factory=dict)
+    """The roles whose artifacts or secrets are not on this server yet, each with the code that says which."""
 
 
 class Awaiting(msgspec.Struct, frozen=True):
-    """Artifacts have arrived. Only these roles still lack some."""
+    """Artifacts or secrets have arrived. Only these roles still lack some."""
 
-    roles: frozenset[names.RoleName]
+    roles: dict[names.RoleName, str]
 
 
 class Recalled(msgspec.Struct, frozen=True):

@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator import effects, names, role
 from coordinator.host import logs
-from nodeagent.basedrole import acks, artifact_gate, events, lifecycle, role_runner, role_state
+from nodeagent.basedrole import acks, events, lifecycle, role_runner, role_state, start_gate
 from nodeagent.supervision import secret_cache
 
 log = logs.Log("basedrole.host")
@@ -48,6 +48,7 @@ class Host:
         self.releases: pathlib.Path | None = None
         """The folder of the server's artifacts."""
         self._awaiting: tuple[events.WantedRole, ...] = ()
+        self._lacking: dict[names.RoleName, str] = {}
         self._inbox: deque[events.Input] = deque()
         self._dirty: set[names.RoleName] = set()
         self._lanes: dict[names.RoleName, role_runner.Lane] = {}
@@ -63,8 +64,8 @@ class Host:
         """Queue a configuration that the server has accepted. `roles` lists all roles of this worker process."""
         self._view = view
         wanted = tuple(map(_plain, roles))
-        awaiting = artifact_gate.awaiting(self.releases, wanted)
-        self._awaiting = tuple(one for one in wanted if one.name in awaiting)
+        awaiting = start_gate.awaiting(self.releases, self._secrets, wanted)
+        self._awaiting, self._lacking = tuple(one for one in wanted if one.name in awaiting), awaiting
         self._put(events.Configured(view, wanted, given_up, awaiting))
 
     def retry(self) -> None:
@@ -127,7 +128,7 @@ class Host:
         if self._stopped.is_set():
             return
         if self._awaiting:
-            await self._await_artifacts()
+            await self._await_downloads()
             return
         deadline = self._machine.deadline
         if deadline is None:
@@ -138,11 +139,12 @@ class Host:
         if timer.cancelled_caught:
             self._inbox.append(events.Tick())
 
-    async def _await_artifacts(self) -> None:
-        with anyio.move_on_after(artifact_gate.LOOK_S):
+    async def _await_downloads(self) -> None:
+        with anyio.move_on_after(start_gate.LOOK_S):
             await self._wake.wait()
-        awaiting = artifact_gate.awaiting(self.releases, self._awaiting)
-        if len(awaiting) < len(self._awaiting):
+        awaiting = start_gate.awaiting(self.releases, self._secrets, self._awaiting)
+        if awaiting != self._lacking:
+            self._lacking = awaiting
             self._awaiting = tuple(one for one in self._awaiting if one.name in awaiting)
             self._inbox.append(events.Awaiting(awaiting))
         self._inbox.append(events.Tick())
@@ -169,7 +171,6 @@ class Host:
                 tasks=tasks,
                 answer=self._put,
                 changed=self._changed,
-                secrets=self._secrets,
             )
             self._lanes[name] = role_runner.Lane(name, around)
             tasks.start_soon(self._lanes[name].run)

@@ -50,8 +50,7 @@ class Machine:
                 return [
                     act
                     for item in self.slots.values()
-                    if item.name not in waiting
-                    for act in item.supplied(now)
+                    for act in item.supplied(waiting.get(item.name, ""), now)
                 ]
             case events.Retry():
                 return [act for item in self.slots.values() for act in item.retry(now)]
@@ -92,7 +91,7 @@ class Machine:
             self.slots[name] = role_state.Slot(name, self._recalled.get(name))
         outputs: list[events.Output] = []
         for name, slot in sorted(self.slots.items()):
-            outputs += slot.want(wanted.get(name), event.given_up, now, awaits=name in event.awaiting)
+            outputs += slot.want(wanted.get(name), event.given_up, now, awaits=event.awaiting.get(name, ""))
             if slot.phase in (role_state.Phase.STARTING, role_state.Phase.UP, role_state.Phase.APPLYING):
                 outputs.append(events.Tell(name, event.view))
         return outputs

@@ -17,13 +17,11 @@ from coordinator.config import secret_references
 from coordinator.host import logs
 from coordinator.support import masking, redaction
 from nodeagent.basedrole import events
-from nodeagent.supervision import machine_errors, role_errors, secret_cache
+from nodeagent.supervision import machine_errors, role_errors
 
 log = logs.Log("basedrole.lane")
 START_TIMEOUT_S = limits.READY_TIMEOUT_S
 CLEAN_UP_S = 1.0
-SECRETS_S = 45.0  # how long a start or a change waits for its secrets
-SECRETS_BEFORE_FALLBACK_S = 5.0  # how long a start waits if it could use the last good parameters instead
 REMEMBERED = "last-good"
 Queued = events.Start | events.Apply | events.Stop | events.Tell | events.Remember
 
@@ -47,7 +45,6 @@ class Surroundings(msgspec.Struct, frozen=True):
     tasks: anyio.abc.TaskGroup
     answer: Callable[[events.RoleInput], None]
     changed: Callable[[names.RoleName], None]
-    secrets: secret_cache.Cache | None = None
 
 
 class Life:
@@ -178,7 +175,6 @@ class Lane:
 
     async def _start(self, wanted: events.WantedRole) -> events.RoleInput:
         params = self._params(wanted)
-        await self._wait_for_secrets(wanted)
         instance = self._around.catalogue[wanted.type].load()()
         life = Life(instance)
         hooks = Hooks(
@@ -205,7 +201,6 @@ class Lane:
         if self._life is None:
             return events.RoleRestartNeeded(self.name)
         params = self._params(new)
-        await self._wait_for_secrets(new)
         match await self._life.instance.apply(self._params(old), params):
             case role.AppliedHot():
                 return events.RoleAppliedHot(self.name, self._patience_s(new))
@@ -213,13 +208,6 @@ class Lane:
                 return events.RoleRestartNeeded(self.name)
             case role.Refused(code=code, detail=detail):
                 return events.RoleRefused(self.name, code, detail, code in machine_errors.TRIED_AGAIN)
-
-    async def _wait_for_secrets(self, wanted: events.WantedRole) -> None:
-        """Wait until the server has the role's secrets. Raises `RoleRefusedError`, after which the host tries again."""
-        references, memory = secret_references.of_params(wanted.params), self._around.memory
-        if references and self._around.secrets is not None:
-            good = memory.read(f"{REMEMBERED}/{self.name}.json") if memory and self._life is None else None
-            await self._around.secrets.wait_for(references, SECRETS_BEFORE_FALLBACK_S if good else SECRETS_S)
 
     async def _stop(self, why: str) -> events.RoleInput:
         life, self._life, self._last_report = self._life, None, None

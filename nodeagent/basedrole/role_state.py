@@ -21,6 +21,10 @@ from nodeagent.basedrole import events
 
 GOOD_AFTER_S = limits.CRASH_WINDOW_S
 STARTING = role.Report(role.Health.PROGRESSING, "starting", "the role has not reported its health yet")
+AWAITED = {
+    messages.ARTIFACT_PENDING: "waiting for its artifacts",
+    role.SECRET_MISSING: "waiting for its secrets from the coordinator",
+}
 GONE = role.Report(role.Health.STOPPED)
 
 
@@ -100,8 +104,8 @@ class Slot:
         self._rejected: tuple[events.WantedRole, ...] = ()
         self._verdict: Verdict | None = None
         self._report = GONE
-        self._awaits = False
-        """Whether the artifacts of the wanted parameters are missing."""
+        self._awaits = ""
+        """A key of `AWAITED` while the server lacks artifacts or secrets for the wanted parameters."""
         self._attempts = 0
         self._overdue = False
         self._ready_by: float | None = None
@@ -127,7 +131,7 @@ class Slot:
         given_up: events.GivenUp | None,
         now: float,
         *,
-        awaits: bool = False,
+        awaits: str = "",
     ) -> tuple[events.RoleOutput, ...]:
         """Set the wanted parameters. None means that the role must stop.
 
@@ -143,10 +147,10 @@ class Slot:
             self._reject(wanted, messages.Outcome.FAILED, given_up.code, given_up.detail)
         return (events.Cancel(self.name),) if obsolete else self._steer(now)
 
-    def supplied(self, now: float) -> tuple[events.RoleOutput, ...]:
-        """Take note that the artifacts of the wanted parameters have arrived."""
-        awaited, self._awaits = self._awaits, False
-        return self._steer(now) if awaited else ()
+    def supplied(self, awaits: str, now: float) -> tuple[events.RoleOutput, ...]:
+        """Take note of what the wanted parameters still lack. If that is nothing, they can be used."""
+        awaited, self._awaits = self._awaits, awaits
+        return self._steer(now) if awaited and not awaits else ()
 
     def retry(self, now: float) -> tuple[events.RoleOutput, ...]:
         """Retry rejected parameters; a running role that has failed is restarted."""
@@ -185,7 +189,7 @@ class Slot:
             case Action.IGNORE:
                 return ()
             case Action.RUNS:
-                self._runs(event, now)
+                self._runs(event)
             case Action.RESTART if self._trying == self.wanted:
                 return self._stop("change")
             case Action.RESTART | Action.UNCHANGED:  # the operation is obsolete and has changed nothing
@@ -211,7 +215,7 @@ class Slot:
             detail = f"{verdict.detail}; {self._remains()}"
             return self._make_ack(messages.Level.ACCEPTED, verdict.outcome, verdict.code, detail)
         if self._awaits and self.running != self.wanted:
-            pending = messages.ARTIFACT_PENDING, "waiting for its artifacts"
+            pending = self._awaits, AWAITED[self._awaits]
             return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.OK, *pending)
         if self.phase is not Phase.UP or self.running != self.wanted:
             return self._make_ack(messages.Level.ACCEPTED, messages.Outcome.OK, "", "")
@@ -300,15 +304,13 @@ class Slot:
         )
         self._attempts += 1
 
-    def _runs(self, event: events.RoleInput, now: float) -> None:
+    def _runs(self, event: events.RoleInput) -> None:
         assert isinstance(event, events.RoleStarted | events.RoleAppliedHot)
         self._patience_s = event.patience_s
         self.running, self._trying = self._trying, None
         self.phase, self._report, self._overdue = Phase.UP, STARTING, False
         if self.running == self.wanted:
             self._rejected, self._verdict = (), None
-        elif self._verdict is not None and self._verdict.code == role.SECRET_MISSING:
-            self._try_later(now)  # the last good parameters run only until the secret arrives
 
     def _stop(self, why: str) -> tuple[events.RoleOutput, ...]:
         self.phase, self._trying, self._restart_requested = Phase.STOPPING, None, False

@@ -18,6 +18,7 @@ from nodeagent.servershell import prepare_check
 from nodeagent.supervision import role_errors, secret_cache
 
 AT_ONCE = 4
+SECRETS_POLL_S = 0.05
 SECRETS_S = 3.0  # the server fetches them as soon as it has the revision
 _LOG = logs.Log("servershell")
 
@@ -59,15 +60,21 @@ async def _rehearsed(stage: Stage, placed: expansion.PlacedRole) -> str:
     if kind is None or kind.rehearse is None:
         return ""
     try:
-        await secret_cache.Cache(stage.layout.root).wait_for(
-            secret_references.of_params(placed.params), SECRETS_S
-        )
+        await _wait_for_secrets(stage, placed)
         return await kind.rehearse(kind.read(placed.running_params), _context(stage, placed))
     except role.RoleRefusedError as refusal:
         return refusal.detail
     except Exception as wrong:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
         _LOG.crashed("the check of a role raised an exception", role=placed.name)
         return f"the check of the role type {placed.type!r} {role_errors.unexpected(wrong)}"
+
+
+async def _wait_for_secrets(stage: Stage, placed: expansion.PlacedRole) -> None:
+    """Give the server time to fetch the role's secrets. If they are still missing then, the check reports that."""
+    cache, references = secret_cache.Cache(stage.layout.root), secret_references.of_params(placed.params)
+    with anyio.move_on_after(SECRETS_S):
+        while not cache.has(references):  # noqa: ASYNC110 the copies are files
+            await anyio.sleep(SECRETS_POLL_S)
 
 
 def _context(stage: Stage, placed: expansion.PlacedRole) -> role.Context:

@@ -9,8 +9,6 @@ import os
 import pathlib
 import re
 
-import anyio
-
 from coordinator import errors, role
 from coordinator.config import secret_references
 from coordinator.host import disk
@@ -19,7 +17,6 @@ from coordinator.trust import secret_values
 
 DIRECTORY = "secrets/"
 KEY_FILE = "identity/secrets.key"
-POLL_S = 0.05
 _PIN = re.compile(role.SECRET_PIN)
 
 
@@ -60,26 +57,16 @@ class Cache:
     def remove(self, pin: str) -> None:
         self._disk.remove(DIRECTORY + pin)
 
-    async def wait_for(self, references: frozenset[secret_references.Reference], within_s: float) -> None:
-        """Wait until the server agent has fetched these secrets. Raises `RoleRefusedError`."""
-        deadline = anyio.current_time() + within_s
-        for reference in sorted(references):
-            while self.read(reference.pin) is None:
-                if anyio.current_time() >= deadline:
-                    raise _missing(reference.name, reference.pin)
-                await anyio.sleep(POLL_S)
+    def has(self, references: frozenset[secret_references.Reference]) -> bool:
+        """Return whether the server has a readable copy of each of these secrets."""
+        return all(self.read(reference.pin) is not None for reference in references)
 
     def reveal(self, log_path: str, secret: role.Secret) -> bytes:
         """Return a value for the role that has this log, and mask it in that role's output. Raises `RoleRefusedError`."""
         value = self.read(secret.pin)
         if value is None:
-            raise _missing(secret.name, secret.pin)
+            raise role.RoleRefusedError(
+                role.SECRET_MISSING, f"the secret {secret.name} has not reached this server yet"
+            )
         masking.of(log_path).add(value)
         return value
-
-
-def _missing(name: str, pin: str) -> role.RoleRefusedError:
-    version = f"version {pin.partition('-')[0]} of " if pin else ""
-    return role.RoleRefusedError(
-        role.SECRET_MISSING, f"{version}the secret {name} has not reached this server yet"
-    )

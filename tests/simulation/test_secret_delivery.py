@@ -47,7 +47,9 @@ class Server:
         wanted = (
             events.WantedRole("web", "process", self.params, self.name, "north", "") if self.params else None
         )
-        self.perform((*self.slot.want(wanted, None, now), *self.slot.tick(now)), now)
+        awaits = role.SECRET_MISSING if wanted is not None and not self.has(wanted) else ""
+        self.run.counts["missing"] += bool(awaits)
+        self.perform((*self.slot.want(wanted, None, now, awaits=awaits), *self.slot.tick(now)), now)
         if self.good is not None:
             assert self.slot.running is not None, f"{self.name} cannot start its role"
         fallback = {one.pin for one in secret_references.of_params(self.good.params)} if self.good else ()
@@ -80,7 +82,6 @@ class Server:
                     if self.slot.gone:
                         self.slot = role_state.Slot("web", None)
                 case events.Start(wanted=wanted) | events.Apply(new=wanted) if not self.has(wanted):
-                    self.run.counts["missing"] += 1
                     queue += self.slot.handle(events.RoleRefused("web", role.SECRET_MISSING, "", True), now)
                 case events.Start():
                     queue += self.slot.handle(events.RoleStarted("web", 60.0), now)

@@ -34,7 +34,7 @@ class Worker:
 
 def configured(revision, wanted, *, awaits=False):
     view = role.View(names.Version(1, revision), names.Digest(str(revision)), b"{}")
-    return events.Configured(view, (wanted,), awaiting=frozenset([SHOP] if awaits else []))
+    return events.Configured(view, (wanted,), awaiting={SHOP: messages.ARTIFACT_PENDING} if awaits else {})
 
 
 def test_the_old_version_runs_without_a_timeout_until_the_new_one_has_arrived():
@@ -45,7 +45,7 @@ def test_the_old_version_runs_without_a_timeout_until_the_new_one_has_arrived():
     assert worker.feed(events.Tick(), events.Retry()) == []
     assert (worker.ack.outcome, worker.ack.code) == (messages.Outcome.OK, messages.ARTIFACT_PENDING)
     assert worker.ack.artifacts == (OLD.params["artifacts"]["app"],)
-    assert worker.feed(events.Awaiting(frozenset())) == [events.Apply(SHOP, OLD, NEW)]
+    assert worker.feed(events.Awaiting({})) == [events.Apply(SHOP, OLD, NEW)]
 
 
 def test_a_restart_or_a_reboot_during_the_download_starts_the_old_version():
@@ -59,7 +59,7 @@ def test_a_restart_or_a_reboot_during_the_download_starts_the_old_version():
 def test_a_new_role_starts_only_with_its_artifacts():
     worker = Worker()
     assert worker.feed(configured(1, NEW, awaits=True)) == []
-    assert worker.feed(events.Awaiting(frozenset())) == [events.Start(SHOP, NEW)]
+    assert worker.feed(events.Awaiting({})) == [events.Start(SHOP, NEW)]
 
 
 def test_a_rollback_during_the_download_restarts_nothing():

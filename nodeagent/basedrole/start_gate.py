@@ -1,0 +1,29 @@
+"""Finds the roles whose artifacts or secrets the server agent has not yet downloaded and verified."""
+
+import pathlib
+from collections.abc import Iterable
+
+from coordinator import names, role
+from coordinator.artifacts import store
+from coordinator.config import secret_references
+from coordinator.propagation.protocol import messages
+from nodeagent.basedrole import events
+from nodeagent.supervision import secret_cache
+
+LOOK_S = 0.1
+
+
+def awaiting(
+    releases: pathlib.Path | None, secrets: secret_cache.Cache | None, roles: Iterable[events.WantedRole]
+) -> dict[names.RoleName, str]:
+    """Return the roles that must wait, each with the code for what it lacks. A source that is None delays no role."""
+    artifacts = None if releases is None else store.Store(releases)
+    codes = {}
+    for wanted in roles:
+        if artifacts is not None and not all(
+            artifacts.has(one.digest) for one in wanted.artifacts if one.digest
+        ):
+            codes[wanted.name] = messages.ARTIFACT_PENDING
+        elif secrets is not None and not secrets.has(secret_references.of_params(wanted.params)):
+            codes[wanted.name] = role.SECRET_MISSING
+    return codes

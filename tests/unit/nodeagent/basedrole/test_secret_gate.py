@@ -1,0 +1,30 @@
+"""A role whose new secret has not arrived keeps its old one, and says what it is waiting for."""
+
+from coordinator import names, role
+from coordinator.propagation.protocol import messages
+from coordinator.trust import secret_values
+from nodeagent.basedrole import events, role_state, start_gate
+from nodeagent.supervision import secret_cache
+
+
+def test_a_reboot_between_the_revision_and_the_value_starts_the_old_version(tmp_path):
+    cache, name = secret_cache.Cache(tmp_path), names.RoleName("shop")
+    payloads = [secret_values.new_payload(value) for value in (b"old", b"new")]
+    pins = [secret_values.pin_of(number, payload) for number, payload in enumerate(payloads, 1)]
+    old, new = (
+        events.WantedRole(name, "process", {"secrets": {"db": {"from": "db", "pin": pin}}}, "n1", "north", "")
+        for pin in pins
+    )
+    cache.write(pins[0], payloads[0])
+    assert start_gate.awaiting(None, cache, [old]) == {}
+    slot = role_state.Slot(name, old)
+    assert slot.want(new, None, 0.0, awaits=start_gate.awaiting(None, cache, [new])[name]) == (
+        events.Start(name, old),
+    )
+    slot.handle(events.RoleStarted(name), 0.0)
+    assert (slot.ack().outcome, slot.ack().code) == (messages.Outcome.OK, role.SECRET_MISSING)
+    cache.write(pins[1], payloads[1])
+    assert start_gate.awaiting(None, cache, [new]) == {}
+    assert slot.supplied("", 1.0) == (events.Apply(name, old, new),)
+    (tmp_path / "secrets" / pins[1]).write_bytes(b"damaged")
+    assert start_gate.awaiting(None, cache, [new]) == {name: role.SECRET_MISSING}
