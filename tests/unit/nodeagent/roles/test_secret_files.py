@@ -126,3 +126,34 @@ def test_the_compiler_fills_in_the_name_and_leaves_the_placeholders_to_the_serve
     )
     assert shop.params["secrets"] == {"db": {"from": "db/b002"}}
     assert (shop.params["command"][1], shop.params["files"]["a"]) == ("{secret:db}", "{secret_value:db}")
+
+
+class ClientParams(role.Params, frozen=True):
+    secrets: dict[str, role.Secret]
+
+
+class Client:
+    """A role in Python that puts its password into its errors."""
+
+    async def start(self, params, context):
+        self.context, self.password = context, context.secret(params.secrets["db"])
+
+    async def apply(self, old, new):
+        return role.Refused("denied", f"cannot log in with {self.context.secret(new.secrets['db']).decode()}")
+
+    async def configured(self, view):
+        pass
+
+    async def stop(self):
+        pass
+
+    def report(self):
+        return role.Report(role.Health.HEALTHY, "", f"{len(self.password)}: {self.password.decode()}")
+
+
+def test_a_python_role_gets_its_secret_from_the_context_and_cannot_report_it(tmp_path):
+    kind = role.RoleType("client", ClientParams, lambda: Client, takes_secrets=True)
+    with testing.Node(kind, tmp_path) as node:
+        assert node.start({"secrets": {"db": node.secret(b"first")}}).detail == "5: [secret]"
+        with pytest.raises(role.RoleRefusedError, match=r"with \[secret\]"):
+            node.change({"secrets": {"db": node.secret(b"second")}})
