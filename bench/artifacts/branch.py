@@ -38,6 +38,7 @@ templates:
       artifacts: {app: "shop/{var:version}"}
       command: [python3, -B, "{artifact:app}/shop.py", "{address}"]
       check: [test, -s, "{artifact:app}/VERSION"]
+      environment: {RUN: "<run>"}
       ready: {tcp: 8090}
 sites:
   hq: {type: master_communication, domains: [acme]}
@@ -144,9 +145,9 @@ class Branch:
                 raise observe.UnseenError(f"timed out while waiting until {what}\n{self.world.log_ends(15)}")
             time.sleep(0.02)
 
-    def document(self, version: str, *, notice: str = "open", bandwidth: str = "") -> str:
-        """Write the document and return its path."""
-        text = _DOCUMENT.replace("<version>", version).replace("<notice>", notice)
+    def document(self, version: str, *, notice: str = "open", bandwidth: str = "", run: int = 0) -> str:
+        """Write the document and return its path. A change of `run` restarts the shops."""
+        text = _DOCUMENT.replace("<version>", version).replace("<notice>", notice).replace("<run>", str(run))
         path = self.world.root / "system.yaml"
         path.write_text(
             text.replace("<bandwidth>", bandwidth and f", bandwidth: {bandwidth}"), encoding="utf-8"

@@ -11,7 +11,7 @@ from bench.artifacts import branch, releases
 from bench.demo import cleanup
 
 KBIT_PER_S, THROTTLED_BYTES = 256, 1_000_000
-SWITCHES = 5
+SWITCHES = 9
 _UNTHROTTLED_KBIT_PER_S = 10_000_000
 _PEAK = re.compile(r"VmHWM:\s+([0-9]+) kB")
 
@@ -65,14 +65,14 @@ class Run:
         yield _measure(case, "line_not_used_percent", 100 - 100 * bytes_per_s / (KBIT_PER_S * 125))
 
     def downtime(self) -> Iterator[measures.Measure]:
-        """Alternate between switching to a new release and a plain restart."""
+        """Alternate between switching to a new release and a plain restart for a changed environment variable."""
         system, switches, restarts = self._system, [], []
         for _ in range(SWITCHES):
             document, since = self._upload(self._build(THROTTLED_BYTES)), time.monotonic()
             system.apply(document, "--wait", "all")
             switches.append(system.downtime_s(since))
             since = time.monotonic()
-            system.run("restart", "shop2")
+            system.apply(system.document(str(self._version), run=1), "--wait", "all")
             restarts.append(system.downtime_s(since))
         case = f"median of {SWITCHES}"
         yield _measure(case, "downtime_of_release_ms", 1000 * statistics.median(switches))
