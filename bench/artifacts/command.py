@@ -63,6 +63,9 @@ async def _figures(
     with contextlib.ExitStack() as stack:
         scratch = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tiercast-bench-")))
         run = live.Run(stack.enter_context(branch.running())) if is_live else None
+        if run is not None and large_bytes:  # first, before smaller transfers have raised the peaks
+            showing.progress("measuring the memory")
+            yield run.memory(large_bytes)
         for update in updates or [sizes.own_source(scratch)]:
             showing.progress(update[0])
             with tempfile.TemporaryDirectory(dir=scratch) as name:
@@ -72,8 +75,6 @@ async def _figures(
                 if run is not None:
                     yield run.line_bytes(update[0], folder / "old", folder / "new")
         if run is not None:
-            showing.progress("measuring a throttled line, the downtime and the memory")
+            showing.progress("measuring a throttled line and the downtime")
             for figure in (*run.throttled(), *run.downtime()):
                 yield figure
-            if large_bytes:
-                yield run.memory(large_bytes)
