@@ -37,7 +37,8 @@ templates:
     params:
       artifacts: {app: "shop/{var:version}"}
       command: [python3, -B, "{artifact:app}/shop.py", "{address}"]
-      check: [test, -s, "{artifact:app}/VERSION"]
+      directory: "{artifact:app}"
+      check: [test, -s, VERSION]
       environment: {RUN: "<run>"}
       ready: {tcp: 8090}
 sites:

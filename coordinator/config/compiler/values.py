@@ -215,7 +215,8 @@ class Context:
             return self._literal(slot, filler)
         if kind not in placeholders.REFERENCES and kind not in placeholders.PASSED_ON:
             return self._unknown(slot, f"{kind}:")
-        if filler is not Filler.SERVER:
+        is_directory = kind == "artifact" and str(self.params.get("directory")).startswith(slot.word)
+        if filler is not Filler.SERVER and not is_directory:
             return self._only_on_server(slot)
         return self._reference(slot) if kind in placeholders.REFERENCES else self._passed_on(slot)
 
