@@ -40,7 +40,7 @@ SINCE: Final[Mapping[int, Mapping[str, tuple[str, ...]]]] = {
         "Keys": ("publish",),
         "Document": ("keys",),
         # No server ever receives the following keys: `rollout_settings.portable` moves them into labels.
-        "Site": ("timezone",),
+        "Site": ("timezone", "bandwidth"),
         "Rollout": ("by", "keep_per", "window", "auto_revert"),
     },
 }

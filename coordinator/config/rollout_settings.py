@@ -14,7 +14,7 @@ from collections.abc import Sequence
 import msgspec
 
 from coordinator import errors, limits, names
-from coordinator.config import model
+from coordinator.config import bandwidth, model
 
 REST = "rest"
 STAGE_TIME_MAX_S = 7 * 86400.0  # a longer stage is a typing mistake
@@ -132,9 +132,10 @@ def portable(document: model.Document) -> model.Document:
     """Return the document with the settings that older servers would reject moved into site labels."""
     rollout, sites = document.rollout, dict(document.sites)
     for name, site in document.sites.items():
-        if site.timezone:
-            labels = {**site.labels, TIMEZONE_LABEL: site.timezone}
-            sites[name] = msgspec.structs.replace(site, timezone="", labels=labels)
+        if site.timezone or site.bandwidth:
+            moved = {TIMEZONE_LABEL: site.timezone, bandwidth.LABEL: site.bandwidth}
+            labels = {**site.labels, **{label: value for label, value in moved.items() if value}}
+            sites[name] = msgspec.structs.replace(site, timezone="", bandwidth="", labels=labels)
     master = next((name for name, site in sites.items() if site.type != "communication"), None)
     if rollout is not None and master is not None and _is_new(rollout):
         labels = {**sites[master].labels, ROLLOUT_LABEL: msgspec.json.encode(rollout).decode()}

@@ -17,6 +17,7 @@ from coordinator.config.rules import (
     role_references,
     rollouts,
     rule_input,
+    site_bandwidth,
     standbys,
     start_order,
 )
@@ -50,6 +51,7 @@ _RULES: tuple[Callable[[rule_input.Scope, findings.Findings], None], ...] = (
     placement.requirements,
     rollouts.settings,
     rollouts.time_zones,
+    site_bandwidth.valid,
 )
 
 

@@ -1,7 +1,7 @@
 """The limits of artifacts, each with its reason."""
 
 ARTIFACT_BYTES = 8 * 1024**3  # unpacked; a server needs room for two versions and a pack
-ARTIFACT_ENTRIES = 500_000  # files, links and folders; the process that unpacks them needs less than 1 KiB for each
+ARTIFACT_ENTRIES = 500_000  # files, links and folders; each costs a worker about 1 KiB of memory
 ARTIFACT_MANIFEST_BYTES = 96 * 1024 * 1024  # 150 bytes for the path of each of those entries
 ARTIFACT_PATH_BYTES = 2048  # half of PATH_MAX, which leaves room for the server's directory
 ARTIFACT_NAME_CHARACTERS = 128  # as a tag of a container image

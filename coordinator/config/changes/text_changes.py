@@ -8,7 +8,7 @@ from collections.abc import Hashable, Iterator, Mapping
 
 import msgspec
 
-from coordinator.config import secret_references
+from coordinator.config import artifact_references, secret_references
 from coordinator.config.changes import diff, groups, line_diff
 from coordinator.support import wording
 
@@ -72,7 +72,8 @@ def inline(value: object) -> str | None:
         return "none"
     if isinstance(value, str) and (pin := secret_references.abbreviated(value)) != value:
         return pin
-    return None if _long(_key(value)) else _encode(value).decode()
+    key = _key(value)
+    return None if _long(key) else _encode(key if isinstance(value, str) else value).decode()
 
 
 def _long(text: bytes | str) -> bool:
@@ -85,7 +86,7 @@ def _key(value: object) -> bytes | str:
     """Return a hashable form. A text stands for itself, because the roles of a template share it and its cached
     hash.
     """
-    return value if isinstance(value, str) else _encode(value)
+    return artifact_references.abbreviated(value) if isinstance(value, str) else _encode(value)
 
 
 def is_text(change: diff.Change) -> bool:

@@ -283,6 +283,7 @@ class _Flattener:
             labels=site.labels | private,
             former=self._source.sites[names.SiteName(site.name)].former,
             timezone=blueprint.field("timezone") or "",
+            bandwidth=blueprint.field("bandwidth") or "",
         )
 
     def _server(self, server: layout.Server) -> model.Server:

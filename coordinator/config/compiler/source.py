@@ -82,6 +82,12 @@ class SiteTemplate(_Struct, frozen=True):
     timezone: Annotated[
         str | None, described("The IANA time zone of the site, such as `Europe/Berlin`. The default is UTC.")
     ] = None
+    bandwidth: Annotated[
+        str | None,
+        described(
+            "The most that artifacts may use of the line to the site, such as `256kbit` or `2Mbit`. The default is no limit."
+        ),
+    ] = None
     network: Annotated[
         Literal["routed", "private"] | None,
         described("`private` if the site is behind NAT. The default is `routed`."),

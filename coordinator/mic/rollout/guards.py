@@ -12,6 +12,7 @@ from coordinator import errors
 from coordinator.config import published_keys
 from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import rendering, steps
+from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import plan
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
@@ -90,6 +91,10 @@ def _stranded_servers_exist(ctx: context.RequestContext, proposal: request.Propo
     for name in proposal.stranded:
         if name not in ctx.state.document.servers:
             raise errors.UsageError(f"there is no server {name[:64]!r}", hint="tiercast servers")
+
+
+def _artifacts_exist(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    pinning.check(ctx, proposal.requested)
 
 
 def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
@@ -189,6 +194,7 @@ def _published_keys_fit(ctx: context.RequestContext, proposal: request.Proposal)
 GUARDS: tuple[Guard, ...] = (
     Guard(_expected_base, even_if_unchanged=True),
     Guard(_stranded_servers_exist, even_if_unchanged=True),
+    Guard(_artifacts_exist),
     Guard(_no_rollout_in_progress, in_plan="waits"),
     Guard(_no_freeze, in_plan="frozen"),
     Guard(_rules_of_change, in_plan=""),

@@ -13,6 +13,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.apitypes import base, views
 from coordinator.config.changes import diff, excerpt
+from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan
 from coordinator.mic.request import context, long_poll, rollout
 from coordinator.mic.state import event_log
@@ -133,5 +134,5 @@ async def _document(
             raise errors.NotFoundError("no revision is active")
     if source.revision and not (source.files or source.draft):
         return await document_source.kept_revision(ctx, source.revision), f"revision {source.revision}"
-    prepared = await document_source.prepared(ctx, source)
+    prepared = await pinning.resolve(ctx, await document_source.prepared(ctx, source))
     return prepared, source.draft or ", ".join(file.name for file in source.files)

@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator import errors, limits, names, role
 from coordinator.config import core_params
-from coordinator.hop import driver, enrollment, former_addresses, ledger, parent_requests
+from coordinator.hop import driver, enrollment, former_addresses, ledger, parent_requests, serve
 from coordinator.host import disk, logs, settings
 from coordinator.propagation import mirror, relay, timed_relay
 from coordinator.propagation.child import intake, next_target
@@ -23,7 +23,7 @@ from coordinator.propagation.protocol import effective, events, join_messages, m
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import credentials, server_state
 from coordinator.runtime import former_addresses as runtime_former
-from coordinator.runtime.roles import relay_etcd, relay_keys
+from coordinator.runtime.roles import artifact_services, relay_etcd, relay_keys
 from coordinator.support import redaction
 from coordinator.trust import signing
 
@@ -42,6 +42,7 @@ class IcRole:
         self._context: role.Context
         self._home: server_state.Home
         self._relay: relay.Relay | None = None
+        self._artifacts: artifact_services.AtRelay
         self._timed: timed_relay.TimedRelay
         self._driver: driver.Driver | None = None
         self._keys: relay_keys.RelayKeys
@@ -70,6 +71,7 @@ class IcRole:
         self._keys = relay_keys.RelayKeys(
             context, self._home, self._content, keeps_history=params.etcd_port is not None
         )
+        self._artifacts = artifact_services.AtRelay(context, self._home, self._content)
         await self._begin()
         context.background(self._watch)
         if params.etcd_port is not None:
@@ -122,6 +124,7 @@ class IcRole:
             self._without, self._listening = role.Report(role.Health.DEGRADED, code, why), False
             _LOG.warning("stopped serving", code=code, reason=redaction.reason(problem))
             self._context.changed()
+            self._artifacts.service.cut()
             await self._driver.close(f"this site relay cannot store revisions: {redaction.reason(problem)}")
             while not await anyio.to_thread.run_sync(_has_room, self._context.state_directory):  # noqa: ASYNC110 nothing tells when there is
                 await anyio.sleep(ROOM_S)
@@ -150,16 +153,14 @@ class IcRole:
         assert self._driver is not None
         return await self._driver.listen(address, self._params.port, self._keys.service.beside(self._door()))
 
-    def _door(self) -> enrollment.Door:
-        """Return the join endpoint, which forwards requests from new machines to the coordinator."""
+    def _door(self) -> serve.Strangers:
+        """Return the artifact service and the join endpoint, which forwards new machines' requests to the coordinator."""
 
         def shown() -> enrollment.Shown:
-            assert self._relay is not None
-            return enrollment.Shown(self._home.own.identity, self._relay.content.trust.content.roots)
+            return enrollment.Shown(self._home.own.identity, self._content().trust.content.roots)
 
-        return enrollment.Door(
-            shown, functools.partial(self._upward.ask, join_messages.JOIN), self._context.clock
-        )
+        join = functools.partial(self._upward.ask, join_messages.JOIN)
+        return self._artifacts.service.beside(enrollment.Door(shown, join, self._context.clock))
 
     def _ask(self, number: int, verb: str, data: bytes) -> None:
         assert self._driver is not None
@@ -256,6 +257,7 @@ class IcRole:
             with anyio.move_on_after(limits.DRAIN_S):
                 await self._drained.wait()
             self._driver.act(server_state.farewell(self._relay.publisher, "the site relay is stopping"))
+        self._artifacts.service.cut()
         with anyio.CancelScope(shield=True):
             await self._driver.close("the site relay is stopping")
 

@@ -19,6 +19,7 @@ from coordinator.config import core_params
 from coordinator.hop import driver, enrollment, former_addresses
 from coordinator.host import compatibility, disk, logs, role_types, settings
 from coordinator.mic import passing_on, service, standby, startup
+from coordinator.mic.artifacts import catalogue
 from coordinator.mic.kv import publishing
 from coordinator.mic.members import prepare
 from coordinator.mic.people import login
@@ -29,7 +30,7 @@ from coordinator.mic.state import bootstrap, high_water_mark, leadership
 from coordinator.propagation.protocol import join_messages
 from coordinator.runtime import credentials, local_rollback, office_seen, server_state
 from coordinator.runtime import former_addresses as runtime_former
-from coordinator.runtime.roles import etcd_listener, etcd_relay, mic_addresses, store_move
+from coordinator.runtime.roles import artifact_services, etcd_listener, etcd_relay, mic_addresses, store_move
 from coordinator.runtime.store import control_socket, engine, shared_level, snapshots
 from coordinator.store import port
 from coordinator.support import redaction
@@ -83,6 +84,7 @@ class MicRole:
         self._met = False
         """Whether the store has had a quorum since it was opened."""
         self._move: store_move.StoreMove
+        self._artifacts: artifact_services.AtCoordinator | None = None
         self._mics = mic_addresses.MicAddresses()
         self._passing: passing_on.PassingOn | None = None
         """During a store move, serves the old Raft group's last document in place of the standby listener."""
@@ -108,6 +110,9 @@ class MicRole:
             self._home = here
             layout = settings.Layout(context.server_directory)
             self._move = store_move.StoreMove(here, layout, context.clock)
+            self._artifacts = artifact_services.AtCoordinator(
+                context, here, self._request_context, self._move.copies
+            )
             context.background(functools.partial(credentials.follow, here, layout))
             with anyio.fail_after(limits.READY_TIMEOUT_S / 2):
                 await self._open()
@@ -131,6 +136,7 @@ class MicRole:
         """
         while True:
             assert self._store is not None
+            assert self._artifacts is not None
             store, root = self._store, settings.Layout(self._context.server_directory).root
             reopened, shared = self._reopened, (await store.status()).shared
             async with anyio.create_task_group() as tasks:
@@ -138,6 +144,7 @@ class MicRole:
                 tasks.start_soon(self._answer_here, store)
                 tasks.start_soon(snapshots.keep_saving, store, root)
                 tasks.start_soon(self._move.tidy)
+                tasks.start_soon(self._artifacts.keep, store)
                 if shared:
                     tasks.start_soon(shared_level.keep_raising, self._request_context, store.raise_level)
                 await reopened.wait()
@@ -348,6 +355,8 @@ class MicRole:
             previous_leader_until=self._office.until,
         )
         served = await startup.open_mic(means, store, _memory(here, context))
+        assert self._artifacts is not None
+        await catalogue.attach(served.ctx, self._artifacts.depot)
         await self._silence("this coordinator is becoming the leader")
         self._move.copies.active = True
         made = driver.Driver(served.machine, here.ground(context), served.perform)
@@ -366,7 +375,8 @@ class MicRole:
     ) -> None:
         self._driver = made  # `stop` closes it from here on
         door = enrollment.Door(self._shown, join, self._context.clock)
-        strangers = self._move.copies.beside(door)
+        assert self._artifacts is not None
+        strangers = self._artifacts.service.beside(self._move.copies.beside(door))
         strangers = strangers if keys is None else keys.service.beside(strangers)
         await made.listen(self._context.address, self._params.port, strangers)
         self._former = former_addresses.FormerAddresses(
@@ -427,6 +437,8 @@ class MicRole:
             await etcd.close()
         self._move.copies.active, self._passing = False, None
         self._move.copies.cut()
+        if self._artifacts is not None:
+            self._artifacts.service.cut()
         if self._driver is not None:
             with anyio.CancelScope(shield=True):
                 await self._driver.close(reason)

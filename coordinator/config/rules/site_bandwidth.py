@@ -1,0 +1,22 @@
+"""The rule for the bandwidth limits of sites."""
+
+from coordinator.config import bandwidth, findings
+from coordinator.config.rules import rule_input
+from coordinator.support import artifact_limits, units
+
+
+def valid(scope: rule_input.Scope, collector: findings.Findings) -> None:
+    """S19: the `bandwidth` of each site is valid and high enough for a transfer to work."""
+    for name, site in scope.document.sites.items():
+        path = ("sites", name, "bandwidth")
+        try:
+            is_too_low = (
+                bool(site.bandwidth) and units.bytes_per_s(site.bandwidth) < bandwidth.MIN_BYTES_PER_S
+            )
+        except ValueError:
+            message = f"invalid bandwidth {site.bandwidth[:40]!r}"
+            collector.error("S19", path, message, f"write {units.BANDWIDTH_FORM}")
+            continue
+        if is_too_low:
+            message = f"the bandwidth is too low: {site.bandwidth} (minimum {artifact_limits.BANDWIDTH_MIN_KBIT}kbit)"
+            collector.error("S19", path, message, "raise it, or remove the limit")
