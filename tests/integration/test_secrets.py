@@ -236,11 +236,11 @@ def searchable(world, tokens):
         yield from contents(pathlib.Path(f"/proc/{process.pid}/cmdline"))
     for token in tokens:
         api = client(world, token)
-        for path in sorted(api_paths()):
+        for ask in (*(api_client.Ask(path=path) for path in sorted(api_paths())), *comparisons()):
             try:
-                yield path, api.call(api_client.Ask(path=path)).body
+                yield ask.path, api.call(ask).body
             except errors.TiercastError as error:
-                yield path, f"{error.message} {error.hint}".encode()
+                yield ask.path, f"{error.message} {error.hint}".encode()
 
 
 def contents(path):
@@ -255,6 +255,15 @@ def contents(path):
             yield str(path), zstd.ZstdDecompressor().decompress(b"\x28\xb5\x2f\xfd" + frame)
         except zstd.ZstdError:
             continue
+
+
+def comparisons():
+    """Yield the requests that compare the revisions before and after the rotations."""
+    for path, body in (
+        ("diff", {"old": {"revision": 2}, "full": True}),
+        ("plan", {"source": {"revision": 2}}),
+    ):
+        yield api_client.post(f"{routes.CFG}/{path}", json.dumps(body).encode(), "")
 
 
 def api_paths():
@@ -273,6 +282,7 @@ def test_the_value_is_in_no_file_response_or_argument_and_a_planted_one_is_found
         post(world, f"{routes.ADMIN}/access/tokens", name="audit", role=role)["token"] for role in roles
     ]
     assert "connecting with [secret]" in (world.directory("n2") / "logs" / "client.log").read_text()
+    assert all(client(world).call(ask).body for ask in comparisons())
     assert leaks(world, tokens) == []
     planted = world.directory("n1") / "planted"
     planted.write_bytes(b"header" + zstd.compress(base64.b64encode(b"a" + password(4).encode() * 50)))

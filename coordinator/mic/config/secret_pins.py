@@ -11,8 +11,9 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator.apitypes import base
-from coordinator.config import core_params, expansion, findings, model, references, secret_references
+from coordinator.config import core_params, expansion, findings, model, secret_references
 from coordinator.config.changes import transition
+from coordinator.config.compiler import parameters
 from coordinator.mic.config import document_source, kept_source
 from coordinator.mic.request import context
 from coordinator.mic.secrets import records, revisions
@@ -186,7 +187,7 @@ def root_warnings(before: expansion.Expanded, document: model.Document) -> tuple
 
 
 def _may_be_root(written: model.Template | model.Role) -> bool:
-    return written.type == references.PROCESS or written.params.get("user") == "root"
+    return written.type in parameters.PROGRAM_TYPES or written.params.get("user") == "root"
 
 
 def _exposures(expanded: expansion.Expanded) -> Iterator[tuple[str, names.RoleName]]:
@@ -194,7 +195,7 @@ def _exposures(expanded: expansion.Expanded) -> Iterator[tuple[str, names.RoleNa
     for roles in expanded.by_server.values():
         enabled = [placed for placed in roles if placed.enabled]
         for placed in enabled:
-            if placed.type != references.PROCESS or placed.params.get("user") not in {None, "root"}:
+            if placed.type not in parameters.PROGRAM_TYPES or placed.params.get("user") not in {None, "root"}:
                 continue
             if any(other.type == core_params.MIC for other in enabled):
                 yield "the CA key and all secrets on a coordinator's server", placed.name
