@@ -206,7 +206,7 @@ def test_without_mic_a_machine_waits_at_an_ic_and_joins_when_mic_is_back(system:
     def nobody() -> bool:
         """Until the IC has noticed."""
         tries.append(system.world.run(*system.join_words("n4", line, IC_NORTH, "--timeout", "1s")))
-        return "no coordinator, will retry" in tries[-1].talk
+        return "no coordinator is available; retrying" in tries[-1].talk
 
     town.until(nobody, lambda: tries[-1])
     assert {one.code for one in tries} == {8}, tries

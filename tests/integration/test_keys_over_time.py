@@ -185,7 +185,7 @@ def test_who_was_away_for_400_days_and_three_rotations_comes_back_by_itself(fiel
     assert newest.number == 4
     towns.until(lambda: field.roots("c1") == {root}, "c1 has a certificate of the newest CA")
     towns.until(
-        lambda: re.search(r"waits for +n1, n2$", field.rotation(), re.MULTILINE),
+        lambda: re.search(r"waiting for +n1, n2$", field.rotation(), re.MULTILINE),
         lambda: f"north alone is missing: {field.rotation()}",
     )
     field.apply("meanwhile", wait=False)

@@ -308,7 +308,7 @@ def test_server_stop_returns_when_all_has_stopped(server: Server) -> None:
     before = server.pids()
     stopped = ask_to_stop(server)
     assert stopped.returncode == 0, stopped.stderr
-    assert "waiting up to 60 s" in stopped.stderr
+    assert "waiting up to 105 s" in stopped.stderr
     assert not [pid for pid in before.values() if alive(pid)]
     lock.DirectoryLock(server.layout.root).release()
     assert server.process is not None
@@ -319,7 +319,7 @@ def test_server_stop_need_not_wait_and_waits_no_longer_than_it_says(server: Serv
     assert server.process is not None
     with (
         conditions.frozen(server.process.pid),
-        pytest.raises(errors.TimedOutError, match="still runs"),
+        pytest.raises(errors.TimedOutError, match="still running"),
     ):
         control_client.wait_for_end(server.layout, 0.2)
     stopped = ask_to_stop(server, "--no-wait")

@@ -305,7 +305,7 @@ def test_an_activation_judges_servers_as_their_next_rows_do(
     picture.activate(names.RolloutId("ro-2"), new, DIGESTS[new], asked_of(leaving, leaving=True), 3.0)
     judged, summary = {name: vars_of(facts) for name, facts in picture.facts.items()}, picture.summary
     for server, facts in picture.facts.items():
-        picture._judge(server, facts, 4.0)
+        picture._evaluate(server, facts, 4.0)
     assert judged == {name: vars_of(facts) for name, facts in picture.facts.items()}
     assert summary == picture.summary
 
