@@ -404,6 +404,7 @@ ATTRIBUTES: dict[str, str] = {
     "coordinator.cli.commands.restart:describe": "coordinator.cli.fleet:describe_role",
     "coordinator.cli.commands.restart:is_pattern": "coordinator.cli.fleet:is_pattern",
     "coordinator.cli.commands.keys.kv_programs:begun": "coordinator.cli.commands.keys.user_command:spawn",
+    "coordinator.mic.people.login_attempts:keep": "coordinator.mic.people.login_attempts:save",
     "coordinator.mic.people.accounts:counted": "coordinator.support.wording:count",
     "nodeagent.supervision.launcher:end_now": "coordinator.host.process_tree:end_now",
     "nodeagent.supervision.launcher:send": "coordinator.host.process_tree:send",

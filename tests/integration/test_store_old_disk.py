@@ -59,7 +59,12 @@ async def test_a_member_that_comes_back_says_what_the_others_have_lost_and_keeps
     await group.open("m1")
 
     async def noticed() -> bool:
-        return all([" ".join(await group.stores[one].lost()).startswith("m1 has acknowledged") for one in ("m2", "m3")])
+        return all(
+            [
+                " ".join(await group.stores[one].lost()).startswith("m1 has acknowledged")
+                for one in ("m2", "m3")
+            ]
+        )
 
     await store_group.until(noticed)
     monkeypatch.undo()  # it is asked again and again
