@@ -21,7 +21,9 @@ class Router:
         await (self._service if is_ours else self._others).attend(connected, until)
 
 
-def admitted(content: mirror.Content, peer: peers.PeerIdentity, admission: bytes) -> objects.Admission:
+def admitted(
+    content: mirror.Content, peer: peers.PeerIdentity, admission: bytes, *, may_be_unassigned: bool = False
+) -> objects.Admission:
     """Judge a client as its server agent would be judged, and return its record. Raises `NotAllowedError`."""
     situation = authorization.Situation(content, signing.Keyring(peer.cluster, content.trust.content), None)
     as_agent = messages.Hello(
@@ -41,7 +43,7 @@ def admitted(content: mirror.Content, peer: peers.PeerIdentity, admission: bytes
         raise errors.NotAllowedError(verdict.reason)
     if peer.expired:
         raise errors.NotAllowedError("this server's certificate has expired")
-    if verdict.scope is not publisher.Scope.SERVER:
+    if verdict.scope is not publisher.Scope.SERVER and not may_be_unassigned:
         raise errors.NotAllowedError("this server is not assigned to a site")
     member = authorization.admission_of(situation, peer.server_id, as_agent)
     assert member is not None

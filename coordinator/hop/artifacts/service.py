@@ -16,15 +16,12 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.artifacts import messages, pack, store
-from coordinator.hop import serve, store_stream
+from coordinator.hop import serve, side_streams, store_stream
 from coordinator.hop.artifacts import depot, download
 from coordinator.host import logs
 from coordinator.propagation import mirror
-from coordinator.propagation.parent import authorization, publisher
-from coordinator.propagation.protocol import events, objects
-from coordinator.propagation.protocol import messages as frames
+from coordinator.propagation.protocol import objects
 from coordinator.support import redaction
-from coordinator.trust import peers, signing
 
 WAITING_S = 1.0
 DEMAND_S = 30.0  # a fetch continues this long after the last server has stopped waiting for it
@@ -62,7 +59,7 @@ class Service:
 
     def beside(self, others: serve.Strangers) -> serve.Strangers:
         """Return a handler that serves artifact connections and passes all other connections to `others`."""
-        return _Router(self, others)
+        return side_streams.Router(messages.PREFACE, self, others)
 
     def cut(self) -> None:
         """Close all connections. The clients will reconnect and resume."""
@@ -91,12 +88,10 @@ class Service:
         """Return the membership record of a client that may be served. Raises `NotAllowedError`."""
         if not isinstance(hello, messages.Hello):
             raise errors.NotAllowedError("the client did not send its membership record")
-        client = _admitted(await self._policy.content(), stream.peer, hello)
-        if client.state is not objects.AdmissionState.PLACED and not self._policy.serves_unassigned(
-            client.server_id
-        ):
-            raise errors.NotAllowedError("this server is not assigned to a site")
-        return client
+        is_expected = self._policy.serves_unassigned(stream.peer.server_id)
+        return side_streams.admitted(
+            await self._policy.content(), stream.peer, hello.admission, may_be_unassigned=is_expected
+        )
 
     async def _serve(self, stream: store_stream.Stream) -> None:
         hello, request = await _request(stream), await _request(stream)
@@ -173,16 +168,6 @@ class Service:
             await anyio.sleep_until(start)
 
 
-class _Router:
-    def __init__(self, service: Service, others: serve.Strangers) -> None:
-        self._service = service
-        self._others = others
-
-    async def attend(self, connected: socket.socket, until: float) -> None:
-        is_ours = connected.recv(1, socket.MSG_PEEK) == messages.PREFACE[:1]
-        await (self._service if is_ours else self._others).attend(connected, until)
-
-
 async def _request(stream: store_stream.Stream) -> messages.Request:
     request: messages.Request = messages.REQUEST.decode(await stream.receive())
     return request
@@ -190,30 +175,3 @@ async def _request(stream: store_stream.Stream) -> messages.Request:
 
 async def _read(file: IO[bytes], request: messages.Read) -> bytes:
     return await anyio.to_thread.run_sync(os.pread, file.fileno(), request.length, request.offset)
-
-
-def _admitted(content: mirror.Content, peer: peers.PeerIdentity, hello: messages.Hello) -> objects.Admission:
-    """Judge a client as its server agent would be judged, and return its record. Raises `NotAllowedError`."""
-    situation = authorization.Situation(
-        content, signing.Keyring.trusting(content.trust.raw, peer.cluster), None
-    )
-    as_agent = frames.Hello(
-        frames.GREETING,
-        peer.cluster,
-        frames.ChildKind.SHELL,
-        "",
-        0,
-        objects.Numbers(),
-        "",
-        hello.admission,
-        None,
-    )
-    proof = events.Proof(key=peer.key, expired=peer.expired)
-    verdict = authorization.judge(authorization.MIC, situation, peer.server_id, as_agent, proof)
-    if isinstance(verdict, publisher.Refuse):
-        raise errors.NotAllowedError(verdict.reason)
-    if peer.expired:
-        raise errors.NotAllowedError("this server's certificate has expired")
-    admission = authorization.admission_of(situation, peer.server_id, as_agent)
-    assert admission is not None
-    return admission
