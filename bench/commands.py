@@ -15,6 +15,7 @@ COMMANDS = {
     "herd": "bench.links:herd",
     "idle": "bench.links:idle",
     "api": "bench.api.command:api",
+    "jobs": "bench.api.jobs:jobs",
     "kv": "bench.kv.command:kv",
     "pages": "bench.api.browser:pages",
     "propagation": "bench.propagation.command:propagation",

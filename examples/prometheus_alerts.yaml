@@ -138,6 +138,21 @@ groups:
           summary: The key-value store is using {{ $value | humanizePercentage }} of its quota
           command: tiercast kv usage
 
+      - alert: TiercastJobFailed
+        expr: max by (site, role) (tiercast_job_failed) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: The last run of the job {{ $labels.role }} did not succeed
+          command: tiercast logs {{ $labels.role }}
+
+      # Adjust the two days to your schedules. This rule also covers a branch that stays offline.
+      - alert: TiercastJobNotSucceeding
+        expr: time() - max by (site, role) (tiercast_job_last_success_timestamp_seconds > 0) > 2 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The job {{ $labels.role }} has had no known success for two days
+          command: tiercast jobs {{ $labels.role }}
+
       - alert: TiercastRequestsWait
         expr: max by (queue) (tiercast_queue_length) > 20
         for: 5m

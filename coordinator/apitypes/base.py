@@ -345,6 +345,9 @@ class StatusView(msgspec.Struct, frozen=True):
     """`0.1` while the compatibility mode is on."""
     dependent_groups: Mapping[str, str] = {}
     """The groups whose active instance stops if it loses the coordinator, each with the reason."""
+    failed_jobs: tuple[str, ...] = ()
+    """The first 50 jobs whose last run did not succeed."""
+    failed_jobs_count: int = 0
 
 
 class Describe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -58,7 +58,7 @@ def selectors(command: Callable[..., int]) -> Callable[..., int]:
 def pages(
     client: api_client.Client, kind: str, selector: selection.Selector, extra: Mapping[str, str] | None = None
 ) -> dict[str, Any]:
-    """Fetch all pages of the list of `servers`, `nodes` or `roles`, and return them merged into one response."""
+    """Fetch all pages of the list of `servers`, `nodes`, `roles` or `jobs`, and return them merged into one response."""
     query = {**msgspec.structs.asdict(selector), **(extra or {}), "limit": str(PAGE)}
     entries: list[Any] = []
     while True:
@@ -90,16 +90,21 @@ def is_pattern(word: str) -> bool:
     return bool(set(word) & set("*?["))
 
 
-def targets(client: api_client.Client, words: Sequence[str], selector: selection.Selector) -> list[Target]:
+def targets(
+    client: api_client.Client, words: Sequence[str], selector: selection.Selector, role_type: str = ""
+) -> list[Target]:
     """Return the selected roles that the words name or match, in the order of the words and then by site and server.
 
-    A pattern never matches Tiercast's own roles. Raises `NotFoundError` with a suggestion if nothing matches.
+    A pattern never matches Tiercast's own roles, or roles of another type than `role_type`. Raises `NotFoundError` with a
+    suggestion if nothing matches.
     """
     rows = _roles(client, selector)
     matched: dict[str, Target] = {}
     for word in words:
         for row in rows:
-            if not fnmatch.fnmatchcase(row.role, word) or (is_pattern(word) and row.type in model.CORE_TYPES):
+            if not fnmatch.fnmatchcase(row.role, word) or (
+                is_pattern(word) and not _is_candidate(row, role_type)
+            ):
                 continue
             target = Target(row.role, row.server, row.site, row.state)
             # A role with `standby_on` has a row for each instance. Prefer the one that the API addresses by default.
@@ -109,12 +114,16 @@ def targets(client: api_client.Client, words: Sequence[str], selector: selection
             ):
                 matched[row.role] = target
     if not matched:
-        raise nothing_selected(client, selector, words)
+        raise nothing_selected(client, selector, words, role_type)
     return list(matched.values())
 
 
+def _is_candidate(row: views.RoleRow, role_type: str) -> bool:
+    return row.type == role_type if role_type else row.type not in model.CORE_TYPES
+
+
 def nothing_selected(
-    client: api_client.Client, selector: selection.Selector, words: Sequence[str] = ()
+    client: api_client.Client, selector: selection.Selector, words: Sequence[str] = (), role_type: str = ""
 ) -> errors.NotFoundError:
     """Return the error for an empty selection, which names the mistyped site, server or role if there is one."""
     if unknown := next(unknown_names(client, selector), None):
@@ -123,13 +132,14 @@ def nothing_selected(
         return errors.NotFoundError(
             "no server matches all the selectors", hint="try them one at a time with `tiercast servers`"
         )
-    known = [row.role for row in _roles(client, selector) if row.type not in model.CORE_TYPES]
+    known = [row.role for row in _roles(client, selector) if _is_candidate(row, role_type)]
+    noun = role_type or "role"
     scope = "" if selector == selection.Selector() else " on the selected servers"
     otherwise = (
-        f"the roles{scope} are {wording.listing(known)}" if known else "`tiercast roles` lists all roles"
+        f"the {noun}s{scope} are {wording.listing(known)}" if known else "`tiercast roles` lists all roles"
     )
     return errors.NotFoundError(
-        f"no role{scope} matches {wording.listing(map(repr, words))}",
+        f"no {noun}{scope} matches {wording.listing(map(repr, words))}",
         hint=findings.near(words[0].strip("*?"), known, otherwise),
     )
 
@@ -182,11 +192,11 @@ class Offline:
         """Record that the server of a role could not be reached."""
         self._roles.setdefault(target.server, []).append(target.role)
 
-    def report(self, console: session.Session) -> None:
+    def report(self, console: session.Session, action: str = "skipped") -> None:
         """List the offline servers and their skipped roles on stderr."""
         if not self._roles:
             return
-        console.message(f"skipped {wording.count(len(self._roles), 'offline server')}:")
+        console.message(f"{action} {wording.count(len(self._roles), 'offline server')}:")
         lines = (
             f"  {server} ({self._states.get(server, 'not responding')}): {wording.listing(roles)}"
             for server, roles in self._roles.items()

@@ -57,6 +57,8 @@ COMMANDS: dict[str, Listed] = {
     ),
     "artifact": Listed("daily", f"{_COMMANDS}.artifact:artifact", "Upload and manage application releases"),
     "restart": Listed("daily", f"{_COMMANDS}.restart:restart", "Restart roles one after another"),
+    "jobs": Listed("daily", f"{_COMMANDS}.jobs:jobs", "List jobs with their last and next runs"),
+    "run": Listed("daily", f"{_COMMANDS}.run:run", "Run jobs now and print their output"),
     "web": Listed("daily", f"{_COMMANDS}.web:web", "Open the web UI"),
     "sites": Listed("look", f"{_COMMANDS}.lists:sites", "List sites"),
     "servers": Listed("look", f"{_COMMANDS}.lists:servers", "List servers"),

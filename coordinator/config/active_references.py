@@ -25,7 +25,7 @@ def followed(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> froz
 def by_server(expanded: expansion.Expanded) -> Mapping[names.ServerName, frozenset[str]]:
     """Return the sets that the programs of each server refer to, omitting servers without such programs."""
     result: dict[names.ServerName, frozenset[str]] = {}
-    for placed in (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds):
+    for placed in (*expansion.programs(expanded), *expanded.seconds):
         if placed.references and (sets := followed(expanded, placed)):
             assert placed.server is not None
             result[placed.server] = result.get(placed.server, frozenset()) | sets

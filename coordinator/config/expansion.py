@@ -159,11 +159,16 @@ def _seconds(roles: Mapping[names.RoleName, PlacedRole], document: model.Documen
             )
 
 
+def programs(expanded: Expanded) -> Iterator[PlacedRole]:
+    """Yield the roles that run a program: services and jobs."""
+    return (placed for kind in references.PROGRAMS for placed in expanded.by_type.get(kind, ()))
+
+
 def _referring(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[tuple[names.RoleName, PlacedRole]]:
     """Yield the programs that refer to other roles, with the values of their references."""
     of_params: dict[int, frozenset[str]] = {}  # the roles of a template share their parameters
     for name, placed in roles.items():
-        if placed.type != references.PROCESS:
+        if placed.type not in references.PROGRAMS:
             continue
         found = of_params.get(id(placed.params))
         if found is None:

@@ -15,6 +15,9 @@ from coordinator import limits, names
 from coordinator.config import core_params
 
 PROCESS = names.RoleTypeName("process")
+JOB = names.RoleTypeName("job")
+PROGRAMS = (PROCESS, JOB)
+"""The role types that run a program with the parameters of `process`."""
 PROTOCOL: Final = 2
 """Servers with an older protocol leave references unchanged (rule D13)."""
 COMMANDS = ("command", "check", "applied", "pre_start", "post_stop", "standby", "synced", "promote")

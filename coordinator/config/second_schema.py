@@ -6,13 +6,13 @@ in a `tiercast/1` document.
 
 from collections.abc import Iterator, Mapping
 
-from coordinator.config import findings, model
+from coordinator.config import findings, model, references
 
 SECTIONS: tuple[str, ...] = ("keys",)
 """Fields of `model.Document`. The compiler passes every such field on as it is written."""
 PARAMETERS: Mapping[str, tuple[str, ...]] = {
     "ic": ("etcd_port", "etcd_tokens"),
-    "process": ("keys", "artifacts", "secrets"),
+    **dict.fromkeys(references.PROGRAMS, ("keys", "artifacts", "secrets")),
 }
 """Role parameters, by role type. The compiler fills in their variables and `{site}`, `{server}` and `{role}`."""
 

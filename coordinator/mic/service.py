@@ -22,6 +22,7 @@ from coordinator.host import logs
 from coordinator.mic import dispatch
 from coordinator.mic.config import drafts, returning
 from coordinator.mic.holds import verbs
+from coordinator.mic.jobs import collector
 from coordinator.mic.members import finish
 from coordinator.mic.migration import ways_in
 from coordinator.mic.monitoring import rollout_trace
@@ -60,6 +61,7 @@ async def _retire_keys(ctx: context.RequestContext) -> float:
 
 
 CONTROLLERS = (
+    controllers.Controller("jobs", collector.reconcile),
     controllers.Controller("rollout", rollout_controller.reconcile, wakes_on_change=True),
     controllers.Controller("rollout traces", rollout_trace.reconcile),
     controllers.Controller("holds", verbs.expire),

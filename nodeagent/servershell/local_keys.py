@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.apitypes import kv
-from coordinator.config import published_keys, topology
+from coordinator.config import published_keys, references, topology
 from coordinator.hop import driver
 from coordinator.hop.keys import follower, replica
 from coordinator.host import settings
@@ -188,7 +188,9 @@ class LocalKeys:
             self._granted[uid] = published_keys.outermost(
                 published_keys.absolute(prefix)
                 for placed in roles
-                if placed.type == "process" and placed.enabled and _uid(placed.params.get("user")) == uid
+                if placed.type in references.PROGRAMS
+                and placed.enabled
+                and _uid(placed.params.get("user")) == uid
                 for prefix in placed.params.get("keys", ())
             )
         return self._granted[uid]

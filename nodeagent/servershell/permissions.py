@@ -3,7 +3,7 @@
 import enum
 
 from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import join_messages
+from coordinator.propagation.protocol import job_messages, join_messages
 from nodeagent.servershell import events
 
 
@@ -35,6 +35,8 @@ class Fate(enum.Enum):
     """MIC's signature decides."""
     DECIDE = "decide"
     """As `ORDER`."""
+    RESTART = "restart"
+    """A technician on this machine restarts a role."""
     REFUSE = "refuse"
 
 
@@ -61,11 +63,13 @@ _TABLE: dict[Asker, dict[str, Fate]] = {
         ),
         requests.RESTART: Fate.ORDER,
         requests.STORE: Fate.LOOK,
+        **dict.fromkeys(job_messages.VERBS, Fate.LOOK),
         requests.ACTIVITY: Fate.DECIDE,
     },
     Asker.PEER: dict.fromkeys((join_messages.LEAVE, requests.SECRET), Fate.UPWARDS),
     Asker.LOCAL: {
         "renew": Fate.RENEW,
+        requests.RESTART: Fate.RESTART,
         **dict.fromkeys(LOCAL, Fate.ACT),
         **dict.fromkeys(requests.UPWARD_VERBS, Fate.UPWARDS),
         **dict.fromkeys(DOWNWARD, Fate.STATUS),

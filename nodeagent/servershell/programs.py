@@ -12,6 +12,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import names
+from coordinator.config import references
 from coordinator.host import settings
 from coordinator.propagation.parent import requests
 from nodeagent.servershell import node
@@ -79,7 +80,7 @@ class Programs:
             return own
         for one in self._nodes().values():
             for planned in () if one.planned is None else one.planned.roles:
-                if planned.name == role and planned.type != "process":
+                if planned.name == role and planned.type not in references.PROGRAMS:
                     return self._logs / f"{one.name}.log"
         return None
 

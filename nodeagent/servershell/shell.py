@@ -31,7 +31,7 @@ from coordinator.host import disk, logs, procfs, role_types, settings
 from coordinator.propagation import mirror
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import effective, join_messages, messages
+from coordinator.propagation.protocol import effective, job_messages, join_messages, messages
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.transfer import encoding
 from coordinator.support import redaction
@@ -42,6 +42,7 @@ from nodeagent.servershell import (
     core,
     events,
     failover,
+    job_requests,
     listeners,
     local_keys,
     local_view,
@@ -133,7 +134,9 @@ class ServerShell:
         self._keys = local_keys.LocalKeys(place.layout, self.machine, place.ground)
         self._window = view_socket.Window(self._outlook, self._keys)
         self._programs = programs.Programs(place.layout, lambda: self.machine.nodes)
+        self._jobs = job_requests.JobRequests(place.layout.root, self.machine, place.ground.clock)
         self._looks = {
+            **dict.fromkeys(job_messages.VERBS, self._answer_jobs),
             requests.CHECK: self._check,
             requests.TRACE: self._trace,
             requests.PORTS: self._ports,
@@ -235,6 +238,11 @@ class ServerShell:
         """Send logs or exits of programs, or follow an order about MIC's store."""
         answers = self._store_orders.answer if request.verb == requests.STORE else self._programs.answer
         code, answer = await answers(request)
+        now_s = self._place.ground.clock.monotonic()
+        self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
+
+    async def _answer_jobs(self, request: requests.Asked) -> None:
+        code, answer = await self._jobs.answer(request)
         now_s = self._place.ground.clock.monotonic()
         self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
 

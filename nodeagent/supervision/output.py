@@ -206,15 +206,22 @@ def last_line(path: pathlib.Path, size_bytes: int) -> str:
     return next(iter(_lines(_end_of(path, size_bytes))[-1:]), "")
 
 
-def last_words(path: str, size_bytes: int) -> list[str]:
-    """Return the last complete lines of the latest run."""
-    reported = min(_READER.of(path).writer.said_bytes, size_bytes)
+def of_latest_run(path: str, size_bytes: int) -> tuple[bytes, int]:
+    """Return the end of what the latest run has printed, and the size of its whole output."""
+    printed_bytes = _READER.of(path).writer.said_bytes
+    reported = min(printed_bytes, size_bytes)
     place = pathlib.Path(path)
     end = _end_of(place, reported)
     if len(end) < reported:  # it was rotated in between
         end = _end_of(log_writer.older(place), reported - len(end)) + end
+    return end, printed_bytes
+
+
+def last_words(path: str, size_bytes: int) -> list[str]:
+    """Return the last complete lines of the latest run."""
+    end, printed_bytes = of_latest_run(path, size_bytes)
     lines = _lines(end)
-    return lines[1:] if reported == size_bytes and len(lines) > 1 else lines
+    return lines[1:] if printed_bytes >= size_bytes and len(lines) > 1 else lines
 
 
 def _end_of(path: pathlib.Path, size_bytes: int) -> bytes:

@@ -34,6 +34,7 @@ from coordinator.mic.servers import rotate_keys, ws_certificate
 from coordinator.mic.state import (
     bootstrap,
     high_water_mark,
+    job_table,
     join_tokens,
     moves,
     prepare_answers,
@@ -50,6 +51,7 @@ from coordinator.propagation.keys import records as key_records
 from coordinator.propagation.protocol import (
     activity,
     effective,
+    job_messages,
     join_messages,
     objects,
     orders,
@@ -69,6 +71,7 @@ from coordinator.support import format_number, measurements
 from coordinator.trust import authority, certificate_renewal, passphrases, sealing, secret_transfer, signing
 from nodeagent.basedrole import events as node_events
 from nodeagent.main import clean, leave_system
+from nodeagent.roles.jobs import job_role
 from nodeagent.servershell import (
     failover,
     local_view,
@@ -80,7 +83,7 @@ from nodeagent.servershell import (
     votes,
 )
 from nodeagent.servershell import programs as servershell_programs
-from nodeagent.supervision import active_state, exits, ready_marks, spec
+from nodeagent.supervision import active_state, exits, job_folder, ready_marks, spec
 
 
 class Format(NamedTuple):
@@ -148,6 +151,9 @@ _MSGPACK: dict[str, Any] = {
     "votes of a server": votes.Stored,
     "value vote": failover_records.Vote,
     "store order": orders.StoreOrder,
+    "job order": orders.JobOrder,
+    "value job reports": job_table.Jobs,
+    "value queued runs": job_table.Queued,
     "store copy said": copies.Said,
     "artifact manifest": manifest.Manifest,
     "pack header": pack.Header,
@@ -197,6 +203,11 @@ _MSGPACK: dict[str, Any] = {
     "value entity": accounts.EntityRecord,
 }
 _JSON: dict[str, Any] = {
+    "job record": job_folder.Record,
+    "job request": job_folder.Request,
+    "report of jobs": job_messages.Report,
+    "request for a run": job_messages.ResultRequest,
+    "result of a run": job_messages.Result,
     "configuration document": model.Document,
     "door grant": join_messages.Grant,
     "door grant with proof": join_messages.Sealed,
@@ -288,6 +299,7 @@ EXAMPLES: dict[str, Any] = {
 NOT_STORED = {
     "in memory only": (login_limits.Kept, port.Point),
     "part of a request": (stages.Options,),
+    "part of a document": (job_role._Sites,),
     "only its digest is stored": (rollout_summaries.Summaries,),
     "first part of any format": (format_number._Array,),
     "options of a command": (settings.Settings, apply.Choice, plan._Shape, parameters._Kind),

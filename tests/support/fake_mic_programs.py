@@ -3,7 +3,7 @@
 from typing import Any
 
 from coordinator import names
-from coordinator.apitypes import base, programs
+from coordinator.apitypes import base, jobs, programs
 
 WALL = 1_700_000_000.0
 STATE = base.RoleView("web1", "process", "healthy", "ready", "r42", "", "")
@@ -33,5 +33,10 @@ GOOD: dict[str, Any] = {
     base.Verb.ROLE: DESCRIBED,
     base.Verb.LOG: programs.LogView("web1", "n1", LINES, "7.90", more=False, lost=False),
     base.Verb.RESTART: programs.Restarted("web1", "n1"),
+    base.Verb.JOBS: jobs.JobsView((jobs.JobRow("backup", "n1", "north", "0 2 * * *", online=True),)),
+    base.Verb.JOB_START: jobs.RunsView((jobs.RunView("backup", "n1", "north", "0" * 16, "waiting"),)),
+    base.Verb.JOB_RESULTS: jobs.RunsView(
+        (jobs.RunView("backup", "n1", "north", "0" * 16, "succeeded", "", 0),)
+    ),
     base.Verb.SWITCHOVER: programs.Switching("cache", "redis1", "n1", "redis2", "n2"),
 }

@@ -50,7 +50,7 @@ _OURS = frozenset({"state", "reset", "coordinator"})
 def events(  # noqa: PLR0913 one parameter per option
     since: float | None, site: str, limit: int, after: str, on: str, form: str, *, follow: bool
 ) -> int:
-    """Show events: new revisions, finished rollouts, and servers that failed or recovered.
+    """Show events: new revisions, finished rollouts, and servers and jobs that failed or recovered.
 
     With `-o json`, each event is printed on its own line.
     """
@@ -165,7 +165,7 @@ def line(console: session.Session, event: views.Event) -> str:
             return (
                 f"{moment}  rollout {clean(event.rollout)}  {console.coloured(clean(event.now))}: {numbers}"
             )
-        case "server":
+        case "server" | "job":
             was = f"{clean(event.before)} -> " if event.before else ""
             reason = f": {clean(event.reason)}" if event.reason else ""
             return f"{moment}  {clean(event.server)} ({clean(event.site)})  {was}{console.coloured(clean(event.now))}{reason}"

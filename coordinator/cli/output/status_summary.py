@@ -102,6 +102,7 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
     if view.trial:
         until, number = printing.moment(view.trial.until), view.trial.version.revision
         yield f"revision {number} by {view.trial.author} will be reverted at {until} unless you run `tiercast confirm`"
+    yield from _failed_jobs(view)
     yield from hold_lines(view.holds)
     yield from _compatibility(view)
     yield from _dependent_groups(view)
@@ -125,6 +126,13 @@ def _dependent_groups(view: base.StatusView) -> Iterator[str]:
     if view.dependent_groups:
         groups = (f"{name} ({reason})" for name, reason in view.dependent_groups.items())
         yield f"groups that stop without the coordinator: {wording.listing(groups, separator='; ')}"
+
+
+def _failed_jobs(view: base.StatusView) -> Iterator[str]:
+    if view.failed_jobs:
+        more = view.failed_jobs_count - len(view.failed_jobs[:NAMED])
+        names = ", ".join(view.failed_jobs[:NAMED]) + (f" {wording.and_more(more)}" if more else "")
+        yield f"failed jobs: {names}; see `tiercast jobs --failed`"
 
 
 def _compatibility(view: base.StatusView) -> Iterator[str]:

@@ -11,7 +11,7 @@ import msgspec
 from coordinator.config import expansion, findings, references
 from coordinator.config.compiler import placeholders
 
-PROGRAM_TYPES = frozenset({"process"})
+PROGRAM_TYPES = frozenset(references.PROGRAMS)
 """The role types whose commands, environment and files the server fills in."""
 ROLE_NAMES, SERVER_NAME = "start_after", "standby_on"
 """Parameters of a program that contain short names."""

@@ -20,7 +20,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         return kinds.Proposal(draft)
     roles, sites = dict(draft.roles), topology.places(draft)
     for name, placed in expansion.expand(draft).roles.items():
-        if placed.type != references.PROCESS:
+        if placed.type not in references.PROGRAMS:
             continue
         lost = references.of(placed.params) - placed.references.keys()
         known = {one: value for one in sorted(lost) if (value := _value(turn, placed, one))}

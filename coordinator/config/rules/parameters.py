@@ -80,7 +80,7 @@ def nested_references(judged: rule_input.Scope, collector: findings.Findings) ->
     if not references.in_body(judged.body) or not _NESTED.search(judged.body.decode()):
         return
     hint = f"write the full name of the role, or set `schema: {model.SOURCE_SCHEMA}`"
-    for placed in judged.expanded.by_type.get(references.PROCESS, ()):
+    for placed in expansion.programs(judged.expanded):
         for below, text in references.texts(placed.params):
             if match := _NESTED.search(text):
                 message = f"{match[0]} is not resolved in {model.SCHEMA}, so the program receives it as text"

@@ -12,7 +12,7 @@ def reachable(scope: rule_input.Scope, collector: findings.Findings) -> None:
     if not private:
         return
     _coordinators(scope, collector)
-    for placed in (*scope.expanded.by_type.get(references.PROCESS, ()), *scope.expanded.seconds):
+    for placed in (*expansion.programs(scope.expanded), *scope.expanded.seconds):
         for reference in placed.references:
             target = scope.expanded.roles[references.role_of(reference)]
             if reference.startswith("address:") and not networks.reaches(

@@ -19,7 +19,7 @@ def possible(judged: rule_input.Scope, collector: findings.Findings) -> None:
     waiting = {
         placed.name: _names(placed.params.get("start_after"))
         for placed in rule_input.enabled(judged)
-        if placed.type == references.PROCESS
+        if placed.type in references.PROGRAMS
     }
     for name, before in waiting.items():
         placed = judged.expanded.roles[name]

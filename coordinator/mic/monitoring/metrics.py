@@ -1,6 +1,7 @@
 """Metrics of the whole system, from the state in memory, and those of one server, asked of it.
 
-Law: no metric of the system has a label per server, so that their number grows with sites and role types alone.
+Law: no metric of the system has a label per server, so that their number grows only with the sites, the role types and
+the scheduled jobs.
 """
 
 import contextlib
@@ -12,6 +13,7 @@ import msgspec
 
 from coordinator import errors, limits, names, program
 from coordinator.apitypes import views
+from coordinator.mic.jobs import listing
 from coordinator.mic.programs import places
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as request_rollout
@@ -56,6 +58,7 @@ async def metrics(
             *_of_rollout(ctx),
             _of_roles(roles),
             *_of_programs(ctx),
+            *listing.metrics(ctx),
             *_of_store(ctx, store),
         )
     )

@@ -63,8 +63,12 @@ class Journal:
         before, self._last = self._last, now
         if before is not None:
             for event in _differences(before, now, reasons):
-                self._number += 1
-                self._kept.append(msgspec.structs.replace(event, id=self.last))
+                self.add(event)
+
+    def add(self, event: views.Event) -> None:
+        """Give an event the next id, and keep it."""
+        self._number += 1
+        self._kept.append(msgspec.structs.replace(event, id=self.last))
 
     def after(self, last: str) -> tuple[views.Event, ...] | None:
         """Every event after that one; None where it is not kept any more."""

@@ -54,7 +54,7 @@ async def _matching(
     """Return the part of the event that matches the request, or None if nothing matches."""
     if event.kind == "hold":
         return event if _concerns(ctx, request, event) else None
-    if event.kind in {"server", "site", "failover"}:
+    if event.kind in {"server", "site", "failover", "job"}:
         matches = request.site in {"", event.site} and request.server in {"", event.server}
         return event if matches else None
     if request.site or not request.server:

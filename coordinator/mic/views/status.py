@@ -17,6 +17,7 @@ from coordinator.host import compatibility
 from coordinator.mic.artifacts import usage
 from coordinator.mic.config import revision_traces
 from coordinator.mic.holds import verbs
+from coordinator.mic.jobs import listing
 from coordinator.mic.request import context, long_poll, other_names
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.servers import unplaced
@@ -224,6 +225,7 @@ async def status(
     expelled = () if request.site or only is not None else _expelled(ctx)
     remarked, following = _remarked(ctx, frozenset(wanted)), _next_revision(ctx)
     record = ctx.state.latest_rollout.in_progress
+    failed_jobs = listing.failed(ctx, frozenset(wanted))
     return base.StatusView(
         version=past.version,
         digest=past.content.digest,
@@ -237,6 +239,8 @@ async def status(
         expelled_count=len(expelled),
         remarked=tuple(server_view(ctx, server) for server in remarked[:NAMED]),
         remarked_count=len(remarked),
+        failed_jobs=tuple(failed_jobs[:NAMED]),
+        failed_jobs_count=len(failed_jobs),
         programs=_programs(ctx, wanted, sites),
         trial=confirmation(ctx, record) if record is not None and record.awaits_confirmation else None,
         holds=verbs.views(ctx)[:NAMED],

@@ -55,8 +55,23 @@ class StoreOrder(msgspec.Struct, frozen=True, array_like=True):
     """The address and port of each coordinator, starting with the active one."""
 
 
-def signed(signer: signing.Signer, order: Order | StoreOrder) -> bytes:
-    kind = KIND if isinstance(order, Order) else STORE_KIND
+JOB_KIND = "job-order"
+"""The kind that the signature of a `JobOrder` covers."""
+
+
+class JobOrder(msgspec.Struct, frozen=True, array_like=True):
+    """An order to run a job once."""
+
+    server_id: names.ServerId
+    boot: int
+    number: Number
+    role: names.RoleName
+    run: str
+    """The id of the run. Several orders with the same id start only one run."""
+
+
+def signed(signer: signing.Signer, order: Order | StoreOrder | JobOrder) -> bytes:
+    kind = {Order: KIND, StoreOrder: STORE_KIND, JobOrder: JOB_KIND}[type(order)]
     return signer.sign(kind, msgspec.msgpack.encode(order))
 
 
@@ -80,7 +95,13 @@ class Orders:
         self._follow(order, server_id, boot)
         return order
 
-    def _follow(self, order: Order | StoreOrder, server_id: names.ServerId, boot: int) -> None:
+    def job(self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int) -> JobOrder:
+        """Verify and return a job order. Raises `SignatureError` or `ConflictError`."""
+        order = _decoded(keyring.verify(raw, JOB_KIND), JobOrder)
+        self._follow(order, server_id, boot)
+        return order
+
+    def _follow(self, order: Order | StoreOrder | JobOrder, server_id: names.ServerId, boot: int) -> None:
         if (order.server_id, order.boot) != (server_id, boot) or order.number <= self._last:
             raise errors.ConflictError(
                 "the coordinator's command is out of date or was meant for another server"

@@ -74,6 +74,16 @@ CASES: dict[str, Case] = {
         {"severity": "warning", "state": "failed", "type": "process"},
         "Roles of type process that are failed: 1", "tiercast roles --type process",
     ),
+    "TiercastJobFailed": Case(
+        *of('tiercast_job_failed{site="north",role="backup"}', "1x60", "0x60"), 1,
+        {"severity": "warning", "site": "north", "role": "backup"},
+        "The last run of the job backup did not succeed", "tiercast logs backup",
+    ),
+    "TiercastJobNotSucceeding": Case(
+        *of('tiercast_job_last_success_timestamp_seconds{site="north",role="backup"}', "1x2900", "9000x2900"), 2882,
+        {"severity": "warning", "site": "north", "role": "backup"},
+        "The job backup has had no known success for two days", "tiercast jobs backup",
+    ),
     "TiercastProgramsRestart": Case(
         *of('tiercast_program_restarts_total{reason="crash"}', "0+1x60", "0 1x60"), 20,
         {"severity": "warning", "reason": "crash"},

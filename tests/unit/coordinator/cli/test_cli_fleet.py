@@ -11,9 +11,11 @@ from coordinator.apitypes import base
 from coordinator.cli.http import api_client
 from coordinator.config import model
 from coordinator.propagation.parent import requests
+from coordinator.propagation.protocol import job_messages
 from tests.support import builders, mic_world, terminal
 
 replace = msgspec.structs.replace
+FINISHED = job_messages.Run("0" * 16, "request", 1.0, "succeeded", 0.5, 0, output_bytes=13)
 
 
 class Fleet:
@@ -42,6 +44,8 @@ class Fleet:
             "status": ("", msgspec.json.encode({"nodes": [base.NodeView("shop", "running", 7, 0, (role,))]})),
             requests.LOG: ("", b'{"lines": [{"at": 1.0, "text": "shop is open"}], "next": "1.1"}'),
             requests.RESTART: ("", b""),
+            job_messages.START: ("", b""),
+            job_messages.RESULT: ("", msgspec.json.encode(job_messages.Result(FINISHED, "disk is fine\n"))),
         }
 
     def apply(self, document):
@@ -61,7 +65,8 @@ def labelled_document():
     document.setdefault("templates", {})["shop"] = {"type": "process", "params": {"command": ["shop"]}}
     for role, site, server in (("shop-c", "central", "c1"), ("shop-n", "north", "n1")):
         document["roles"][role] = {"like": "shop"}
-        document["structure"][site][server] = [*document["structure"][site][server], role]
+        document["roles"][f"df-{server}"] = {"type": "job", "params": {"command": ["df"]}}
+        document["structure"][site][server] = [*document["structure"][site][server], f"df-{server}", role]
         document["sites"][site]["labels"] = {"region": site, "kind": "shop"}
     document["servers"]["c1"]["labels"] = {"region": "west"}
     return msgspec.convert(document, model.Document)
@@ -86,6 +91,12 @@ def driven(tmp_path):
         ("logs shop*", 7, "shop is open", "n1 (offline for"),
         ("logs shop-n shop-c", 7, "shop is open", "n1 (not responding): shop-n"),
         ("logs shop-n", 8, "", "n1 (not responding): shop-n"),
+        ("run df*", 7, "df-c1 on c1: succeeded after 500 ms (exit code 0)\n  disk is fine", "): df-n1"),
+        ("run * --at-once 1 -o json", 7, '"output": "disk is fine', '"state": "offline"'),
+        ("run df* --when-back 24h", 7, "disk is fine", "1 queued"),
+        ("run df* --dry-run", 0, "df-c1", "n1 (offline for"),
+        ("run df* --site north", 8, "", "): df-n1"),
+        ("jobs", 0, "df-c1", "server offline"),
         ("maintenance --like shop --until 1h", 0, "c1", "n1"),
         ("servers --like shop", 0, "c1", "n1"),
         ("nodes --like shop", 0, "c1", "n1"),
@@ -124,7 +135,7 @@ def test_a_selector_that_matches_nothing_suggests_a_close_name(driven):
         "--label region!=wset": "west",
         "--like shpo": "shop",
     }.items():
-        for command in ("restart", "logs", "maintenance --until 1h"):
+        for command in ("restart", "logs", "run df*", "jobs df*", "maintenance --until 1h"):
             done = driven.run(*command.split(), *selector.split())
             assert (done.exit, f"did you mean {meant!r}?" in done.talk) == (1, True), (command, done)
     assert driven.system.restarted == []

@@ -1,0 +1,82 @@
+"""`tiercast bench jobs`: the time and the coordinator's CPU time for `tiercast run` on many servers.
+
+The coordinator is real, with its store in memory. It receives the requests that the command line sends. The servers are
+simulated and respond after a fixed delay, so the figures exclude TLS, the web role and the start of the programs.
+"""
+
+import functools
+import statistics
+import time
+
+import anyio
+import click
+import msgspec
+
+from bench.api import stand
+from coordinator import names
+from coordinator.apitypes import base
+from coordinator.apitypes import jobs as api
+from coordinator.cli.output import printing
+from coordinator.config import model, references
+from coordinator.propagation.protocol import job_messages
+
+SERVERS_PER_SITE = 10
+ROUND_TRIP_S = 0.05
+REPEATS = 5
+_RESULT = msgspec.json.encode(
+    job_messages.Result(
+        job_messages.Run("0" * 16, job_messages.REQUEST, 1.0, job_messages.SUCCEEDED), "x" * 1024
+    )
+)
+
+
+@click.command()
+@click.option("--servers", "sizes", type=click.IntRange(10, 10_000), multiple=True, default=(100, 1000),
+              show_default=True, help="Measure a system of this size. Can be repeated.")  # fmt: skip
+def jobs(sizes: tuple[int, ...]) -> int:
+    """Measure the time and the coordinator's CPU time for running one job on every server."""
+    rows = []
+    for servers in sizes:
+        elapsed_s, cpu_s = anyio.run(_measure, servers)
+        rows.append((str(servers), f"{elapsed_s:.2f} s", f"{cpu_s * 1000:.0f} ms"))
+    click.echo("\n".join(printing.table(("SERVERS", "TIME", "COORDINATOR CPU"), rows)))
+    return 0
+
+
+async def _respond(_server: names.ServerId, verb: str, _request: bytes = b"") -> tuple[str, bytes]:
+    await anyio.sleep(ROUND_TRIP_S)
+    return "", _RESULT if verb == job_messages.RESULT else b""
+
+
+async def _measure(servers: int) -> tuple[float, float]:
+    """Return the median time and CPU time."""
+    document = stand.document(servers // SERVERS_PER_SITE, servers)
+    template = model.Template(type=references.JOB, params={"command": ["df"]})
+    roles = [name for name, role in document.roles.items() if role.like]
+    samples = []
+    async with stand.standing_mic(
+        msgspec.structs.replace(document, templates={"service": template})
+    ) as system:
+        system.everyone(linked=True)
+        system.served.ctx.ask = functools.partial(_respond)  # type: ignore[method-assign]  # there are no real servers
+        for _ in range(REPEATS):
+            began, cpu_began = time.monotonic(), time.process_time()
+            await _run(system, roles)
+            samples.append((time.monotonic() - began, time.process_time() - cpu_began))
+    return statistics.median(sample[0] for sample in samples), statistics.median(
+        sample[1] for sample in samples
+    )
+
+
+async def _run(system: stand.Stand, roles: list[names.RoleName]) -> None:
+    batches = []
+    for first in range(0, len(roles), api.BATCH):
+        response = await system.ask(
+            base.Verb.JOB_START, api.StartRuns(roles=tuple(roles[first : first + api.BATCH]))
+        )
+        batches.append({run.role: run.id for run in msgspec.json.decode(response, type=api.RunsView).runs})
+    for batch in batches:
+        response = await system.ask(base.Verb.JOB_RESULTS, api.ReadRuns(runs=batch))
+        assert {run.state for run in msgspec.json.decode(response, type=api.RunsView).runs} == {
+            job_messages.SUCCEEDED
+        }

@@ -1,0 +1,90 @@
+"""The requests and responses about jobs. The rules of `coordinator.apitypes.base` apply."""
+
+from collections.abc import Mapping
+from typing import Annotated
+
+import msgspec
+
+from coordinator.propagation.protocol import job_messages
+
+BATCH = 100  # jobs in one request; each result can have 64 KiB of output
+WHEN_BACK_MAX_S = 30 * 24 * 3600.0
+QUEUED, OFFLINE, REJECTED, UNKNOWN = "queued", "offline", "rejected", "unknown"
+
+
+class ListJobs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Requests a page of jobs. The selectors are those of the list of roles."""
+
+    site: str = ""
+    server: str = ""
+    label: str = ""
+    like: str = ""
+    after: str = ""
+    limit: int = 1000
+
+
+class JobRow(msgspec.Struct, frozen=True):
+    """One job with its last known state. Times are seconds since 1970, or 0 if there is none."""
+
+    role: str
+    server: str
+    site: str
+    schedule: str = ""
+    online: bool = False
+    """Whether the server is connected. If it is not, there may be newer runs."""
+    reported: bool = False
+    """Whether the server has ever reported the job."""
+    last_run: job_messages.Run | None = None
+    last_success: float = 0.0
+    next_run: float = 0.0
+    skipped: float = 0.0
+    """When a scheduled run was last skipped, because the machine was off or the previous run had not finished."""
+    queued_until: float = 0.0
+    """Until when a requested run waits for the server to return."""
+
+
+class JobsView(msgspec.Struct, frozen=True):
+    jobs: tuple[JobRow, ...]
+    next: str = ""
+
+
+class StartRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Starts one run of each job. A request that is repeated with the same idempotency key starts nothing twice."""
+
+    roles: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=BATCH)]
+    when_back_s: Annotated[float, msgspec.Meta(ge=0, le=WHEN_BACK_MAX_S)] = 0.0
+    """How long the request waits for servers that are offline."""
+
+
+class ReadRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Requests the state of runs, and waits up to `wait_s` for them to finish."""
+
+    runs: Annotated[Mapping[str, job_messages.RunId], msgspec.Meta(max_length=BATCH)]
+    """The id of a run, by role."""
+    wait_s: float = 0.0
+
+
+class RunView(msgspec.Struct, frozen=True):
+    """A requested run."""
+
+    role: str
+    server: str
+    site: str
+    id: str
+    state: str
+    """`waiting` for an earlier run, `running`, or a result: `succeeded`, `failed`, `timed-out` or `interrupted`. A run that
+    has not started is `queued` until its server returns, `offline` or `rejected`. `unknown` means that the server did not
+    respond, so the run may have started.
+    """
+    detail: str = ""
+    exit_code: int | None = None
+    duration_s: float = 0.0
+    output: str = ""
+    """The end of the standard output and standard error of a finished run."""
+    output_bytes: int = 0
+    """The size of the whole output."""
+    truncated: bool = False
+
+
+class RunsView(msgspec.Struct, frozen=True):
+    runs: tuple[RunView, ...]

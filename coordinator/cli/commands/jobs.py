@@ -1,0 +1,107 @@
+"""Defines `tiercast jobs`, which lists jobs with their last and next runs."""
+
+import fnmatch
+from collections.abc import Sequence
+
+import click
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import jobs as api
+from coordinator.cli import completion, empty_list, exits, fleet, options, session
+from coordinator.cli.http import api_client
+from coordinator.cli.output import printing
+from coordinator.config import findings, selection
+from coordinator.host import durations
+from coordinator.propagation.protocol import job_messages
+from coordinator.support import wording
+
+HEAD = ("JOB", "RESULT", "SERVER", "LAST RUN", "DURATION", "NEXT RUN", "DETAIL")
+
+
+@click.command(
+    epilog=options.examples("tiercast jobs", "tiercast jobs 'backup*' --failed", "tiercast jobs --site b001")
+)
+@click.argument("names", nargs=-1, metavar="[JOB]...", shell_complete=completion.roles)
+@click.option("--failed", is_flag=True, help="Show only the jobs whose last run did not succeed.")
+@options.system
+@printing.output("table", "json", "yaml", "name")
+@fleet.selectors
+def jobs(names: Sequence[str], selector: selection.Selector, form: str, *, failed: bool) -> int:
+    """List jobs with the result and duration of their last run, and the time of their next run.
+
+    For an offline server, the last known state is shown. Its newer results arrive when it reconnects.
+    """
+    console = session.current()
+    client = console.client()
+    rows = select(client, names, selector)
+    if not rows:
+        empty_list.explain(console, client, selector)
+    rows = [row for row in rows if not failed or _has_failed(row)]
+    structured = printing.structured(form, msgspec.json.encode({"jobs": rows}))
+    if structured is not None:
+        console.say(structured)
+    elif not rows:
+        console.message("no job has failed" if failed else "no jobs found; a job is a role with `type: job`")
+    elif form == "name":
+        console.say("\n".join(row.role for row in rows))
+    else:
+        now = console.clock.wall()
+        console.say_coloured(
+            printing.painted(console, printing.table(HEAD, [_cells(row, now) for row in rows]), 1)
+        )
+    return exits.Exit.OK
+
+
+def select(client: api_client.Client, words: Sequence[str], selector: selection.Selector) -> list[api.JobRow]:
+    """Return the selected jobs that the words name or match. Raises `NotFoundError` for a word that matches none."""
+    rows = msgspec.convert(fleet.pages(client, "jobs", selector)["jobs"], list[api.JobRow])
+    for word in words:
+        if not any(fnmatch.fnmatchcase(row.role, word) for row in rows):
+            raise not_found(client, selector, word, [row.role for row in rows])
+    return [row for row in rows if not words or any(fnmatch.fnmatchcase(row.role, word) for word in words)]
+
+
+def not_found(
+    client: api_client.Client, selector: selection.Selector, word: str, known: Sequence[str]
+) -> errors.NotFoundError:
+    """Return the error for a name or pattern that matches no job."""
+    scope = "" if selector == selection.Selector() else " on the selected servers"
+    otherwise = (
+        f"the jobs{scope} are {wording.listing(known)}" if known else "a job is a role with `type: job`"
+    )
+    return next(fleet.unknown_names(client, selector), None) or errors.NotFoundError(
+        f"no job{scope} matches {word!r}", hint=findings.near(word.strip("*?"), known, otherwise)
+    )
+
+
+def _has_failed(row: api.JobRow) -> bool:
+    return row.last_run is not None and row.last_run.result in job_messages.FAILURES
+
+
+def _cells(row: api.JobRow, now: float) -> tuple[str, ...]:
+    run, notes = row.last_run, []
+    if not row.online:
+        notes.append("server offline")
+    if run is not None and run.detail:
+        notes.append(run.detail)
+    if row.skipped > (0.0 if run is None else run.started):
+        notes.append("a scheduled run was skipped")
+    if row.queued_until:
+        notes.append(f"run queued until {printing.moment(row.queued_until)}")
+    following = _relative(row.next_run, now) if row.next_run else "-" if row.schedule else "on request"
+    if run is None:
+        last: tuple[str, ...] = ("never run" if row.reported else "unknown", row.server, "-", "-")
+    else:
+        timed = run.result != job_messages.RUNNING and run.duration_s
+        last = (
+            run.result,
+            row.server,
+            _relative(run.started, now),
+            durations.written(run.duration_s) if timed else "-",
+        )
+    return (row.role, *last, following, "; ".join(notes))
+
+
+def _relative(wall: float, now: float) -> str:
+    return f"in {durations.written(wall - now)}" if wall > now else f"{durations.written(now - wall)} ago"

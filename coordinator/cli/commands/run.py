@@ -1,0 +1,223 @@
+"""Defines `tiercast run`, which starts jobs on many servers and prints the output and result of each run.
+
+A run whose server does not respond is never requested again, and is reported as unknown.
+"""
+
+import collections
+from collections.abc import Sequence
+
+import click
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import jobs
+from coordinator.cli import completion, exits, fleet, options, rollout_wait, session
+from coordinator.cli.http import api_client
+from coordinator.cli.output import printing
+from coordinator.config import references, selection
+from coordinator.host import durations
+from coordinator.propagation.protocol import job_messages
+from coordinator.support import units, wording
+
+RUNS = f"{api_client.CFG}/jobs/runs"
+RESULTS = f"{api_client.CFG}/jobs/results"
+WAIT_S = 2.0
+PAUSE_S = 0.2
+SILENT_S = 30.0  # a line that is down for longer does not hold up the other servers
+NOT_STARTED = "not-started"
+_IN_PROGRESS = frozenset({job_messages.WAITING, job_messages.RUNNING, jobs.UNKNOWN})
+
+
+@click.command(
+    epilog=options.examples(
+        "tiercast run 'disk-use*' --site b001",
+        "tiercast run --like backup --at-once 10 --when-back 24h",
+        "tiercast run 'disk-use*' -o json",
+    )
+)
+@click.argument("names", nargs=-1, metavar="[JOB]...", shell_complete=completion.roles)
+@click.option("--at-once", type=click.IntRange(min=1), metavar="N",
+              help="Run at most this many jobs at a time [default: all].")  # fmt: skip
+@click.option("--when-back", type=options.Duration(), metavar="DURATION",
+              help="Queue the run for offline servers that return within this time, such as 24h.")  # fmt: skip
+@click.option("--timeout", type=options.Duration(), metavar="DURATION",
+              help="Stop waiting after this time. Runs that have started continue.")  # fmt: skip
+@click.option("--dry-run", is_flag=True, help="List the selected jobs without running them.")
+@options.system
+@printing.output("table", "json")
+@fleet.selectors
+def run(  # noqa: PLR0913 one parameter per option
+    *,
+    names: Sequence[str],
+    selector: selection.Selector,
+    at_once: int | None,
+    when_back: float | None,
+    timeout: float | None,
+    form: str,
+    dry_run: bool,
+) -> int:
+    """Run jobs now, and print the output and exit code from each server.
+
+    Only jobs that the document declares can be run. The exit code is 5 if a run failed, 6 if a result is not known, 7 if
+    some servers are offline, and 8 if no server could be reached and nothing was queued.
+    """
+    if not names and not selector.like:
+        raise errors.UsageError(
+            "no job was specified", hint="name a job or a pattern, or use --like TEMPLATE"
+        )
+    if (when_back or 0.0) > jobs.WHEN_BACK_MAX_S:
+        raise errors.UsageError(
+            f"--when-back is too long: {durations.written(when_back or 0.0)} (limit 30 days)"
+        )
+    console = session.current()
+    client, offline = console.client(), fleet.Offline()
+    selected = fleet.targets(client, tuple(dict.fromkeys(names)) or ("*",), selector, references.JOB)
+    reachable = offline.reachable(client, selected, selector)
+    if dry_run:
+        rows = [(target.role, target.server, target.site) for target in reachable]
+        listed = printing.structured(form, msgspec.json.encode({"jobs": reachable}))
+        console.say(listed or "\n".join(printing.table(("JOB", "SERVER", "SITE"), rows)))
+        offline.report(console)
+        return exits.Exit.OK
+    runs, interrupted = Runs(console, client, selected, when_back or 0.0, quiet=form == "json"), False
+    try:
+        runs.perform(reachable, at_once or len(selected), timeout)
+    except KeyboardInterrupt:
+        interrupted = True
+    finally:
+        runs.summarise()
+    for target in reachable:
+        if runs.views[target.role].state in {jobs.OFFLINE, jobs.QUEUED}:
+            offline.add(target)
+    code = runs.exit_code(offline, len(selected))
+    return exits.Exit.INTERRUPTED if interrupted else code
+
+
+class Runs:
+    """The runs of one command."""
+
+    def __init__(
+        self,
+        console: session.Session,
+        client: api_client.Client,
+        selected: Sequence[fleet.Target],
+        when_back_s: float,
+        *,
+        quiet: bool,
+    ) -> None:
+        self._console = console
+        self._client = client
+        self._when_back_s = when_back_s
+        self._quiet = quiet
+        self.views = {
+            job.role: jobs.RunView(job.role, job.server, job.site, "", NOT_STARTED) for job in selected
+        }
+        self._active: dict[str, float] = {}
+        """The runs that are awaited, with the time at which their servers last responded."""
+
+    def perform(self, reachable: Sequence[fleet.Target], at_once: int, timeout_s: float | None) -> None:
+        """Run the reachable jobs, at most `at_once` at a time, and queue or skip the others."""
+        remaining = [target.role for target in reachable]
+        absent = sorted(self.views.keys() - set(remaining))
+        for role in absent:
+            self.views[role] = msgspec.structs.replace(self.views[role], state=jobs.OFFLINE)
+        if self._when_back_s:
+            self._start(absent)
+        began = self._console.clock.monotonic()
+        while remaining or self._active:
+            free = max(0, at_once - len(self._active))
+            self._start(remaining[:free])
+            del remaining[:free]
+            if self._active and not self._collect():
+                self._console.sleep(PAUSE_S)
+            if timeout_s is not None and self._console.clock.monotonic() - began >= timeout_s:
+                return
+
+    def _start(self, roles: Sequence[str]) -> None:
+        for first in range(0, len(roles), jobs.BATCH):
+            request = jobs.StartRuns(
+                roles=tuple(roles[first : first + jobs.BATCH]), when_back_s=self._when_back_s
+            )
+            before = {role: self.views[role] for role in request.roles}
+            self.views |= {
+                role: msgspec.structs.replace(view, state=jobs.UNKNOWN) for role, view in before.items()
+            }
+            try:
+                views = self._post(RUNS, request)
+            except errors.TiercastError as error:
+                if exits.of_code(api_client.code_of(error)) is not exits.Exit.TIMED_OUT:
+                    self.views |= before
+                raise
+            for view in views:
+                self._active[view.role] = self._console.clock.monotonic()
+                self._take(view)
+
+    def _collect(self) -> bool:
+        """Fetch the state of the awaited runs, and return whether one of them has finished."""
+        roles = list(self._active)
+        for first in range(0, len(roles), jobs.BATCH):
+            wanted = {role: self.views[role].id for role in roles[first : first + jobs.BATCH]}
+            try:
+                views = self._post(RESULTS, jobs.ReadRuns(runs=wanted, wait_s=0.0 if first else WAIT_S))
+            except errors.TiercastError as error:
+                if api_client.code_of(error) not in rollout_wait.PASSING:
+                    raise
+                replace = msgspec.structs.replace
+                views = tuple(
+                    replace(self.views[role], state=jobs.UNKNOWN, detail=error.message) for role in wanted
+                )
+            for view in views:
+                self._take(view)
+        if self._active and self._console.terminal:
+            self._console.progress(f"waiting for {wording.listing(self._active)}")
+        return len(self._active) < len(roles)
+
+    def _post(self, path: str, request: msgspec.Struct) -> tuple[jobs.RunView, ...]:
+        ask = api_client.post(path, msgspec.json.encode(request), self._console.random.token(16))
+        return self._client.call(ask).as_(jobs.RunsView).runs
+
+    def _take(self, view: jobs.RunView) -> None:
+        self.views[view.role], now = view, self._console.clock.monotonic()
+        if view.state != jobs.UNKNOWN:
+            self._active[view.role] = now
+        if view.state in _IN_PROGRESS and now - self._active[view.role] < SILENT_S:
+            return
+        del self._active[view.role]
+        if not self._quiet and view.state not in {jobs.OFFLINE, jobs.QUEUED}:
+            self._console.say(describe(view))
+
+    def summarise(self) -> None:
+        """Print the JSON result, and count the runs by state on stderr."""
+        if self._quiet:
+            encoded = msgspec.json.encode(jobs.RunsView(tuple(self.views.values())))
+            self._console.say(printing.structured("json", encoded) or "")
+        counts = collections.Counter(view.state for view in self.views.values())
+        self._console.message(
+            ", ".join(f"{count} {state.replace('-', ' ')}" for state, count in counts.items())
+        )
+        if not _IN_PROGRESS.isdisjoint(counts):
+            self._console.message("runs that have started continue on their servers; see `tiercast jobs`")
+
+    def exit_code(self, offline: fleet.Offline, total: int) -> exits.Exit:
+        """List the offline servers, and return the exit code for the worst state."""
+        states = {view.state for view in self.views.values()}
+        if jobs.QUEUED in states:
+            waiting_for = durations.written(self._when_back_s)
+            offline.report(self._console, f"queued for up to {waiting_for} on")
+            partial = exits.Exit.ABSENT
+        else:
+            partial = offline.finish(self._console, total)
+        if states & {*job_messages.FAILURES, jobs.REJECTED}:
+            return exits.Exit.FAILED
+        return exits.Exit.TIMED_OUT if states & {*_IN_PROGRESS, NOT_STARTED} else partial
+
+
+def describe(view: jobs.RunView) -> str:
+    """Return a line with a run's result, followed by its indented output."""
+    duration = f" after {durations.written(view.duration_s)}" if view.duration_s else ""
+    cause = f"exit code {view.exit_code}" if view.exit_code is not None else view.detail
+    lines = [f"{view.role} on {view.server}: {view.state}{duration}" + (f" ({cause})" if cause else "")]
+    if view.truncated:
+        kept, whole = units.written_size(len(view.output.encode())), units.written_size(view.output_bytes)
+        lines.append(f"  [output truncated to the last {kept} of {whole}; see `tiercast logs {view.role}`]")
+    return "\n".join((*lines, *(f"  {line}" for line in view.output.splitlines())))

@@ -1,0 +1,1 @@
+"""The coordinator's part of jobs: it collects their results and delivers requests. Servers schedule jobs themselves."""

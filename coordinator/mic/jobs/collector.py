@@ -1,0 +1,184 @@
+"""Collects the results of jobs in the background, stores them with their events, and delivers queued requests.
+
+A server is asked when it reconnects, when its ack changes, shortly after a run is due, and otherwise every few minutes.
+A system without jobs does no work here.
+"""
+
+import functools
+import itertools
+from collections.abc import Sequence
+
+import anyio
+import anyio.abc
+import msgspec
+
+from coordinator import names
+from coordinator.apitypes import views
+from coordinator.config import topology
+from coordinator.mic.jobs import servers
+from coordinator.mic.request import context
+from coordinator.mic.state import job_table, kept_events, records
+from coordinator.mic.views import past_events
+from coordinator.propagation.protocol import messages
+from coordinator.store import commands
+
+TICK_S = 1.0
+SAVE_S = 10.0  # reports without an event are stored together
+SAVED_AT_ONCE = 100  # servers, and events, in one transaction
+ASKED_AT_ONCE = 200  # servers in one tick
+EXPIRED = "expired"
+
+
+class _Progress:
+    """What the collector remembers between its steps."""
+
+    def __init__(self) -> None:
+        self.saved_at = 0.0
+        self.delivery: dict[tuple[str, str], float] = {}
+        """By run and role, when a queued request may be sent again."""
+        self.delivered: set[tuple[str, str]] = set()
+
+
+async def reconcile(ctx: context.RequestContext) -> float | None:
+    """Perform one step, and return the seconds until the next one, or None if there are no jobs."""
+    await servers.table(ctx)
+    collector = _Collector(ctx)
+    async with anyio.create_task_group() as tasks:
+        collector.ask(tasks)
+    await collector.save()
+    return TICK_S if servers.placed(ctx) or servers.known(ctx).queue else None
+
+
+class _Collector:
+    """One step of the controller."""
+
+    def __init__(self, ctx: context.RequestContext) -> None:
+        self._ctx = ctx
+        self._progress = ctx.component(_Progress)
+
+    def ask(self, tasks: anyio.abc.TaskGroup) -> None:
+        """Start the requests that are due."""
+        ctx = self._ctx
+        table, jobs, now = servers.known(ctx), servers.placed(ctx), ctx.clock.monotonic()
+        due: list[servers.Job] = []
+        for job in {job.server: job for job in jobs}.values():
+            ack = servers.ack(ctx, job)
+            connection = ack and (ack.epoch, tuple(ctx.master.convergence.facts[job.server_id].links))
+            if ack is not None and len(due) < ASKED_AT_ONCE and table.is_due(job.server, connection, now):
+                table.asking(job.server, connection, now)
+                due.append(job)
+        if due:
+            tasks.start_soon(servers.each, due, functools.partial(servers.refresh, ctx), job_table.RETRY_S)
+        for queued in tuple(table.queue.values()):
+            if ctx.clock.wall() < queued.until:
+                self._deliver(queued, jobs, tasks)
+
+    async def save(self) -> None:
+        """Store what the requests have returned."""
+        ctx = self._ctx
+        table, now = servers.known(ctx), ctx.clock.monotonic()
+        delivered = {run for run, _role in self._progress.delivered}
+        for queued in tuple(table.queue.values()):
+            if queued.run in delivered or ctx.clock.wall() >= queued.until:
+                await self._save_queue(queued.run)
+        if table.news or (table.unsaved and now >= self._progress.saved_at + SAVE_S):
+            await self._save_reports()
+
+    def _deliver(
+        self, queued: job_table.Queued, jobs: Sequence[servers.Job], tasks: anyio.abc.TaskGroup
+    ) -> None:
+        ctx, now = self._ctx, self._ctx.clock.monotonic()
+        due = [
+            job
+            for job in jobs
+            if queued.servers.get(job.role) == job.server
+            and now >= self._progress.delivery.get((queued.run, job.role), now)
+            and _has_caught_up(ctx, job)
+        ]
+
+        async def deliver(job: servers.Job) -> None:
+            if not await servers.start(ctx, job, queued.run):
+                self._progress.delivered.add((queued.run, job.role))
+
+        self._progress.delivery |= {(queued.run, job.role): now + job_table.RETRY_S for job in due}
+        if due:
+            tasks.start_soon(servers.each, due, deliver, job_table.RETRY_S)
+
+    async def _save_queue(self, run: str) -> None:
+        """Remove the delivered jobs from a queued request, and the whole request once it has expired."""
+        ctx = self._ctx
+        async with ctx.write_lock:
+            queued, key = servers.known(ctx).queue[run], job_table.QUEUE + run.encode()
+            left = {
+                role: server
+                for role, server in queued.servers.items()
+                if (run, role) not in self._progress.delivered
+            }
+            if left and ctx.clock.wall() < queued.until:
+                rest = msgspec.structs.replace(queued, servers=left)
+                await self._commit([commands.put(key, msgspec.msgpack.encode(rest))], [])
+                servers.known(ctx).queue[run] = rest
+            else:
+                text = f"the run that {queued.author} queued was not confirmed by the server in time"
+                expired = [(server, EXPIRED, f"job {role}: {text}") for role, server in left.items()]
+                await self._commit([commands.delete(key)], expired)
+                del servers.known(ctx).queue[run]
+                left = {}
+        for role in queued.servers.keys() - left.keys():
+            self._progress.delivered.discard((run, role))
+            self._progress.delivery.pop((run, role), None)
+
+    async def _save_reports(self) -> None:
+        """Store reports together with their events, so that the next leader neither repeats nor misses an event."""
+        ctx, table = self._ctx, servers.known(self._ctx)
+        async with ctx.write_lock:
+            first = itertools.chain((server for server, _role, _run in table.news), table.unsaved)
+            reports = {
+                server: table.reports.get(server, {}) for server in itertools.islice(first, SAVED_AT_ONCE)
+            }
+            news = [item for item in table.news if item[0] in reports]
+            operations = [
+                commands.put(job_table.REPORTS + server.encode(), msgspec.msgpack.encode(jobs))
+                for server, jobs in reports.items()
+            ]
+            await self._commit(
+                operations,
+                [(server, run.result, job_table.describe(role, run)) for server, role, run in news],
+            )
+        stored = set(map(id, news))
+        table.news = [item for item in table.news if id(item) not in stored]
+        table.unsaved -= {server for server, jobs in reports.items() if table.reports.get(server, {}) is jobs}
+        if not table.unsaved:
+            self._progress.saved_at = ctx.clock.monotonic()
+
+    async def _commit(
+        self, operations: Sequence[commands.Operation], news: Sequence[tuple[names.ServerName, str, str]]
+    ) -> None:
+        """Commit the operations and an event for each server, state and reason. The caller holds the write lock."""
+        ctx = self._ctx
+        log, wall, version = await past_events.log(ctx), ctx.clock.wall(), ctx.state.version
+        sites = topology.places(ctx.state.document) if news else {}
+        events = tuple(
+            records.Event(wall, "job", version, sites.get(server, ""), server, now=state, reason=reason)
+            for server, state, reason in news
+        )
+        await ctx.commit(context.Change((*operations, *kept_events.writes(log, events)), ctx.state))
+        if events:
+            log.take((log.next, events))
+        for event in events if ctx.book.journal is not None else ():
+            assert ctx.book.journal is not None
+            ctx.book.journal.add(
+                views.Event(
+                    "", "job", wall, version, event.site, event.server, now=event.now, reason=event.reason
+                )
+            )
+        if events:
+            ctx.views_changed()
+
+
+def _has_caught_up(ctx: context.RequestContext, job: servers.Job) -> bool:
+    """Return whether a server is connected and has dealt with the active revision, whose parameters a run must use."""
+    ack = servers.ack(ctx, job)
+    if ack is None or ack.version < ctx.state.version:
+        return False
+    return ack.level >= messages.Level.APPLIED or ack.outcome is not messages.Outcome.OK

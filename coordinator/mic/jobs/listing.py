@@ -1,0 +1,100 @@
+"""Shows the last known state of jobs: as a list, as the failures in `status`, and as metrics."""
+
+import functools
+from collections.abc import Collection, Iterator
+
+from coordinator.apitypes import jobs
+from coordinator.config import selection
+from coordinator.mic.jobs import servers
+from coordinator.mic.request import context, visibility
+from coordinator.propagation.protocol import job_messages
+from coordinator.support import measurements
+
+PAGE = 1_000
+REFRESH_S = 3.0  # a server that takes longer is shown with its last known state
+
+
+async def listed(
+    ctx: context.RequestContext, caller: context.Caller, request: jobs.ListJobs
+) -> jobs.JobsView:
+    """Return a page of jobs by site, server and name, after asking the connected servers. Raises `NotFoundError`."""
+    selector = selection.Selector(request.site, request.server, request.label, request.like)
+    selected = selection.select(ctx.state.expanded, selector, visibility.sites(ctx, caller.person))
+    matching = sorted(
+        (
+            job
+            for job in servers.placed(ctx)
+            if job.server in selected.servers and (selected.roles is None or job.role in selected.roles)
+            if _cursor(job) > request.after
+        ),
+        key=_cursor,
+    )
+    page, table = matching[: min(max(request.limit, 1), PAGE)], await servers.table(ctx)
+    one_per_server = {job.server: job for job in page}.values()
+    await servers.each(one_per_server, functools.partial(servers.refresh, ctx), REFRESH_S)
+    queued = sorted((queued.until, role) for queued in table.queue.values() for role in queued.servers)
+    queued_until = {role: until for until, role in queued}
+    rows = tuple(_row(ctx, job, queued_until.get(job.role, 0.0)) for job in page)
+    return jobs.JobsView(rows, _cursor(page[-1]) if len(page) < len(matching) else "")
+
+
+def _cursor(job: servers.Job) -> str:
+    return f"{job.site}/{job.server}/{job.role}"
+
+
+def _row(ctx: context.RequestContext, job: servers.Job, queued_until: float) -> jobs.JobRow:
+    reported = servers.known(ctx).status(job.server, job.role)
+    status = reported or job_messages.Status()
+    return jobs.JobRow(
+        job.role,
+        job.server,
+        job.site,
+        job.schedule,
+        online=servers.ack(ctx, job) is not None,
+        reported=reported is not None,
+        last_run=status.runs[-1] if status.runs else None,
+        last_success=status.last_success,
+        next_run=status.next_run,
+        skipped=status.skipped,
+        queued_until=queued_until,
+    )
+
+
+def _has_failed(status: job_messages.Status | None) -> bool:
+    run = None if status is None else status.last_finished
+    return run is not None and run.result in job_messages.FAILURES
+
+
+def failed(ctx: context.RequestContext, sites: Collection[str]) -> list[str]:
+    """Return the names of the jobs at these sites whose last run did not succeed."""
+    return sorted(
+        job.role
+        for job in servers.placed(ctx)
+        if job.site in sites and _has_failed(servers.known(ctx).status(job.server, job.role))
+    )
+
+
+def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
+    """Yield the metrics of the scheduled jobs that their servers have reported."""
+    known = [
+        ({"site": str(job.site), "role": str(job.role)}, status)
+        for job in servers.placed(ctx)
+        if job.schedule and (status := servers.known(ctx).status(job.server, job.role)) is not None
+    ]
+    if not known:
+        return
+    yield measurements.labelled(
+        "job_last_success_timestamp_seconds",
+        "When a scheduled job last succeeded; 0 if it never has",
+        [(labels, status.last_success) for labels, status in known],
+    )
+    yield measurements.labelled(
+        "job_next_run_timestamp_seconds",
+        "When a scheduled job is due next, as its server last reported",
+        [(labels, status.next_run) for labels, status in known if status.next_run],
+    )
+    yield measurements.labelled(
+        "job_failed",
+        "Whether the last run of a scheduled job did not succeed",
+        [(labels, _has_failed(status)) for labels, status in known],
+    )

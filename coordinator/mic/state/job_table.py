@@ -1,0 +1,126 @@
+"""What the coordinator knows about jobs: the last report of each server, and the runs queued for offline servers. Pure.
+
+Invariant: comparing each report with the previous one yields the event of a run at most once, also across leaders.
+"""
+
+import datetime as dt
+from collections.abc import Iterable, Iterator, Mapping
+
+import msgspec
+
+from coordinator import names
+from coordinator.propagation.protocol import job_messages
+
+REPORTS = b"/private/jobs/reports/"
+QUEUE = b"/private/jobs/queue/"
+IDLE_POLL_S = 300.0  # finds the runs that a technician has started on the server
+RETRY_S = 10.0
+RUNNING_POLL_S = (2.0, 30.0)
+REPEATED_FAILURE_S = (
+    3600.0  # a job that keeps failing causes one event in this time, so it cannot displace all others
+)
+
+
+class Queued(msgspec.Struct, frozen=True):
+    """A request that waits for offline servers."""
+
+    run: str
+    author: str
+    until: float
+    """Seconds since 1970."""
+    servers: Mapping[names.RoleName, names.ServerName]
+    """The jobs that have not been delivered, and where they were placed when the request was made."""
+
+
+Jobs = Mapping[str, job_messages.Status]
+
+
+class Table:
+    """The reports and the queue of one coordinator."""
+
+    def __init__(self) -> None:
+        self.loaded = False
+        self.reports: dict[names.ServerName, Jobs] = {}
+        self.unsaved: set[names.ServerName] = set()
+        self.news: list[tuple[names.ServerName, str, job_messages.Run]] = []
+        """The runs that have no event yet, with their server and role."""
+        self.queue: dict[str, Queued] = {}
+        self.orders = 0
+        """The number of orders sent under this leadership."""
+        self._due: dict[names.ServerName, tuple[float, object]] = {}
+
+    def load(self, reports: Mapping[bytes, bytes], queue: Iterable[bytes]) -> None:
+        """Take the stored reports, by key, and the stored queue. Only the first call has an effect."""
+        if self.loaded:
+            return
+        for key, value in reports.items():
+            self.reports[names.ServerName(key.removeprefix(REPORTS).decode())] = msgspec.msgpack.decode(
+                value, type=Jobs
+            )
+        requests = (msgspec.msgpack.decode(value, type=Queued) for value in queue)
+        self.queue, self.loaded = {queued.run: queued for queued in requests}, True
+
+    def status(self, server: names.ServerName | None, role: str) -> job_messages.Status | None:
+        """Return the last known state of a job."""
+        return self.reports.get(server, {}).get(role) if server else None
+
+    def is_due(self, server: names.ServerName, connection: object, now: float) -> bool:
+        """Return whether to ask a server. `connection` changes when the server reconnects or its ack changes."""
+        due, asked_over = self._due.get(server, (now, None))
+        return now >= due or asked_over != connection
+
+    def asking(self, server: names.ServerName, connection: object, now: float) -> None:
+        """Note that the server is being asked. It is asked again later unless its report arrives."""
+        self._due[server] = (now + 2 * RETRY_S, connection)
+
+    def expect(self, server: names.ServerName, now: float) -> None:
+        """Note that a run has been requested, so that the server is asked soon."""
+        if server in self._due:
+            self._due[server] = (now + RUNNING_POLL_S[0], self._due[server][1])
+
+    def take(self, server: names.ServerName, report: job_messages.Report, now: float) -> None:
+        """Record a server's report."""
+        before = self.reports.get(server, {})
+        for role, status in report.jobs.items():
+            self.news += ((server, role, run) for run in _notable(before.get(role), status))
+        jobs = {role: _brief(status) for role, status in report.jobs.items()}
+        if jobs != before:
+            self.reports[server] = jobs
+            self.unsaved.add(server)
+        pause_s = min([IDLE_POLL_S, *(_pause_s(status, report.now) for status in jobs.values())])
+        self._due[server] = (now + pause_s, self._due.get(server, (now, None))[1])
+
+
+def _brief(status: job_messages.Status) -> job_messages.Status:
+    """Return the status with only the last finished run and the current run."""
+    kept = (status.last_finished, *status.runs[-1:])
+    return msgspec.structs.replace(status, runs=tuple(run for run in status.runs[-2:] if run in kept))
+
+
+def _pause_s(status: job_messages.Status, server_now: float) -> float:
+    """Return how long it will be until the job has something new to report."""
+    shortest_s, longest_s = RUNNING_POLL_S
+    if status.runs and status.runs[-1].result == job_messages.RUNNING:
+        return min(max(server_now - status.runs[-1].started, shortest_s), longest_s)
+    return max(status.next_run - server_now, 0.0) + shortest_s if status.next_run else IDLE_POLL_S
+
+
+def _notable(before: job_messages.Status | None, after: job_messages.Status) -> Iterator[job_messages.Run]:
+    """Yield the new runs that deserve an event: failures, and the first success after a failure."""
+    previous = None if before is None else before.last_finished
+    finished = [run for run in after.runs if run.result != job_messages.RUNNING]
+    ids = [run.id for run in finished]
+    for run in finished[ids.index(previous.id) + 1 if previous and previous.id in ids else 0 :]:
+        if run.result != (previous.result if previous else job_messages.SUCCEEDED) or (
+            previous is not None
+            and run.result in job_messages.FAILURES
+            and run.started // REPEATED_FAILURE_S != previous.started // REPEATED_FAILURE_S
+        ):
+            yield run
+        previous = run
+
+
+def describe(role: str, run: job_messages.Run) -> str:
+    """Return the text of a run's event. It has the start time, because a result may arrive days later."""
+    started = f"{dt.datetime.fromtimestamp(run.started, dt.UTC):%Y-%m-%d %H:%M:%SZ}"
+    return f"job {role}, started {started}" + (f": {run.detail}" if run.detail else "")

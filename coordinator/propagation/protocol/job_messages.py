@@ -1,0 +1,92 @@
+"""Defines what a server reports about its jobs, and the requests that ask for it. All of them travel as JSON."""
+
+from collections.abc import Mapping
+from typing import Annotated
+
+import msgspec
+
+STATUS = "jobs"
+"""Asks a server agent for the `Report` of its jobs."""
+START = "job-start"
+"""Sends a server agent a signed `orders.JobOrder`. It fails with `NOT_READY` or `QUEUE_FULL`."""
+RESULT = "job-result"
+"""Asks a server agent for the `Result` of one run. It fails with `NO_RUN`."""
+VERBS = (STATUS, START, RESULT)
+NOT_READY, QUEUE_FULL, NO_RUN = "not_ready", "queue_full", "no_run"
+
+WAITING, RUNNING = "waiting", "running"
+SUCCEEDED, FAILED, TIMED_OUT, INTERRUPTED = "succeeded", "failed", "timed-out", "interrupted"
+FAILURES = frozenset({FAILED, TIMED_OUT, INTERRUPTED})
+SCHEDULE, CATCH_UP, REQUEST, LOCAL = "schedule", "catch-up", "request", "local"
+
+RUNS_KEPT = 20  # per job, each with its output
+RUNS_WAITING = 16  # requests that wait for the current run of one job
+OUTPUT_BYTES = 64 * 1024  # per run; as JSON, even six times as much fits into one response of a server
+DETAIL_CHARACTERS = 300
+
+Word = Annotated[str, msgspec.Meta(max_length=64)]
+RunId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{16}$(?!\n)", examples=["5f0c2a9e41b7d386"])]
+Seconds = Annotated[float, msgspec.Meta(ge=0, le=2e11)]
+
+
+class Run(msgspec.Struct, frozen=True):
+    """One run of a job. Times are seconds since 1970 by the server's clock."""
+
+    id: Word
+    trigger: Word
+    """`schedule`, `catch-up`, `request` (tiercast run) or `local` (tiercast server run-job)."""
+    started: Seconds
+    result: Word = RUNNING
+    """`running`, `succeeded`, `failed`, `timed-out` or `interrupted`."""
+    duration_s: Seconds = 0.0
+    exit_code: int | None = None
+    """Null if the program did not start, was ended by a signal, or is still running."""
+    detail: Annotated[str, msgspec.Meta(max_length=DETAIL_CHARACTERS)] = ""
+    """Why the run did not succeed."""
+    output_bytes: int = 0
+    """How much the run printed, including what was not kept."""
+
+
+class Status(msgspec.Struct, frozen=True):
+    """The state of one job on its server."""
+
+    runs: Annotated[tuple[Run, ...], msgspec.Meta(max_length=RUNS_KEPT)] = ()
+    """The latest runs, oldest first."""
+    last_success: Seconds = 0.0
+    """When the last successful run ended, or 0."""
+    next_run: Seconds = 0.0
+    """When the next scheduled run is due, or 0."""
+    skipped: Seconds = 0.0
+    """The last time at which a scheduled run was due but did not happen, or 0."""
+
+    @property
+    def last_finished(self) -> Run | None:
+        return next((run for run in reversed(self.runs) if run.result != RUNNING), None)
+
+
+class Report(msgspec.Struct, frozen=True):
+    """The response to `STATUS`."""
+
+    now: Seconds
+    """The server's clock, to which the other times are relative."""
+    jobs: Mapping[str, Status]
+
+
+class ResultRequest(msgspec.Struct, frozen=True):
+    """Requests a run, and waits up to `wait_s` for it to finish."""
+
+    role: str
+    run: RunId
+    wait_s: float = 0.0
+
+
+class Result(msgspec.Struct, frozen=True):
+    """The response to `RESULT`. `run` is null while the request waits for an earlier run."""
+
+    run: Run | None = None
+    output: Annotated[str, msgspec.Meta(max_length=OUTPUT_BYTES)] = ""
+    """The end of what a finished run printed."""
+
+    @property
+    def finished(self) -> bool:
+        return self.run is not None and self.run.result != RUNNING

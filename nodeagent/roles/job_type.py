@@ -1,0 +1,26 @@
+"""Declares the role type `job`. It validates, checks and rehearses its program exactly as `process` does."""
+
+from collections.abc import Callable
+
+import msgspec
+
+from coordinator import role
+from coordinator.config import references
+from nodeagent.roles import process_type
+from nodeagent.roles.jobs import params
+
+
+def _load() -> Callable[[], role.Role]:
+    from nodeagent.roles.jobs import job_role  # noqa: PLC0415 only the worker process that runs a job needs it
+
+    return job_role.JobRole
+
+
+TYPE = msgspec.structs.replace(
+    process_type.TYPE,
+    name=references.JOB,
+    params=params.JobParams,
+    load=_load,
+    hot=params.hot,
+    newer=params.newer,
+)

@@ -1,0 +1,171 @@
+"""The role type `job`: runs a program on a schedule and on request, by this server's own clock.
+
+The role is healthy as soon as the program could run, whatever its runs return, so a failed run never fails a rollout.
+New parameters apply to the next run.
+"""
+
+import contextlib
+import datetime as dt
+import os
+import pathlib
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from coordinator import names, role
+from coordinator.config import model, rollout_settings
+from coordinator.host import logs
+from coordinator.propagation.protocol import job_messages
+from coordinator.support import redaction, units
+from nodeagent.roles.jobs import execution, planner, schedule
+from nodeagent.roles.jobs import params as job_params
+from nodeagent.roles.programs import judging, process_tree, program, startup
+from nodeagent.supervision import job_folder
+
+CLOCK_CHECK_S = 10.0  # a step of the clock is noticed within this time
+_LOG = logs.Log("job")
+
+
+class JobRole:
+    """Runs one job of the document."""
+
+    _context: role.Context
+    _params: job_params.JobParams
+    _program: program.Program
+    _folder: job_folder.Folder
+    _planner: planner.Planner
+
+    def __init__(self) -> None:
+        self._resources = contextlib.ExitStack()
+        self._execution: execution.Execution | None = None
+        self._busy = anyio.Lock()
+        """Held while the program's files are in use or being replaced."""
+        self._wake = anyio.CancelScope()
+        self._stopping = False
+        self._saved: job_folder.Record | None = None
+        self._cannot_save = ""
+
+    async def start(self, params: job_params.JobParams, context: role.Context) -> None:
+        """Check and install the program, and start waiting for its runs. Raises `RoleRefusedError`."""
+        self._context, self._params, self._program = context, params, program.Program(params, context)
+        self._folder = job_folder.Folder(pathlib.Path(context.server_directory), context.role)
+        self._planner = planner.Planner(self._folder.record())
+        await process_tree.ProcessTree(context, params.stop).clean_up()
+        await startup.install(self._program)
+        self._plan(self._schedule(params, context.view()))
+        await self._save()
+        pipe = self._resources.enter_context(self._folder.listening())
+        context.background(lambda: self._loop(pipe))
+
+    async def apply(self, _old: job_params.JobParams, new: job_params.JobParams) -> role.Applied:
+        """Check the new parameters, and use them from the next run on."""
+        wanted = program.Program(new, self._context)
+        try:
+            times = self._schedule(new, self._context.view())
+            if self._execution is None:
+                async with self._busy:
+                    await startup.install(wanted)
+            else:
+                wanted.check()
+                await judging.judge(wanted)
+        except OSError as error:
+            refusal = startup.write_refusal(error)
+            return role.Refused(refusal.code, refusal.detail)
+        except role.RoleRefusedError as refusal:
+            return role.Refused(refusal.code, refusal.detail)
+        self._params, self._program = new, wanted
+        self._plan(times)
+        return role.AppliedHot()
+
+    async def configured(self, view: role.View) -> None:
+        """Follow a change of the site's time zone."""
+        self._plan(self._schedule(self._params, view))
+
+    async def stop(self) -> None:
+        """Interrupt the current run, and return once all of its processes have exited."""
+        self._stopping = True
+        self._wake.cancel()
+        if self._execution is not None:
+            self._execution.interrupt()
+        async with self._busy:
+            self._resources.close()
+            self._program.files.discard()
+
+    def report(self) -> role.Report:
+        if self._cannot_save:
+            return role.Report(role.Health.DEGRADED, "cannot_write", self._cannot_save)
+        return role.Report(role.Health.HEALTHY)
+
+    def _schedule(self, params: job_params.JobParams, view: role.View) -> schedule.Schedule | None:
+        if params.schedule is None:
+            return None
+        context = self._context
+        offset_s = schedule.offset_s(context.server, context.role, units.seconds(params.spread))
+        return schedule.Schedule(params.schedule, _time_zone(view.body, context.site), offset_s)
+
+    def _plan(self, times: schedule.Schedule | None) -> None:
+        self._planner.configure(times, self._context.clock.wall(), catch_up=self._params.catch_up)
+        self._wake.cancel()
+
+    async def _loop(self, pipe: int) -> None:
+        while not self._stopping:
+            self._wake = anyio.CancelScope()
+            with contextlib.suppress(BlockingIOError):
+                os.read(pipe, 4096)
+            async with self._busy:
+                if await self._run_next():
+                    continue
+            due = self._planner.record.status.next_run
+            pause_s = min(due - self._context.clock.wall(), CLOCK_CHECK_S) if due else CLOCK_CHECK_S
+            with self._wake, anyio.move_on_after(max(pause_s, 0.0)):
+                await anyio.wait_readable(pipe)
+
+    async def _run_next(self) -> bool:
+        """Perform the run that is due, and return whether there was one."""
+        if self._stopping:
+            return False
+        clock = self._context.clock
+        run = self._planner.start_next(clock.wall(), self._folder.requests(), self._context.random.token(8))
+        if run is None:
+            await self._save()
+            return False
+        self._execution = execution.Execution(self._program, self._params.timeout)
+        await self._save()
+        if self._cannot_save and run.trigger in {job_messages.REQUEST, job_messages.LOCAL}:
+            # Without a record, the request could run again after a restart. A scheduled clean-up may free the disk.
+            run = msgspec.structs.replace(run, result=job_messages.FAILED, detail=self._cannot_save)
+        else:
+            run, printed = await self._execution.perform(run)
+            with contextlib.suppress(OSError):  # the log has the output too
+                await anyio.to_thread.run_sync(self._folder.save_output, run.id, printed)
+        self._execution = None
+        _LOG.info("job finished", role=self._context.role, trigger=run.trigger, result=run.result)
+        self._planner.finish(run, clock.wall())
+        await self._save()
+        return True
+
+    async def _save(self) -> None:
+        record = self._planner.record
+        if record == self._saved:
+            return
+        try:
+            await anyio.to_thread.run_sync(self._folder.save, record)
+            self._saved, self._cannot_save = record, ""
+        except OSError as error:
+            self._cannot_save = f"cannot record the job's runs: {redaction.reason(error)}"
+        self._context.changed()
+
+
+class _Sites(msgspec.Struct):
+    general: model.General | None = None
+    sites: dict[names.SiteName, model.Site] = {}
+
+
+def _time_zone(body: bytes, site: names.SiteName) -> dt.tzinfo:
+    """Return the site's time zone without decoding the rest of the document, which may be large."""
+    part = msgspec.json.decode(body, type=_Sites)
+    if part.general is None:
+        return dt.UTC
+    document = model.Document(schema=model.SCHEMA, general=part.general, sites=part.sites)
+    return rollout_settings.timezone(document, site)

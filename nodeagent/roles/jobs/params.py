@@ -1,0 +1,75 @@
+"""The parameters of the role type `job`. This module is cheap to import."""
+
+from collections.abc import Mapping
+from typing import Annotated, Any
+
+import msgspec
+
+from coordinator import role
+from coordinator.support import units
+from nodeagent.roles import process_params
+from nodeagent.roles.jobs import schedule as schedules
+
+PROTOCOL = 4
+"""The first protocol version whose servers run jobs."""
+SPREAD_MAX_S = 24 * 3600.0
+TIMEOUT_MAX_S = 30 * 24 * 3600.0
+SERVICE_ONLY = (
+    *("reload", "applied", "ready", "health", "restart", "drift"),
+    *("standby", "synced", "promote", "standby_on", "lease"),
+)
+"""The parameters of `process` that only make sense for a program that keeps running."""
+_DEFAULTS = process_params.ProcessParams(command=("true",))
+
+
+class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Runs a program to completion, on a schedule or on request. A job takes the parameters of `process`, except for
+    those about probes, reloads, restarts and standbys.
+    """
+
+    schedule: Annotated[
+        str | None,
+        msgspec.Meta(
+            description="A cron expression in the site's time zone. Without it, the job runs only on request.",
+            examples=["0 2 * * *", "@hourly"],
+        ),
+    ] = None
+    spread: Annotated[
+        process_params.Duration,
+        msgspec.Meta(description="Each server delays its scheduled runs by a fixed part of this duration."),
+    ] = "0s"
+    timeout: Annotated[
+        process_params.Duration,
+        msgspec.Meta(description="How long a run may take before all of its processes are stopped."),
+    ] = "1h"
+    catch_up: Annotated[
+        bool,
+        msgspec.Meta(
+            description="If true, runs that were missed while the machine was off happen once at start-up."
+        ),
+    ] = False
+
+    def __post_init__(self) -> None:
+        """Raise `ValueError` if the parameters are invalid."""
+        for name in SERVICE_ONLY:
+            if getattr(self, name) != getattr(_DEFAULTS, name):
+                raise ValueError(f"{name} does not apply to a job; remove it, or use the role type process")
+        super().__post_init__()
+        if self.schedule is not None:
+            schedules.check(self.schedule)
+        elif self.catch_up or units.seconds(self.spread):
+            raise ValueError(f"{'catch_up' if self.catch_up else 'spread'} requires a schedule")
+        if units.seconds(self.spread) > SPREAD_MAX_S:
+            raise ValueError(f"spread is too long: {self.spread} (limit 24h)")
+        if not 0 < units.seconds(self.timeout) <= TIMEOUT_MAX_S:
+            raise ValueError(f"timeout must be more than 0s and at most 30d, but it is {self.timeout}")
+
+
+def hot(_old: role.Params, _new: role.Params) -> bool:
+    """Return True: a change applies to the next run and never interrupts the current one."""
+    return True
+
+
+def newer(_params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
+    """Return the parameter that stands for the whole role if a server of this protocol version cannot run jobs."""
+    return ("command",) if protocol < PROTOCOL else ()

@@ -1,0 +1,107 @@
+"""Decides when a job runs. Pure: the caller supplies the time, and stores `record` before it starts a run.
+
+Invariants: runs never overlap; a request runs at most once; a scheduled time runs at most once unless the clock is set
+back by more than `CLOCK_STEP_S`; any number of missed times cause at most one run.
+"""
+
+from collections.abc import Sequence
+
+import msgspec
+
+from coordinator.propagation.protocol import job_messages
+from nodeagent.roles.jobs import schedule as schedules
+from nodeagent.supervision import job_folder
+
+CLOCK_STEP_S = 3 * 3600.0  # as in cron, a larger step means that the clock was wrong and has been corrected
+RESTART_S = 5.0  # a time that passed while the role was only restarting has not been missed
+
+_replace = msgspec.structs.replace
+
+
+class Planner:
+    """The schedule and history of one job."""
+
+    def __init__(self, stored: job_folder.Record) -> None:
+        self.record = _replace(stored, status=job_folder.interrupted(stored.status))
+        self._schedule: schedules.Schedule | None = None
+        self._catch_up = False
+        self._tolerated_s = RESTART_S
+        """How late a scheduled run may start."""
+
+    @property
+    def is_running(self) -> bool:
+        runs = self.record.status.runs
+        return bool(runs) and runs[-1].result == job_messages.RUNNING
+
+    def configure(self, schedule: schedules.Schedule | None, now: float, *, catch_up: bool) -> None:
+        """Set the schedule. A new schedule has no missed runs."""
+        key = "" if schedule is None else schedule.key
+        moved = self._schedule is not None and self._schedule != schedule
+        if key != self.record.schedule or moved:
+            self.record = _replace(self.record, schedule=key, covered=now)
+        self._schedule, self._catch_up = schedule, catch_up
+        self._show_next_run()
+
+    def start_next(
+        self, now: float, requests: Sequence[job_folder.Request], fresh_id: str
+    ) -> job_messages.Run | None:
+        """Record and return the run that must start now, if any. Call this during a run too, to skip what is due."""
+        trigger, run_id = self._due(now), fresh_id
+        if self.is_running:
+            return None
+        if not trigger:
+            request = next((request for request in requests if request.id not in self.record.handled), None)
+            if request is None:
+                return None
+            trigger, run_id = request.trigger, request.id
+            handled = (*self.record.handled, run_id)[-job_folder.REQUESTS_REMEMBERED :]
+            self.record = _replace(self.record, handled=handled)
+        run = job_messages.Run(run_id, trigger, now)
+        self._update(runs=(*self.record.status.runs, run)[-job_messages.RUNS_KEPT :])
+        return run
+
+    def finish(self, run: job_messages.Run, now: float) -> None:
+        """Record the result of the current run."""
+        self._due(now)
+        self._update(runs=(*self.record.status.runs[:-1], run))
+        if run.result == job_messages.SUCCEEDED:
+            self._update(last_success=now)
+
+    def _due(self, now: float) -> str:
+        """Cover all scheduled times up to now, and return the trigger if one of them must run."""
+        tolerated_s, self._tolerated_s = self._tolerated_s, CLOCK_STEP_S
+        if self._schedule is None:
+            return ""
+        covered = self._covered(now)
+        first = self._schedule.next_after(covered)
+        trigger = ""
+        if first is not None and first <= now:
+            recent = self._schedule.next_after(max(covered, now - tolerated_s))
+            if not self.is_running and recent is not None and recent <= now:
+                trigger = job_messages.SCHEDULE
+            elif not self.is_running and self._catch_up:
+                trigger = job_messages.CATCH_UP
+            else:
+                self._update(skipped=now)
+            covered = now
+        self.record = _replace(self.record, covered=covered)
+        self._show_next_run()
+        return trigger
+
+    def _covered(self, now: float) -> float:
+        """Return the time up to which the schedule is done, ignoring what was recorded under a clock far ahead.
+
+        The runs count too, because a machine that boots with its clock in 1970 gets the right time only later.
+        """
+        scheduled = {job_messages.SCHEDULE, job_messages.CATCH_UP}
+        latest = now + CLOCK_STEP_S
+        started = (run.started for run in self.record.status.runs if run.trigger in scheduled)
+        covered = self.record.covered if self.record.covered <= latest else now
+        return max([covered, *(time for time in started if time <= latest)])
+
+    def _show_next_run(self) -> None:
+        due = None if self._schedule is None else self._schedule.next_after(self.record.covered)
+        self._update(next_run=due or 0.0)
+
+    def _update(self, **fields: object) -> None:
+        self.record = _replace(self.record, status=_replace(self.record.status, **fields))

@@ -1,0 +1,80 @@
+"""Computes the times at which a cron expression is due. Pure.
+
+Daylight saving time is handled as in Debian's cron: a job with a fixed hour and minute runs once on the day of a change,
+and a job with `*` in either field follows the time that really passes.
+"""
+
+import datetime as dt
+import hashlib
+
+import cronsim
+import msgspec
+
+EXPRESSION_CHARACTERS = 400
+_FIELDS = "minute, hour, day of the month, month and day of the week"
+_SHORTHANDS = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+_RULES = {
+    "minute": "the minute must be from 0 to 59",
+    "hour": "the hour must be from 0 to 23",
+    "day-of-month": "the day must exist in the month",
+    "month": "the month must be from 1 to 12 or from JAN to DEC",
+    "day-of-week": "the day of the week must be from 0 to 7 or from SUN to SAT",
+}
+
+
+class Schedule(msgspec.Struct, frozen=True):
+    """A valid cron expression in a time zone, delayed by a fixed offset."""
+
+    expression: str
+    zone: dt.tzinfo = dt.UTC
+    offset_s: int = 0
+
+    @property
+    def key(self) -> str:
+        """A text that changes when the expression or the time zone changes."""
+        return f"{self.expression} {self.zone}"
+
+    def next_after(self, wall: float) -> float | None:
+        """Return the first due time after `wall`, in seconds since 1970, or None if there is none."""
+        start = dt.datetime.fromtimestamp(wall - self.offset_s, self.zone)
+        times = cronsim.CronSim(_SHORTHANDS.get(self.expression, self.expression), start)
+        # In an hour that is repeated, the library first returns times from the earlier of the two hours.
+        return next((due for time in times if (due := time.timestamp() + self.offset_s) > wall), None)
+
+
+def offset_s(server: str, role: str, spread_s: float) -> int:
+    """Return a job's delay within its spread. The delay is the same for every run."""
+    digest = hashlib.sha256(f"{server}/{role}".encode()).digest()
+    return int.from_bytes(digest[:8]) % max(1, int(spread_s))
+
+
+def check(expression: str) -> None:
+    """Raise `ValueError` unless the text is a cron expression that is due at some time."""
+    if len(expression) > EXPRESSION_CHARACTERS:
+        raise ValueError(
+            f"schedule is too long: {len(expression)} characters (limit {EXPRESSION_CHARACTERS})"
+        )
+    problem = _problem(expression)
+    if problem:
+        raise ValueError(f"invalid schedule {expression!r}: {problem}")
+
+
+def _problem(expression: str) -> str:
+    if expression in _SHORTHANDS:
+        return ""
+    if expression.startswith("@"):
+        return f"the shorthands are {', '.join(_SHORTHANDS)}"
+    if len(expression.split()) != 5:
+        return f'it must have five fields ({_FIELDS}), as in "0 2 * * *"'
+    try:
+        return "" if Schedule(expression).next_after(0.0) else "no date matches it"
+    except cronsim.CronSimError as error:
+        return _RULES.get(str(error).removeprefix("Bad "), f"check its {_FIELDS}")

@@ -1,0 +1,88 @@
+"""Answers the coordinator's requests about the jobs of this server.
+
+Invariant: a run is requested only for a job that the accepted document places here, and only by a signed order.
+"""
+
+import pathlib
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from coordinator import effects, errors
+from coordinator.config import references
+from coordinator.propagation.parent import requests
+from coordinator.propagation.protocol import job_messages, orders
+from nodeagent.servershell import core
+from nodeagent.supervision import job_folder
+
+POLL_S = 0.05
+WAIT_S = 6.0  # below the time after which the coordinator gives up on a response
+JOBS_REPORTED = (
+    100  # with all their runs, they fit into one response; of more jobs, only the last two runs are sent
+)
+
+
+class JobRequests:
+    """The jobs of one server agent."""
+
+    def __init__(self, directory: pathlib.Path, shell: core.Shell, clock: effects.Clock) -> None:
+        self._directory = directory
+        self._shell = shell
+        self._clock = clock
+        self._orders = orders.Orders()
+        self._submitting = anyio.Lock()
+
+    async def answer(self, request: requests.Asked) -> tuple[str, bytes]:
+        """Return the error code and the response."""
+        try:
+            if request.verb == job_messages.START:
+                return await self._start(request.data), b""
+            if request.verb == job_messages.RESULT:
+                return await self._result(msgspec.json.decode(request.data, type=job_messages.ResultRequest))
+            return "", await anyio.to_thread.run_sync(self._report, self._folders())
+        except errors.TiercastError as error:
+            return error.code, b""
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return errors.UsageError.code, b""
+        except OSError:
+            return errors.NoSpaceError.code, b""
+
+    def _folders(self) -> dict[str, job_folder.Folder]:
+        planned = (node.planned for node in self._shell.nodes.values() if node.planned is not None)
+        return {
+            placed.name: job_folder.Folder(self._directory, placed.name)
+            for node in planned
+            for placed in node.roles
+            if placed.type == references.JOB
+        }
+
+    def _report(self, folders: dict[str, job_folder.Folder]) -> bytes:
+        jobs = {role: folder.status() for role, folder in folders.items()}
+        if len(jobs) > JOBS_REPORTED:
+            jobs = {role: msgspec.structs.replace(job, runs=job.runs[-2:]) for role, job in jobs.items()}
+        return msgspec.json.encode(job_messages.Report(self._clock.wall(), jobs))
+
+    async def _start(self, signed: bytes) -> str:
+        shell = self._shell
+        boot = shell.status(self._clock.monotonic()).boot
+        order = self._orders.job(signed, shell.intake.keyring, shell.me.server_id, boot)
+        folder = self._folders().get(order.role)
+        if folder is None:
+            return job_messages.NOT_READY
+        request = job_folder.Request(self._clock.wall(), order.run, job_messages.REQUEST)
+        async with self._submitting:
+            return await anyio.to_thread.run_sync(folder.submit, request)
+
+    async def _result(self, request: job_messages.ResultRequest) -> tuple[str, bytes]:
+        folder, until = self._folders().get(request.role), anyio.current_time() + min(request.wait_s, WAIT_S)
+        pause_s = POLL_S
+        while folder is not None:
+            result = await anyio.to_thread.run_sync(folder.result, request.run)
+            if result is None:
+                break
+            if result.finished or not anyio.current_time() < until:
+                return "", msgspec.json.encode(result)
+            await anyio.sleep(pause_s)
+            pause_s = min(2 * pause_s, 10 * POLL_S)
+        return job_messages.NO_RUN, b""

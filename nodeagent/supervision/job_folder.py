@@ -1,0 +1,154 @@
+"""The directory `jobs/<role>/`, through which a job's worker process, the server agent and local commands cooperate.
+
+Only the worker process writes the record and the output. The others add a file to `requests/` and wake the worker process
+through a named pipe, which has a reader exactly while the job's role is running.
+
+Invariant: a request is recorded as handled before its run starts and before its file is removed, so it runs at most once.
+"""
+
+import contextlib
+import errno
+import os
+import pathlib
+from collections.abc import Iterator
+
+import msgspec
+
+from coordinator.host import disk
+from coordinator.propagation.protocol import job_messages
+
+DIRECTORY = "jobs"
+REQUESTS_REMEMBERED = 256  # the coordinator repeats a request only until it has been confirmed
+_RECORD, _WAKE, _REQUESTS, _OUTPUT = "record.json", "wake", "requests/", "output/"
+
+
+class Record(msgspec.Struct, frozen=True):
+    """What a job remembers across restarts."""
+
+    status: job_messages.Status = job_messages.Status()
+    schedule: str = ""
+    """Identifies the schedule to which `covered` refers."""
+    covered: float = 0.0
+    """Every scheduled time up to this one has been run or skipped."""
+    handled: tuple[str, ...] = ()
+    """The ids of the latest requests that were started."""
+
+
+class Request(msgspec.Struct, frozen=True, order=True):
+    """A request for a run that has not started yet."""
+
+    accepted: float
+    id: str
+    trigger: str
+
+
+class Folder:
+    """The directory of one job. Methods that write raise `OSError`."""
+
+    def __init__(self, server_directory: pathlib.Path, role: str) -> None:
+        self._path = server_directory / DIRECTORY / role
+
+    @property
+    def _disk(self) -> disk.DirectoryDisk:
+        return disk.DirectoryDisk(self._path)
+
+    def _read(self, name: str) -> bytes:
+        try:
+            return (self._path / name).read_bytes()
+        except OSError:
+            return b""
+
+    def record(self) -> Record:
+        """Return the stored record, or an empty one if it is missing or damaged."""
+        try:
+            return msgspec.json.decode(self._read(_RECORD), type=Record)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return Record()
+
+    def requests(self) -> list[Request]:
+        """Return the waiting requests, oldest first."""
+        requests = []
+        for path in (self._path / _REQUESTS).glob("*.json"):
+            with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
+                requests.append(msgspec.json.decode(self._read(_REQUESTS + path.name), type=Request))
+        return sorted(requests)
+
+    # --- for the worker process ------------------------------------------------------------------------------------
+
+    def save(self, record: Record) -> None:
+        """Store the record durably, and remove the requests and the output that it makes obsolete."""
+        files = self._disk
+        files.write(_RECORD, msgspec.json.encode(record))
+        kept = {_OUTPUT + run.id for run in record.status.runs}
+        handled = {f"{_REQUESTS}{run}.json" for run in record.handled}
+        for name in (set(files.names(_OUTPUT)) - kept) | (set(files.names(_REQUESTS)) & handled):
+            files.remove(name)
+
+    def save_output(self, run: str, output: bytes) -> None:
+        self._disk.write(_OUTPUT + run, output)
+
+    @contextlib.contextmanager
+    def listening(self) -> Iterator[int]:
+        """Provide a descriptor that becomes readable when a request has been added."""
+        self._disk.root.mkdir(mode=0o700, exist_ok=True)
+        with contextlib.suppress(FileExistsError):
+            os.mkfifo(self._path / _WAKE, 0o600)
+        pipe = os.open(self._path / _WAKE, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
+        try:
+            yield pipe
+        finally:
+            os.close(pipe)
+
+    # --- for the server agent and local commands -------------------------------------------------------------------
+
+    def _signal(self, data: bytes) -> bool:
+        """Write to the named pipe, and return whether the job's role is running."""
+        try:
+            pipe = os.open(self._path / _WAKE, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        except OSError as error:
+            if error.errno in {errno.ENXIO, errno.ENOENT}:
+                return False
+            raise
+        with contextlib.suppress(BlockingIOError, BrokenPipeError):
+            os.write(pipe, data)
+        os.close(pipe)
+        return True
+
+    def submit(self, request: Request) -> str:
+        """Add a request unless it is already known. Returns an error code of `job_messages`, or an empty string."""
+        waiting = [waiting.id for waiting in self.requests()]
+        if request.id in waiting or request.id in self.record().handled:
+            return ""
+        if not self._signal(b""):
+            return job_messages.NOT_READY
+        if len(waiting) >= job_messages.RUNS_WAITING:
+            return job_messages.QUEUE_FULL
+        self._disk.write(f"{_REQUESTS}{request.id}.json", msgspec.json.encode(request))
+        self._signal(b"!")
+        return ""
+
+    def status(self) -> job_messages.Status:
+        """Return the job's state. If its role is not running, nothing is running or scheduled."""
+        running = self._signal(b"")
+        status = self.record().status
+        return status if running else msgspec.structs.replace(interrupted(status), next_run=0.0)
+
+    def result(self, run_id: str) -> job_messages.Result | None:
+        """Return the state of a run, or None if the run is unknown."""
+        is_waiting = any(request.id == run_id for request in self.requests())
+        run = next((run for run in self.status().runs if run.id == run_id), None)
+        if run is None:
+            return job_messages.Result() if is_waiting else None
+        return job_messages.Result(run, self._read(_OUTPUT + run_id).decode(errors="replace"))
+
+
+def interrupted(status: job_messages.Status) -> job_messages.Status:
+    """Return the status with a run whose end was never recorded marked as interrupted."""
+    detail = "the machine or the worker process stopped during the run"
+    runs = tuple(
+        msgspec.structs.replace(run, result=job_messages.INTERRUPTED, detail=detail)
+        if run.result == job_messages.RUNNING
+        else run
+        for run in status.runs
+    )
+    return msgspec.structs.replace(status, runs=runs)

@@ -1,0 +1,96 @@
+"""The role type `job` with real processes: results, output, timeouts, changes during a run, and invalid parameters."""
+
+import pathlib
+
+import msgspec
+import pytest
+
+from coordinator.propagation.protocol import job_messages
+from nodeagent.roles import job_type
+from nodeagent.supervision import job_folder
+from tests.integration import nodes, processes
+from tests.integration.test_process_role import asynchronous
+
+pytestmark = pytest.mark.integration
+CATALOGUE = {job_type.TYPE.name: job_type.TYPE}
+
+
+def job(script, **more):
+    return ("backup", "job", {"command": ["sh", "-c", script], **more})
+
+
+def submit(folder, number):
+    assert folder.submit(job_folder.Request(number, f"{number:016x}", job_messages.REQUEST)) == ""
+
+
+async def result_of(folder, number):
+    await processes.eventually(lambda: folder.result(f"{number:016x}").finished)
+    return folder.result(f"{number:016x}")
+
+
+@asynchronous
+async def test_requests_run_once_and_in_turn_and_a_change_waits_for_the_next_run(tmp_path):
+    folder = job_folder.Folder(tmp_path, "backup")
+    script = "echo $0 >> runs; until test -e gate; do sleep 0.01; done; cat {files}/note; exit 3"
+    async with nodes.Node(tmp_path, CATALOGUE).life() as node:
+        node.take(job(script, files={"note": "one\n\nend\n"}))
+        await node.reaches("ready")
+        for number in (1, 2, 1):
+            submit(folder, number)
+        await processes.eventually((node.state_of("backup") / "runs").exists)
+        node.take(job(script, files={"note": "x" * 70_000}))
+        await node.reaches("ready")
+        assert folder.result(f"{2:016x}") == job_messages.Result()
+        (node.state_of("backup") / "gate").touch()
+        first, second = await result_of(folder, 1), await result_of(folder, 2)
+        assert (first.run.result, first.run.exit_code, first.output) == ("failed", 3, "one\n\nend\n")
+        assert (second.run.output_bytes, second.output) == (70_000, "x" * job_messages.OUTPUT_BYTES)
+        submit(folder, 1)
+        assert (folder.requests(), len(folder.status().runs)) == ([], 2)
+        await node.reaches("ready")
+    assert folder.submit(job_folder.Request(3, "3" * 16, job_messages.REQUEST)) == job_messages.NOT_READY
+
+
+@asynchronous
+async def test_a_job_that_ignores_its_timeout_is_killed_with_all_its_processes(tmp_path):
+    folder = job_folder.Folder(tmp_path, "backup")
+    script = "trap '' TERM; setsid sh -c 'echo $$ > child; exec sleep 1000' & echo $$ > parent; sleep 1000"
+    async with nodes.Node(tmp_path, CATALOGUE).life() as node:
+        node.take(job(script, timeout="700ms", stop={"timeout": "100ms"}))
+        await node.reaches("ready")
+        submit(folder, 1)
+        assert (await result_of(folder, 1)).run.result == "timed-out"
+        for name in ("parent", "child"):
+            command_line = pathlib.Path(
+                "/proc", (node.state_of("backup") / name).read_text().strip(), "cmdline"
+            )
+            assert not command_line.exists() or not command_line.read_bytes()
+
+
+@asynchronous
+async def test_a_missed_run_is_caught_up_and_stopping_the_role_interrupts_it(tmp_path):
+    folder = job_folder.Folder(tmp_path, "backup")
+    folder.save(job_folder.Record(schedule="@yearly UTC", covered=1e9))
+    async with nodes.Node(tmp_path, CATALOGUE).life() as node:
+        node.take(job("touch began; exec sleep 1000", schedule="@yearly", catch_up=True))
+        await processes.eventually((node.state_of("backup") / "began").exists)
+    assert [(run.trigger, run.result) for run in folder.record().status.runs] == [("catch-up", "interrupted")]
+
+
+@pytest.mark.parametrize(
+    ("params", "cause"),
+    [
+        ({"schedule": "0 25 * * *"}, "from 0 to 23"),
+        ({"schedule": "0 0 2 * * *"}, "five fields"),
+        ({"schedule": "0 0 30 2 *"}, "must exist"),
+        ({"schedule": "*/0 * * * *"}, "from 0 to 59"),
+        ({"schedule": ""}, "five fields"),
+        ({"schedule": "@reboot"}, "@hourly"),
+        ({"spread": "5m"}, "requires a schedule"),
+        ({"timeout": "0s"}, "more than 0s"),
+        ({"ready": {"tcp": 80}}, "does not apply"),
+    ],
+)
+def test_invalid_parameters_are_rejected_with_their_cause(params, cause):
+    with pytest.raises(msgspec.ValidationError, match=cause):
+        job_type.TYPE.read({"command": ["true"], **params})
