@@ -14,7 +14,7 @@ import click
 
 from coordinator import errors
 from coordinator.host import command_group, settings
-from nodeagent.main import join_commands, service_commands
+from nodeagent.main import join_commands, role_commands, service_commands
 
 GROUP = "tiercast.server"
 """The entry point group through which other packages add commands, such as `init` and `enroll`."""
@@ -49,6 +49,7 @@ def server() -> None:
 for _command in (
     *(join_commands.join, join_commands.leave, join_commands.check),
     *(service_commands.install, service_commands.uninstall),
+    *(role_commands.logs, role_commands.restart, role_commands.run_job),
 ):
     server.add_command(_command)
 
@@ -56,6 +57,11 @@ for _command in (
 def _settings(directory: str | None) -> tuple[settings.Settings, settings.Layout]:
     data = settings.read(os.environ, {"dir": directory})
     return data, settings.Layout(data.dir)
+
+
+def layout_of(directory: str | None) -> settings.Layout:
+    """Return the paths of the server that `--dir` or the environment selects."""
+    return _settings(directory)[1]
 
 
 @server.command()
@@ -223,6 +229,8 @@ def ask_server(directory: str | None, verb: str, data: bytes = b"") -> bytes:
         raise errors.NotFoundError(f"no server found in {layout.root}", hint=hint)
     identity = authority.Identity.load(disk.DirectoryDisk(layout.root))
     code, answer = control_client.ask(layout, identity.cluster, verb, data)
+    if code == "no_node":
+        raise errors.RefusedError("the role's worker process is still starting", hint="try again in a moment")
     if code:
         raise errors.NotAllowedError(f"the server agent rejected the request ({code})")
     return answer

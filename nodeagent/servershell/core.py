@@ -405,7 +405,7 @@ class Shell:
             case permissions.Fate.RENEW:
                 renew = events.Renew(new_key=request.data == b"new key")
                 return [*self._answered(request, "", b"", now), renew]
-            case permissions.Fate.ORDER | permissions.Fate.DECIDE as fate:
+            case permissions.Fate.ORDER | permissions.Fate.DECIDE | permissions.Fate.RESTART as fate:
                 return self._ordered(request, fate, now)
             case permissions.Fate.REFUSE:
                 return self._answered(request, "not_allowed", b"", now)
@@ -418,7 +418,8 @@ class Shell:
         try:
             if fate is permissions.Fate.DECIDE:
                 return [events.Decided(asked.link, asked.id, self._decisions.taken(*proof))]
-            role = self._orders.taken(*proof)
+            is_local = fate is permissions.Fate.RESTART
+            role = asked.data.decode(errors="replace") if is_local else self._orders.taken(*proof)
         except errors.TiercastError as refused:
             return self._answered(asked, refused.code, b"", now)
         node_ = next((one for one in self.nodes.values() if role in one.roles), None)

@@ -271,7 +271,14 @@ VERBS = (
     "restart",
     "",
 )
-LOCALLY = {"status": "answered", "stop": "answered", "rest": "answered", "retry": "answered", **UPWARDS}
+LOCALLY = {
+    "restart": "no_node",
+    "status": "answered",
+    "stop": "answered",
+    "rest": "answered",
+    "retry": "answered",
+    **UPWARDS,
+}
 PEERS = {"servers.leave": "relayed", "servers.secret": "relayed"}
 ABOVE = {"status": "answered", "boot": "answered", "log": "asked", "exits": "asked", "restart": "signature"}
 """A restart is ordered by MIC's signature, which no relay has."""

@@ -1,0 +1,194 @@
+"""Defines the commands with which a technician acts on the roles of this machine. None of them needs the coordinator."""
+
+import datetime as dt
+import functools
+import pathlib
+import time
+from typing import TYPE_CHECKING
+
+import click
+import msgspec
+
+from coordinator import errors
+from coordinator.config import findings, references
+from coordinator.host import clock, durations, settings
+from coordinator.propagation.protocol import job_messages
+from coordinator.support import redaction, units, wording
+
+if TYPE_CHECKING:
+    from nodeagent.servershell import status
+
+FAILED, TIMED_OUT = 5, 6
+"""The exit codes that the other commands use for these outcomes."""
+POLL_S = 0.2
+FAILED_S = 5.0  # a program that fails on its first attempt may start on the next one
+
+_DIR = click.option(
+    "--dir", "directory", help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR)."
+)
+
+
+class _Server:
+    """The server in a directory."""
+
+    def __init__(self, directory: str | None) -> None:
+        from nodeagent.main import commands  # noqa: PLC0415 that module lists these commands
+
+        self.option = settings.given(directory)
+        self.layout = commands.layout_of(directory)
+        self.ask = functools.partial(commands.ask_server, directory)
+
+    def find(self, name: str) -> tuple[str, "status.RoleStatus"]:
+        """Return a role with the name of its worker process. Raises `NotFoundError` or `UnreachableError`."""
+        from nodeagent.servershell import status  # noqa: PLC0415 reading a log does not need it
+
+        nodes = msgspec.json.decode(self.ask("status"), type=status.Status).nodes
+        roles = {role.role: (node.node, role) for node in nodes for role in node.roles}
+        if name not in roles:
+            otherwise = (
+                f"the roles are {wording.listing(sorted(roles))}" if roles else "this server has no roles"
+            )
+            raise errors.NotFoundError(
+                f"there is no role {name[:64]} on this server",
+                hint=findings.near(name[:64], roles, otherwise),
+            )
+        return roles[name]
+
+
+def _seconds(_context: click.Context, _parameter: click.Parameter, text: str | None) -> float | None:
+    try:
+        return None if text is None else units.seconds(text)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+def _printable(text: str) -> str:
+    return "".join(character if character.isprintable() or character in "\t\n" else "?" for character in text)
+
+
+@click.command()
+@_DIR
+@click.argument("role")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new lines until you press Ctrl-C.")
+@click.option(
+    "--since", callback=_seconds, metavar="DURATION", help="Print only lines that are newer than this."
+)
+@click.option("--tail", type=click.IntRange(min=0), metavar="N",
+              help="Print only the last N lines [default: 1000; all with --since or --previous].")  # fmt: skip
+@click.option("-p", "--previous", is_flag=True, help="Print the output of the previous run.")
+def logs(
+    directory: str | None, role: str, since: float | None, tail: int | None, *, follow: bool, previous: bool
+) -> None:
+    """Print the output of a role on this server. The log of a program can be read even if the server is stopped."""
+    from nodeagent.supervision import log_reader  # noqa: PLC0415 only this command needs it
+
+    if follow and previous:
+        raise errors.UsageError(
+            "the previous run has ended, so it cannot be followed", hint="omit -f or --previous"
+        )
+    path = _log_of(_Server(directory), role)
+    wanted = log_reader.Wanted(
+        tail=tail if tail is not None else -1 if previous or since is not None else 1000,
+        since=0.0 if since is None else clock.SystemClock().wall() - since,
+        previous=previous,
+        follow=follow,
+    )
+    while True:
+        try:
+            page = log_reader.read(path, wanted)
+        except OSError as error:
+            raise errors.NotFoundError(f"cannot read the log of {role}: {redaction.reason(error)}") from error
+        except LookupError:
+            raise errors.NotFoundError(f"{role} has no previous run on this server") from None
+        for line in page.lines:
+            moment = (
+                "-" if line.at is None else f"{dt.datetime.fromtimestamp(line.at, dt.UTC):%Y-%m-%d %H:%M:%SZ}"
+            )
+            click.echo(f"{moment:<20}  {_printable(line.text)}")
+        if not page.more and not follow:
+            return
+        wanted = msgspec.structs.replace(wanted, after=page.next)
+        time.sleep(0 if page.more else POLL_S)
+
+
+def _log_of(server: _Server, name: str) -> pathlib.Path:
+    """Return a role's own log or, for a role without a program, the log of its worker process."""
+    own = {path.stem: path for path in server.layout.logs.glob("*.log")}
+    if name in own:
+        return own[name]
+    node, role = server.find(name)
+    if role.type in references.PROGRAMS:
+        raise errors.NotFoundError(f"{name} has no log, because it has never run on this server")
+    return server.layout.logs / f"{node}.log"
+
+
+@click.command()
+@_DIR
+@click.argument("role")
+@click.option("--timeout", callback=_seconds, default="10m", show_default=True, metavar="DURATION",
+              help="Wait this long for the role to become ready.")  # fmt: skip
+def restart(directory: str | None, role: str, timeout: float) -> int:
+    """Restart a role on this server with its current parameters, and wait until it is ready."""
+    from coordinator.propagation.parent import requests  # noqa: PLC0415 only this command needs it
+
+    server = _Server(directory)
+    server.find(role)
+    server.ask(requests.RESTART, role.encode())
+    began, failed_since = time.monotonic(), None
+    while True:
+        time.sleep(POLL_S)
+        state, elapsed_s = server.find(role)[1], time.monotonic() - began
+        if state.level == "ready":
+            click.echo(f"{role}: ready after {durations.written(elapsed_s)}")
+            return 0
+        failed_since = (failed_since or elapsed_s) if state.health == "failed" else None
+        has_failed = failed_since is not None and elapsed_s - failed_since >= FAILED_S
+        if has_failed or elapsed_s >= timeout:
+            break
+    outcome = (
+        "failed after the restart" if has_failed else f"is not ready after {durations.written(elapsed_s)}"
+    )
+    click.echo(f"error: {role} {outcome}: {_printable(state.detail or state.health)}", err=True)
+    click.echo(f"  hint: tiercast server logs {role}{server.option}", err=True)
+    return FAILED if has_failed else TIMED_OUT
+
+
+@click.command("run-job")
+@_DIR
+@click.argument("role")
+def run_job(directory: str | None, role: str) -> int:
+    """Run a job on this server now, and print its output. If the job is already running, the new run waits for it."""
+    from nodeagent.supervision import job_folder  # noqa: PLC0415 only this command needs it
+
+    server = _Server(directory)
+    if (role_type := server.find(role)[1].type) != references.JOB:
+        raise errors.RefusedError(f"{role} is a role of type {role_type}, and only jobs can be run")
+    folder = job_folder.Folder(server.layout.root, role)
+    request = job_folder.Request(
+        clock.SystemClock().wall(), clock.SystemRandom().token(8), job_messages.LOCAL
+    )
+    try:
+        code = folder.submit(request)
+    except OSError as error:
+        raise errors.NoSpaceError(f"cannot record the request: {redaction.reason(error)}") from error
+    if code:
+        reason = (
+            "too many requests are waiting for it" if code == job_messages.QUEUE_FULL else "it is not ready"
+        )
+        raise errors.RefusedError(
+            f"cannot run {role}: {reason}", hint=f"tiercast server status{server.option}"
+        )
+    while (result := folder.result(request.id)) is not None and not result.finished:
+        time.sleep(POLL_S)
+    if result is None or result.run is None:
+        raise errors.UnknownOutcomeError(
+            f"the record of the run is gone; see `tiercast server logs {role}{server.option}`"
+        )
+    run = result.run
+    if run.output_bytes > job_messages.OUTPUT_BYTES:
+        kept, whole = units.written_size(job_messages.OUTPUT_BYTES), units.written_size(run.output_bytes)
+        click.echo(f"[output truncated to the last {kept} of {whole}]", err=True)
+    click.echo(_printable(result.output), nl=False)
+    cause = f" ({_printable(run.detail)})" if run.detail else ""
+    click.echo(f"{role}: {run.result} after {durations.written(run.duration_s)}{cause}", err=True)
+    return 0 if run.result == job_messages.SUCCEEDED else FAILED

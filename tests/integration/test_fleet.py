@@ -1,0 +1,131 @@
+"""A head office and three branches as real processes: b1 is online, b2 goes offline, and b3 never has a line.
+
+The servers of b3 are given an address of the head office on which nothing listens.
+"""
+
+import json
+
+import pytest
+
+from bench.demo import addresses
+from tests.integration import town
+from tests.support import loaded_commands
+
+pytestmark = [pytest.mark.integration, pytest.mark.story]
+
+PLACES = {
+    place.name: place
+    for place in (
+        addresses.Place("c1", "central", "127.0.57.1"),
+        addresses.Place("s1", "b1", "127.0.57.11"),
+        addresses.Place("s2", "b2", "127.0.57.21"),
+    )
+}
+CHECK = "echo {server} >> runs; cat {files}/word; test ! -e broken"
+
+
+class Fleet:
+    def __init__(self, world):
+        self.world = world
+
+    def run(self, command, *more, code=0):
+        ran = self.world.run(*command.split(), *map(str, more))
+        assert ran.code == code, f"{command}: {ran}"
+        return ran
+
+    def on(self, server, command, *more, code=0):
+        return self.run(f"server {command}", *more, "--dir", self.world.directory(server), code=code)
+
+    def state(self, server):
+        return self.world.directory(server) / "state" / f"check-{server}"
+
+    def jobs(self):
+        return {job["server"]: job for job in json.loads(self.run("jobs -o json").out)["jobs"]}
+
+    def document(self, word):
+        roles = {
+            "mic1": {"type": "mic"},
+            "dc1": {"type": "dc"},
+            "ws1": {"type": "ws"},
+            "ic-central": {"type": "ic"},
+        }
+        structure = {"central": {"c1": list(roles)}}
+        sites = {"central": {"type": "master_communication", "domains": ["acme"]}}
+        for name, place in list(PLACES.items())[1:]:
+            params = {"command": ["sh", "-c", CHECK], "files": {"word": word}, "schedule": "0 2 29 2 *"}
+            own = {f"check-{name}": {"type": "job", "params": params}}
+            if place.site not in sites:
+                sites[place.site] = {"type": "communication", "timezone": "Asia/Tokyo"}
+                own[f"ic-{place.site}"] = {"type": "ic"}
+            roles |= own
+            structure.setdefault(place.site, {})[name] = list(own)
+        document = {
+            "schema": "tiercast/1",
+            "general": {"master_domain": "acme"},
+            "domains": {"acme": {"fqdn": "acme.example"}},
+            "sites": sites,
+            "servers": {name: {"interfaces": {"lan": place.address}} for name, place in PLACES.items()},
+            "roles": roles,
+            "structure": structure,
+        }
+        path = self.world.root / "fleet.json"
+        path.write_text(json.dumps(document))
+        return path
+
+
+@pytest.fixture(scope="module")
+def fleet():
+    with loaded_commands.World(PLACES) as world:
+        fleet = Fleet(world)
+        fleet.on("c1", "init --name c1 --site central --master-domain acme --address", PLACES["c1"].address)
+        world.start("c1")
+        town.until(lambda: world.run("status").code == 0, "the API responds")
+        for name in list(PLACES)[1:]:
+            fleet.run(f"server enroll {name} -o", world.root / f"{name}.identity")
+        for name in ("s1", "s2"):
+            world.start(name, world.root / f"{name}.identity")
+        town.until(
+            lambda: all(world.run("describe", name).out.count("parked") for name in ("s1", "s2")), "enrolled"
+        )
+        fleet.run("apply --yes --wait none", fleet.document("first"))
+        town.until(
+            lambda: world.run("roles", "--type", "job").out.count(" ready ") == 2, "the jobs are ready"
+        )
+        yield fleet
+
+
+def test_run_prints_each_result_and_a_failure_shows_everywhere_but_in_the_rollout(fleet):
+    (fleet.state("s2") / "broken").touch()
+    runs = json.loads(fleet.run("run check* --site b1,b2 --at-once 1 -o json", code=5).out)["runs"]
+    assert [(run["server"], run["exit_code"], run["output"]) for run in runs] == [
+        ("s1", 0, "first"),
+        ("s2", 1, "first"),
+    ]
+    jobs = fleet.jobs()
+    assert (jobs["s1"]["last_run"]["result"], jobs["s2"]["last_run"]["result"]) == ("succeeded", "failed")
+    assert jobs["s1"]["next_run"] % 86400 == 17 * 3600  # 02:00 in Tokyo
+    status = json.loads(fleet.world.run("status", "-o", "json").out)
+    assert status["failed_jobs"] == ["check-s2"]
+    assert {site["site"]: site["sync"] for site in status["sites"]}["b2"] == "converged"
+    town.until(lambda: "job check-s2" in fleet.run("events").out, "the failure is an event")
+    assert "programs.run" in fleet.run("audit").out
+
+
+def test_a_technician_reads_logs_restarts_a_role_and_runs_a_job(fleet):
+    (fleet.state("s2") / "broken").unlink()
+    assert fleet.on("s2", "run-job check-s2").out == "first"
+    assert fleet.on("s2", "logs check-s2").out.count("first") == 2
+    assert "ready after" in fleet.on("s2", "restart check-s2").out
+    assert "check-s2" in fleet.on("s2", "run-job chek-s2", code=1).talk
+    assert fleet.jobs()["s2"]["last_run"]["trigger"] == "local"
+
+
+def test_a_queued_run_happens_once_with_the_newest_revision_when_the_branch_returns(fleet):
+    fleet.world.cut_power(["s2"])
+    town.until(lambda: not fleet.jobs()["s2"]["online"], "s2 is offline")
+    fleet.run("apply --yes --wait none", fleet.document("second"))
+    assert "1 queued" in fleet.run("run check-s2 --when-back 1h", code=7).talk
+    fleet.world.start("s2")
+    town.until(lambda: fleet.jobs()["s2"]["last_run"]["trigger"] == "request", "the queued run has started")
+    town.until(lambda: "second" in fleet.run("logs check-s2").out, "its output has arrived")
+    assert (fleet.state("s2") / "runs").read_text().split() == ["s2"] * 3
