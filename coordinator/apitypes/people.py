@@ -71,6 +71,15 @@ class ListPeople(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Defaults to all domains that the caller may see."""
 
 
+class SiteLimit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The sites to which an account is limited. If both fields are empty, there is no limit."""
+
+    site: str = ""
+    """Site names or shell patterns, separated by commas."""
+    label: str = ""
+    """Conditions that the site's labels must meet, separated by commas: `key=value`, `key!=value` or `key`."""
+
+
 class PersonView(msgspec.Struct, frozen=True):
     name: str
     domain: str
@@ -81,6 +90,7 @@ class PersonView(msgspec.Struct, frozen=True):
     note: str
     made: float
     by: str
+    sites: SiteLimit | None = None
 
 
 class PeopleView(msgspec.Struct, frozen=True):
@@ -95,6 +105,7 @@ class AddPerson(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     password: str = ""
     """If empty, the account can only use tokens."""
     note: str = ""
+    sites: SiteLimit | None = None
 
     def __repr__(self) -> str:
         return f"AddPerson({self.name!r})"
@@ -110,6 +121,8 @@ class SetRole(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     """Over HTTP, the path contains name and domain."""
     domain: str = ""
     role: str
+    sites: SiteLimit | None = None
+    """Null keeps the current limit."""
 
 
 class SetPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -254,6 +267,8 @@ class CarriedPerson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     password: str = ""
     """Hash of the password."""
     note: str = ""
+    sites: SiteLimit | msgspec.UnsetType = msgspec.UNSET
+    """Omitted for an account without a limit, so that older versions can import the file."""
 
     def __repr__(self) -> str:
         return f"CarriedPerson({self.name!r})"

@@ -43,6 +43,18 @@ def rank(word: str) -> Rank:
     raise errors.UsageError(f"unknown user role {word[:40]!r}; the roles are {have}")
 
 
+class Sites(msgspec.Struct, frozen=True, array_like=True):
+    """The sites to which an account is limited. A site must match both fields, and an empty field matches every site."""
+
+    names: str = ""
+    """Site names or shell patterns, separated by commas."""
+    labels: str = ""
+    """Conditions on the site's labels, separated by commas: `key=value`, `key!=value` or `key`."""
+
+    def __str__(self) -> str:
+        return " with ".join(part for part in (self.names, self.labels) if part)
+
+
 class Person(msgspec.Struct, frozen=True):
     """An authenticated account, identified by its token."""
 
@@ -58,6 +70,8 @@ class Person(msgspec.Struct, frozen=True):
     """Authenticated by the one-time secret of `server init`, before there is an account."""
     expires: float = 0.0
     """When the token expires, as Unix time, or 0 if it never expires."""
+    sites: Sites | None = None
+    """None if the account is not limited to sites."""
 
     def called(self, master: str) -> str:
         """The unique name; accounts of the master domain omit the domain."""
@@ -87,6 +101,7 @@ class PersonRecord(msgspec.Struct, frozen=True, array_like=True):
     by: str = ""
     request: str = ""
     """The id of the request that created the account, which is used to detect a retry."""
+    sites: Sites | None = None
 
     @property
     def key(self) -> bytes:
@@ -122,14 +137,16 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     request: str = ""
     cap: Rank = Rank.ADMINISTRATOR
     """The highest rank that the token can have, even if its account is promoted."""
+    sites: Sites | None = None
+    """The account's limit."""
 
     @property
     def key(self) -> bytes:
         return token_key(self.id)
 
-    def of(self, rank: Rank) -> "TokenRecord":
-        """Return the token's record after its account has been given this rank."""
-        return msgspec.structs.replace(self, rank=min(self.cap, rank))
+    def of(self, rank: Rank, sites: Sites | None = None) -> "TokenRecord":
+        """Return the token's record after its account has been given this rank and these sites."""
+        return msgspec.structs.replace(self, rank=min(self.cap, rank), sites=sites)
 
     def expired(self, wall: float) -> bool:
         return bool(self.expires) and wall >= self.expires
@@ -218,7 +235,9 @@ def _person(record: TokenRecord, wall: float) -> Person:
             "this token has expired", hint="run `tiercast login`, or ask an administrator for a new token"
         )
     first = record.kind is Kind.FIRST
-    return Person(record.name, record.rank, record.id, record.domain, record.scopes, first, record.expires)
+    return Person(
+        record.name, record.rank, record.id, record.domain, record.scopes, first, record.expires, record.sites
+    )
 
 
 async def _token(store: port.Store, identifier: str, fallback: TokenRecord | None) -> TokenRecord | None:

@@ -7,6 +7,7 @@ import urllib.parse
 import click
 import msgspec
 
+from coordinator import errors
 from coordinator.apitypes import base, people
 from coordinator.cli import exits, options, password_prompt, session
 from coordinator.cli.commands import program_files
@@ -19,6 +20,10 @@ PEOPLE = f"{api_client.ADMIN}/people"
 TOKENS = f"{api_client.ADMIN}/access/tokens"
 ROLES = ("viewer", "operator", "administrator")
 _DOMAIN = click.option("--domain", default="", metavar="NAME", help="Use this domain [default: your own].")
+_SITE = click.option("--site", "sites", multiple=True, metavar="SITE",
+                     help="Limit the account to this site, or to the sites that match a pattern. Can be repeated.")  # fmt: skip
+_LABEL = click.option("--label", "labels", multiple=True, metavar="KEY=VALUE",
+                      help="Limit the account to the sites with this label. Can be repeated.")  # fmt: skip
 _DONE = ("table", "json", "yaml")
 _FORMS = ("table", "wide", "json", "yaml", "name")
 
@@ -47,19 +52,39 @@ def admin() -> None:
     help="Create a service account, which has no password and uses only tokens.",
 )
 @click.option("--note", default="", help="Store a note that is shown in the list.")
+@_SITE
+@_LABEL
 @password_prompt.from_stdin
 @options.system
 @printing.output(*_DONE)
 def add(  # noqa: PLR0913 one parameter per option
-    *, name: str, domain: str, role: str, note: str, no_password: bool, from_stdin: bool, form: str
+    *,
+    name: str,
+    domain: str,
+    role: str,
+    note: str,
+    sites: tuple[str, ...],
+    labels: tuple[str, ...],
+    no_password: bool,
+    from_stdin: bool,
+    form: str,
 ) -> int:
     """Add a user account or a service account."""
     console = session.current()
     client = console.client()
     password = "" if no_password else password_prompt.chosen(console, from_stdin=from_stdin, whose=name)
     body = {"name": name, "domain": domain, "role": role, "password": password, "note": note}
-    ask = api_client.post(PEOPLE, msgspec.json.encode(body), console.random.token(16))
+    ask = api_client.post(
+        PEOPLE, msgspec.json.encode({**body, **_limit(sites, labels)}), console.random.token(16)
+    )
     return done(console, client.call(ask), form)
+
+
+def _limit(sites: tuple[str, ...], labels: tuple[str, ...]) -> dict[str, people.SiteLimit]:
+    """Return the request's field for `--site` and `--label`. Without them it is omitted, for older coordinators."""
+    if not all((*sites, *labels)):
+        raise errors.UsageError("--site and --label must not be empty")
+    return {"sites": people.SiteLimit(",".join(sites), ",".join(labels))} if sites or labels else {}
 
 
 @admin.command("list")
@@ -94,7 +119,9 @@ def _person(person: people.PersonView, *, wide: bool) -> tuple[str, ...]:
     return (
         person.name,
         person.domain,
-        person.role,
+        person.role
+        if person.sites is None
+        else f"{person.role} at {' with '.join(filter(None, (person.sites.site, person.sites.label)))}",
         "yes" if person.password else "no",
         str(person.tokens),
         *created,
@@ -123,13 +150,29 @@ def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
 @click.argument("name")
 @click.argument("role", type=click.Choice(ROLES))
 @_DOMAIN
+@_SITE
+@_LABEL
+@click.option("--all-sites", is_flag=True, help="Remove the account's limit to sites.")
 @options.system
 @printing.output(*_DONE)
-def role(name: str, role: str, domain: str, form: str) -> int:
-    """Change the role of an account. The change also applies to its existing tokens."""
+def role(  # noqa: PLR0913 one parameter per option
+    *,
+    name: str,
+    role: str,
+    domain: str,
+    sites: tuple[str, ...],
+    labels: tuple[str, ...],
+    all_sites: bool,
+    form: str,
+) -> int:
+    """Change the role or the sites of an account. The change also applies to its existing tokens."""
+    if all_sites and (sites or labels):
+        raise errors.UsageError("--all-sites cannot be combined with --site or --label")
     console = session.current()
     client = console.client()
-    body = msgspec.json.encode({"role": role})
+    body = msgspec.json.encode(
+        {"role": role, **({"sites": people.SiteLimit()} if all_sites else _limit(sites, labels))}
+    )
     ask = api_client.post(f"{_of(client, name, domain)}/role", body, console.random.token(16))
     return done(console, client.call(ask), form)
 

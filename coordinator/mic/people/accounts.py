@@ -15,7 +15,7 @@ from coordinator import errors, limits
 from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts, password_workers, scopes
 from coordinator.host import durations
-from coordinator.mic.people import last_administrator
+from coordinator.mic.people import last_administrator, site_limits
 from coordinator.mic.request import context
 from coordinator.store import commands
 from coordinator.support import wording
@@ -125,11 +125,11 @@ def puts(
 async def followed(
     ctx: context.RequestContext, domain: str, changed: Sequence[accounts.PersonRecord]
 ) -> list[commands.Operation]:
-    """Return the token updates that follow from changing the rank of these accounts."""
-    ranks = {person.name: person.rank for person in changed}
+    """Return the token updates that follow from changing the rank or the sites of these accounts."""
+    rights = {person.name: (person.rank, person.sites) for person in changed}
     held = await accounts.tokens_of(ctx.store, domain)
-    own = (token for token in held if token.name in ranks and token.kind is not accounts.Kind.FIRST)
-    return puts(*(token.of(ranks[token.name]) for token in own))
+    own = (token for token in held if token.name in rights and token.kind is not accounts.Kind.FIRST)
+    return puts(*(token.of(*rights[token.name]) for token in own))
 
 
 def drops(records: Iterable[accounts.TokenRecord | accounts.PersonRecord]) -> list[commands.Operation]:
@@ -151,7 +151,7 @@ async def listed(
         tuple(
             apitypes_people.PersonView(
                 person.name, person.domain, person.rank.word, bool(person.password), held[person.domain, person.name], person.note,
-                person.made, person.by,
+                person.made, person.by, site_limits.view(person.sites),
             )
             for person in await accounts.known(ctx.store, domain)
         )
@@ -167,6 +167,8 @@ async def add(
     domain, name = domain_meant(ctx, caller, request.domain), name_meant(request.name)
     rank, note = accounts.rank(request.role), note_meant(request.note)
     check_reach(caller, rank)
+    sites = site_limits.requested(ctx, request.sites)
+    site_limits.check_rank(name, rank, sites)
     plain = passwords.checked(request.password, name) if request.password else b""
     ctx.may_change()
     stored = await ctx.password_workers.hashed(plain) if plain else ""
@@ -189,10 +191,14 @@ async def add(
                 f"domain {domain} has reached its limit of {limits.PEOPLE_PER_DOMAIN} accounts"
             )
         made = accounts.PersonRecord(
-            domain, name, rank, stored, note, ctx.clock.wall(), caller.name, caller.request
+            domain, name, rank, stored, note, ctx.clock.wall(), caller.name, caller.request, sites
         )
-        await commit(ctx, caller, puts(made), f"added {name}@{domain} as {rank.word}")
-    return apitypes_people.Done(f"added {name} to domain {domain} with the role {rank.word}")
+        await commit(
+            ctx, caller, puts(made), f"added {name}@{domain} as {rank.word}{site_limits.suffix(sites)}"
+        )
+    return apitypes_people.Done(
+        f"added {name} to domain {domain} with the role {rank.word}{site_limits.suffix(sites)}"
+    )
 
 
 async def remove(
@@ -225,13 +231,20 @@ async def set_role(
         ctx.may_change()
         person = await find(ctx, domain, request.name)
         check_reach(caller, rank, person.rank)
-        text = f"{person.name}@{domain} has the role {rank.word}"
-        if person.rank is rank:
+        sites = person.sites if request.sites is None else site_limits.requested(ctx, request.sites)
+        site_limits.check_rank(person.name, rank, sites)
+        text = f"{person.name}@{domain} has the role {rank.word}{site_limits.suffix(sites)}"
+        after = msgspec.structs.replace(person, rank=rank, sites=sites)
+        if after == person:
             return apitypes_people.Done(text, unchanged=True)
-        after = msgspec.structs.replace(person, rank=rank)
         await last_administrator.not_the_last(ctx, person, after)
         operations = puts(after) + await followed(ctx, domain, [after])
-        await commit(ctx, caller, operations, f"{text} (previously {person.rank.word})")
+        await commit(
+            ctx,
+            caller,
+            operations,
+            f"{text} (previously {person.rank.word}{site_limits.suffix(person.sites)})",
+        )
     return apitypes_people.Done(text)
 
 

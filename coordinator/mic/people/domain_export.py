@@ -14,7 +14,7 @@ from coordinator.apitypes import digests
 from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
 from coordinator.mic.people import accounts as keeping
-from coordinator.mic.people import last_administrator
+from coordinator.mic.people import last_administrator, site_limits
 from coordinator.mic.request import context
 from coordinator.support import wording
 from coordinator.trust import passwords
@@ -48,7 +48,13 @@ async def export(
         cluster=ctx.deps.cluster,
         exported=ctx.clock.wall(),
         people=tuple(
-            apitypes_people.CarriedPerson(person.name, person.rank.word, person.password, person.note)
+            apitypes_people.CarriedPerson(
+                person.name,
+                person.rank.word,
+                person.password,
+                person.note,
+                site_limits.view(person.sites) or msgspec.UNSET,
+            )
             for person in held
         ),
         entities=tuple(
@@ -117,10 +123,10 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
                 f"the password hash of {carried_person.name[:64]!r} is not in a format that Tiercast uses"
             )
         name, note = keeping.name_meant(carried_person.name), keeping.note_meant(carried_person.note)
+        rank, sites = accounts.rank(carried_person.role), site_limits.stored(carried_person.sites or None)
+        site_limits.check_rank(name, rank, sites)
         result.append(
-            accounts.PersonRecord(
-                domain, name, accounts.rank(carried_person.role), carried_person.password, note, wall, by
-            )
+            accounts.PersonRecord(domain, name, rank, carried_person.password, note, wall, by, sites=sites)
         )
     for thing in file.entities:
         name, role = keeping.name_meant(thing.name, "an entity"), keeping.name_meant(thing.role, "a role")

@@ -141,7 +141,7 @@ async def reset_administrator(ctx: context.RequestContext, name: str, password: 
         person = there or accounts.PersonRecord(
             domain, name, accounts.Rank.ADMINISTRATOR, "", "", ctx.clock.wall(), "root"
         )
-        after = msgspec.structs.replace(person, rank=accounts.Rank.ADMINISTRATOR, password=stored)
+        after = msgspec.structs.replace(person, rank=accounts.Rank.ADMINISTRATOR, password=stored, sites=None)
         ended = (*await accounts.tokens_of(ctx.store, domain, name), *await last_administrator.firsts(ctx))
         operations = keeping.puts(after) + keeping.drops({token.id: token for token in ended}.values())
         text = f"{name}@{domain} is now an administrator with a new password"

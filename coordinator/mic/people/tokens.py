@@ -65,7 +65,7 @@ async def made(
     cap = wanted.rank or person.rank
     record = accounts.TokenRecord(
         new.id, tokens.digest(new.text), person.name, cap, wall, person.domain, wanted.kind,
-        wall + wanted.ttl_s, wanted.scopes, wanted.note, caller.name, caller.request, cap,
+        wall + wanted.ttl_s, wanted.scopes, wanted.note, caller.name, caller.request, cap, person.sites,
     )  # fmt: skip
     return record, new, [*keeping.drops(gone), *keeping.puts(record)]
 

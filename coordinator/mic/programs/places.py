@@ -55,6 +55,9 @@ def find(ctx: context.RequestContext, caller: context.Caller, name: str, on: str
     Raises `NotFoundError`.
     """
     if on:
+        seen = visibility.sites(ctx, caller.person)
+        if seen is not None and topology.places(ctx.state.document).get(names.ServerName(on)) not in seen:
+            raise errors.NotFoundError(f"there is no server {on[:SHOWN]}", hint="tiercast servers")
         return Place(names.RoleName(name), names.ServerName(on), server(ctx, names.ServerName(on)))
     found = role(ctx, caller, name)
     if found.server is None:

@@ -86,6 +86,16 @@ AREAS = scopes.KEYED | {area(verb) for verb in base.Verb}
 """All areas that a scope may name."""
 
 
+_V = base.Verb
+AT_SITES = frozenset(
+    {
+        *(_V.STATUS, _V.DESCRIBE, _V.ROLE, _V.SERVERS, _V.NODES, _V.ROLES, _V.LOG, _V.RESTART),
+        *(_V.JOBS, _V.JOB_START, _V.JOB_RESULTS, _V.WHOAMI, _V.LOGOUT, _V.PERSON_PASSWORD, _V.TOKEN_RENEW),
+    }
+)
+"""The operations of an account that is limited to sites. Their handlers apply `visibility.sites`."""
+
+
 def check(person: accounts.Person, request: routes.Route, master: str) -> None:
     """`master` is the name of the master domain. Raises `NotAllowedError`."""
     verb, needed = request.verb, least(request)
@@ -95,6 +105,11 @@ def check(person: accounts.Person, request: routes.Route, master: str) -> None:
         raise errors.NotAllowedError(
             f"only users of the master domain {master} may do this, and you belong to {person.domain}",
             hint=f"ask an administrator of {master}",
+        )
+    if person.sites is not None and verb not in AT_SITES:
+        raise errors.NotAllowedError(
+            f"your account is limited to the sites {person.sites}, so it cannot use {verb}",
+            hint="it can see the status, read logs, restart roles and run jobs at those sites",
         )
     if person.rank < needed:
         raise errors.NotAllowedError(

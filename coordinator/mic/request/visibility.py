@@ -1,4 +1,4 @@
-"""The part of the system that accounts of other domains see: the sites that serve their domain.
+"""The sites that an account can see: those that serve its domain, within the limit of the account if it has one.
 
 A site serves the domains that it lists; a domain that no site lists is served by the sites that list its nearest
 parent domain (rule S16). Of other sites these accounts see neither names nor counts, hence no rollout, whose counts
@@ -6,17 +6,40 @@ include all sites, and no parked server. Law: whatever they see is on a site tha
 is answered as not found.
 """
 
+from collections.abc import Mapping
+
 from coordinator import names
-from coordinator.config import model
+from coordinator.config import model, selection
 from coordinator.domains import accounts
 from coordinator.mic.request import context
 
 
 def sites(ctx: context.RequestContext, person: accounts.Person) -> frozenset[names.SiteName] | None:
     """The sites that this account sees; None for all."""
+    document = ctx.state.document
+    limited = None if person.sites is None else within(document, person.sites)
     if person.domain == ctx.master_domain or person == accounts.NOBODY:
-        return None
-    return serving(ctx.state.document, person.domain)
+        return limited
+    served = serving(document, person.domain)
+    return served if limited is None else served & limited
+
+
+def within(document: model.Document, limit: accounts.Sites) -> frozenset[names.SiteName]:
+    """Return the sites that an account's limit selects. Only the labels of sites count, not those of servers."""
+    conditions = limit.labels.split(",") if limit.labels else ()
+    return frozenset(
+        name
+        for name, site in document.sites.items()
+        if selection.matches(name, limit.names)
+        and all(_meets(site.labels, condition) for condition in conditions)
+    )
+
+
+def _meets(labels: Mapping[str, str], condition: str) -> bool:
+    key, equals, value = condition.partition("=")
+    if not equals:
+        return key in labels
+    return labels.get(key[:-1]) != value if key.endswith("!") else labels.get(key) == value
 
 
 def serving(document: model.Document, domain: str) -> frozenset[names.SiteName]:

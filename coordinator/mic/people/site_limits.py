@@ -1,0 +1,61 @@
+"""Validates the limit of an account to sites, and converts it between the API and the stored record."""
+
+from coordinator import errors
+from coordinator.apitypes import people
+from coordinator.config import findings
+from coordinator.domains import accounts
+from coordinator.mic.request import context, visibility
+
+LIMIT_CHARACTERS = 2000  # every token of the account has a copy
+
+
+def stored(limit: people.SiteLimit | None) -> accounts.Sites | None:
+    """Return the stored form of a limit, or None if there is no limit. Raises `UsageError`."""
+    if limit is None or not (limit.site or limit.label):
+        return None
+    text = limit.site + limit.label
+    if len(text) > LIMIT_CHARACTERS or not text.isprintable():
+        raise errors.UsageError(
+            f"the sites of an account must be a single line of at most {LIMIT_CHARACTERS} characters",
+            hint="use a pattern or a label",
+        )
+    return accounts.Sites(limit.site, limit.label)
+
+
+def requested(ctx: context.RequestContext, limit: people.SiteLimit | None) -> accounts.Sites | None:
+    """Like `stored`, but also raise `NotFoundError` for a name or label that no site has."""
+    sites, document = stored(limit), ctx.state.document
+    if sites is None:
+        return None
+    for pattern in sites.names.split(",") if sites.names else ():
+        if not pattern or not visibility.within(document, accounts.Sites(names=pattern)):
+            hint = findings.near(pattern[:64], document.sites, "`tiercast sites` lists the sites")
+            raise errors.NotFoundError(f"there is no site {pattern[:64]!r}", hint=hint)
+    known = sorted(
+        {f"{key}={value}" for site in document.sites.values() for key, value in site.labels.items()}
+    )
+    for condition in sites.labels.split(",") if sites.labels else ():
+        label = condition.replace("!=", "=", 1)  # a typing error after `!=` would select every site
+        if not label or not visibility.within(document, accounts.Sites(labels=label)):
+            hint = findings.near(label[:64], known, "add `labels` to the sites in the document")
+            raise errors.NotFoundError(f"no site has the label {label[:64]!r}", hint=hint)
+    return sites
+
+
+def check_rank(name: str, rank: accounts.Rank, sites: accounts.Sites | None) -> None:
+    """Raise `UsageError` for a limited administrator, who could simply remove the limit."""
+    if sites is not None and rank is accounts.Rank.ADMINISTRATOR:
+        raise errors.UsageError(
+            f"{name} cannot be an administrator and be limited to sites",
+            hint="use the role operator, or remove the limit with `tiercast admin role NAME administrator --all-sites`",
+        )
+
+
+def view(sites: accounts.Sites | None) -> people.SiteLimit | None:
+    """Return a limit as the API shows it."""
+    return None if sites is None else people.SiteLimit(sites.names, sites.labels)
+
+
+def suffix(sites: accounts.Sites | None) -> str:
+    """Return the words that follow a role in a message."""
+    return "" if sites is None else f", limited to the sites {sites}"

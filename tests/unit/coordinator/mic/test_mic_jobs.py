@@ -1,0 +1,161 @@
+"""The coordinator's part of jobs, and accounts that are limited to sites."""
+
+import msgspec
+import pytest
+
+from coordinator.apitypes import base, jobs, people, programs, routes, views
+from coordinator.config import model
+from coordinator.mic.jobs import collector
+from coordinator.mic.request import permissions
+from coordinator.propagation.protocol import job_messages, messages, orders
+from coordinator.trust import signing
+from tests.support import builders, mic_world, people_world
+
+pytestmark = pytest.mark.anyio
+Verb = base.Verb
+
+
+class System:
+    """Two sites, each with a job `backup-SERVER`."""
+
+    async def begin(self):
+        self.world = people_world.World()
+        self.mic, self.tree = await self.world.open()
+        self.n1 = await self.world.enroll(self.mic, "n1")
+        document = msgspec.to_builtins(builders.document())
+        for site, server in (("central", "c1"), ("north", "n1")):
+            document["roles"][f"backup-{server}"] = {
+                "type": "job",
+                "params": {"command": ["x"], "schedule": "@daily"},
+            }
+            document["structure"][site][server] = [*document["structure"][site][server], f"backup-{server}"]
+            document["sites"][site]["labels"] = {"region": site}
+        assert (await self.world.apply(self.mic, msgspec.convert(document, model.Document)))[0] == ""
+        return self
+
+    async def change_leader(self):
+        self.world.clock.now += 60
+        await self.mic.ctx.office.release()
+        self.mic, self.tree = await self.world.open()
+
+    def connect(self, *results):
+        runs = tuple(
+            job_messages.Run(f"{number}", "schedule", 60.0 * number, result)
+            for number, result in enumerate(results)
+        )
+        report = job_messages.Report(0.0, {"backup-n1": job_messages.Status(runs, last_success=7.0)})
+        self.tree.answers = {
+            job_messages.STATUS: ("", msgspec.json.encode(report)),
+            job_messages.START: ("", b""),
+        }
+        self.tree.connect(self.n1)
+        self.tree.ack(self.n1)
+        ack = self.mic.ctx.master.convergence.facts[self.n1].ack
+        epoch = msgspec.structs.replace(ack.epoch, boot=int(self.world.clock.now))
+        self.tree.say(self.n1, msgspec.structs.replace(ack, speaks=messages.PROTOCOL, epoch=epoch))
+
+    async def collect(self):
+        await collector.reconcile(self.mic.ctx)
+
+    async def ask(self, verb, body=None, **how):
+        code, answer = await self.world.ask(self.mic, verb, body, **how)
+        return code or answer
+
+    async def events(self):
+        events = (await self.ask(Verb.PAST_EVENTS, views.PastEvents()))["events"]
+        return [(event["server"], event["now"]) for event in events if event["kind"] == "job"]
+
+    def orders(self):
+        keyring = signing.Keyring(mic_world.CLUSTER, self.mic.ctx.state.content.trust.content)
+        asks = [sent.frame for sent in self.tree.sent if isinstance(sent.frame, messages.Ask)]
+        signed = [keyring.verify(ask.data, orders.JOB_KIND) for ask in asks if ask.verb == job_messages.START]
+        return [msgspec.msgpack.decode(payload, type=orders.JobOrder) for payload in signed]
+
+
+async def test_results_of_an_offline_period_reach_status_events_and_metrics_once():
+    system = await System().begin()
+    system.connect("succeeded", "failed", "failed", "succeeded", "timed-out")
+    await system.collect()
+    await system.change_leader()
+    await system.collect()
+    assert (await system.ask(Verb.STATUS))["failed_jobs"] == ["backup-n1"]
+    families = {family["name"]: family for family in (await system.ask(Verb.METRICS))["families"]}
+    assert [
+        sample["value"] for sample in families["tiercast_job_last_success_timestamp_seconds"]["samples"]
+    ] == [7.0]
+    system.connect("succeeded", "failed", "failed", "succeeded", "timed-out", "succeeded")
+    await system.collect()
+    assert await system.events() == [
+        ("n1", state) for state in ("failed", "succeeded", "timed-out", "succeeded")
+    ]
+    assert (await system.ask(Verb.STATUS))["failed_jobs"] == []
+
+
+async def test_a_queued_run_survives_a_new_leader_and_is_sent_once_unless_it_has_expired():
+    system = await System().begin()
+    await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",), when_back_s=30))
+    (run,) = (await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",), when_back_s=3600)))[
+        "runs"
+    ]
+    assert run["state"] == "queued"
+    await system.change_leader()
+    system.connect()
+    for _ in range(2):
+        await system.collect()
+        system.world.clock.now += 1
+    assert [(order.role, order.run) for order in system.orders()] == [("backup-n1", run["id"])]
+    assert await system.events() == [("n1", "expired")]
+
+
+async def test_a_repeated_request_names_the_same_run_and_only_jobs_can_be_run():
+    system = await System().begin()
+    system.connect()
+    for key in ("same", "same", "other"):
+        await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",)), request=key)
+    first, again, other = system.orders()
+    assert first.run == again.run != other.run
+    assert await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1", "mic1"))) == "refused"
+    assert len(system.orders()) == 3
+
+
+@pytest.mark.parametrize("limit", [people.SiteLimit(site="nor*"), people.SiteLimit(label="region=north")])
+async def test_a_limited_operator_acts_at_its_sites_and_nowhere_else(limit):
+    system = await System().begin()
+    system.connect()
+    await system.world.add(system.mic, "local", "operator", sites=limit)
+    token = (await system.world.login(system.mic, "local"))[1]["token"]
+
+    async def ask(verb, request=None):
+        return await system.ask(verb, request, token=token)
+
+    assert [site["site"] for site in (await ask(Verb.STATUS))["sites"]] == ["north"]
+    assert [job["role"] for job in (await ask(Verb.JOBS))["jobs"]] == ["backup-n1"]
+    assert (await ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",))))["runs"][0]["state"] == "waiting"
+    for verb, request in (
+        (Verb.JOB_START, jobs.StartRuns(roles=("backup-c1",))),
+        (Verb.JOB_RESULTS, jobs.ReadRuns(runs={"backup-c1": "0" * 16})),
+        (Verb.RESTART, programs.Restart("backup-c1")),
+        (Verb.LOG, programs.ReadLog(role="backup-n1", on="c1")),
+        (Verb.DESCRIBE, base.Describe("c1")),
+    ):
+        assert await ask(verb, request) == "not_found", verb
+    for verb in routes.BY_VERB.keys() - permissions.AT_SITES - {Verb.LOGIN}:
+        assert await ask(verb) == "not_allowed", verb
+    assert await system.ask(Verb.PERSON_ROLE, people.SetRole(name="local", role="administrator")) == "usage"
+    await system.ask(
+        Verb.PERSON_ROLE, people.SetRole(name="local", role="operator", sites=people.SiteLimit())
+    )
+    assert len((await ask(Verb.JOBS))["jobs"]) == 2
+
+
+async def test_a_limit_must_name_known_sites_and_survives_an_export():
+    system = await System().begin()
+    for limit in (people.SiteLimit(site="nrth"), people.SiteLimit(label="region!=nrth")):
+        assert await system.ask(Verb.PERSON_ADD, people.AddPerson(name="local", sites=limit)) == "not_found"
+    await system.world.add(system.mic, "local", sites=people.SiteLimit(site="north"))
+    exported = msgspec.convert(
+        await system.ask(Verb.DOMAIN_EXPORT, people.ExportDomain(domain="acme")), people.Carried
+    )
+    await system.ask(Verb.PERSON_REMOVE, people.RemovePerson(name="local", domain="acme"))
+    await system.ask(Verb.DOMAIN_IMPORT, people.ImportDomain(file=exported))
+    assert (await system.ask(Verb.PEOPLE))["people"][0]["sites"] == {"site": "north", "label": ""}
