@@ -18,7 +18,7 @@ from coordinator.apitypes import base
 from coordinator.apitypes import jobs as api
 from coordinator.cli.output import printing
 from coordinator.config import model, references
-from coordinator.propagation.protocol import job_messages
+from coordinator.support import job_messages
 
 SERVERS_PER_SITE = 10
 ROUND_TRIP_S = 0.05

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import msgspec
 
-from coordinator.propagation.protocol import job_messages
+from coordinator.support import job_messages
 
 BATCH = 100  # jobs in one request; each result can have 64 KiB of output
 WHEN_BACK_MAX_S = 30 * 24 * 3600.0

@@ -12,7 +12,6 @@ from typing import Any
 
 import click
 
-from coordinator import errors
 from coordinator.host import command_group, settings
 from nodeagent.main import join_commands, role_commands, service_commands
 
@@ -57,11 +56,6 @@ for _command in (
 def _settings(directory: str | None) -> tuple[settings.Settings, settings.Layout]:
     data = settings.read(os.environ, {"dir": directory})
     return data, settings.Layout(data.dir)
-
-
-def layout_of(directory: str | None) -> settings.Layout:
-    """Return the paths of the server that `--dir` or the environment selects."""
-    return _settings(directory)[1]
 
 
 @server.command()
@@ -219,21 +213,9 @@ def ask_server(directory: str | None, verb: str, data: bytes = b"") -> bytes:
     """Send a request to the local server agent and return its response. Raises `NotFoundError`,
     `UnreachableError` or `NotAllowedError`.
     """
-    from coordinator.host import disk  # noqa: PLC0415 as above
-    from coordinator.trust import authority  # noqa: PLC0415 as above
     from nodeagent.main import control_client  # noqa: PLC0415 as above
 
-    _result, layout = _settings(directory)
-    if not layout.identity.is_dir():
-        hint = "pass the server's directory with --dir"
-        raise errors.NotFoundError(f"no server found in {layout.root}", hint=hint)
-    identity = authority.Identity.load(disk.DirectoryDisk(layout.root))
-    code, answer = control_client.ask(layout, identity.cluster, verb, data)
-    if code == "no_node":
-        raise errors.RefusedError("the role's worker process is still starting", hint="try again in a moment")
-    if code:
-        raise errors.NotAllowedError(f"the server agent rejected the request ({code})")
-    return answer
+    return control_client.request(_settings(directory)[1], verb, data)
 
 
 def _show(result: dict[str, Any]) -> None:

@@ -7,9 +7,10 @@ import socket
 import threading
 
 from coordinator import errors, limits, names
-from coordinator.host import clock, lock, settings, unix_socket
+from coordinator.host import clock, disk, lock, settings, unix_socket
 from coordinator.propagation.protocol import messages, objects, wire
 from coordinator.support import redaction
+from coordinator.trust import authority
 from nodeagent.servershell import shell
 
 TIMEOUT_S = 35.0  # longer than a relayed request may take
@@ -33,6 +34,22 @@ def ask(layout: settings.Layout, cluster: names.ClusterId, verb: str, data: byte
         raise errors.UnreachableError(
             f"cannot reach the server agent at {path} ({redaction.reason(problem)})", hint=hint
         ) from problem
+
+
+def request(layout: settings.Layout, verb: str, data: bytes = b"") -> bytes:
+    """Like `ask`, but return only the response. Raises `NotFoundError`, `UnreachableError`, `RefusedError` or
+    `NotAllowedError`.
+    """
+    if not layout.identity.is_dir():
+        hint = "pass the server's directory with --dir"
+        raise errors.NotFoundError(f"no server found in {layout.root}", hint=hint)
+    identity = authority.Identity.load(disk.DirectoryDisk(layout.root))
+    code, answer = ask(layout, identity.cluster, verb, data)
+    if code == "no_node":
+        raise errors.RefusedError("the role's worker process is still starting", hint="try again in a moment")
+    if code:
+        raise errors.NotAllowedError(f"the server agent rejected the request ({code})")
+    return answer
 
 
 def wait_for_end(layout: settings.Layout, within_s: float) -> None:

@@ -2,6 +2,7 @@
 
 import datetime as dt
 import functools
+import os
 import pathlib
 import time
 from typing import TYPE_CHECKING
@@ -12,8 +13,7 @@ import msgspec
 from coordinator import errors
 from coordinator.config import findings, references
 from coordinator.host import clock, durations, settings
-from coordinator.propagation.protocol import job_messages
-from coordinator.support import redaction, units, wording
+from coordinator.support import job_messages, redaction, units, wording
 
 if TYPE_CHECKING:
     from nodeagent.servershell import status
@@ -32,11 +32,11 @@ class _Server:
     """The server in a directory."""
 
     def __init__(self, directory: str | None) -> None:
-        from nodeagent.main import commands  # noqa: PLC0415 that module lists these commands
+        from nodeagent.main import control_client  # noqa: PLC0415 too slow to import for the help
 
         self.option = settings.given(directory)
-        self.layout = commands.layout_of(directory)
-        self.ask = functools.partial(commands.ask_server, directory)
+        self.layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
+        self.ask = functools.partial(control_client.request, self.layout)
 
     def find(self, name: str) -> tuple[str, "status.RoleStatus"]:
         """Return a role with the name of its worker process. Raises `NotFoundError` or `UnreachableError`."""
@@ -59,7 +59,7 @@ def _seconds(_context: click.Context, _parameter: click.Parameter, text: str | N
     try:
         return None if text is None else units.seconds(text)
     except ValueError as error:
-        raise click.BadParameter(str(error)) from None
+        raise click.BadParameter(redaction.reason(error)) from None
 
 
 def _printable(text: str) -> str:

@@ -12,7 +12,8 @@ import msgspec
 from coordinator import effects, errors
 from coordinator.config import references
 from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import job_messages, orders
+from coordinator.propagation.protocol import orders
+from coordinator.support import job_messages
 from nodeagent.servershell import core
 from nodeagent.supervision import job_folder
 

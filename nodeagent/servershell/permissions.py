@@ -3,7 +3,8 @@
 import enum
 
 from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import job_messages, join_messages
+from coordinator.propagation.protocol import join_messages
+from coordinator.support import job_messages
 from nodeagent.servershell import events
 
 

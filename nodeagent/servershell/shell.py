@@ -31,10 +31,10 @@ from coordinator.host import disk, logs, procfs, role_types, settings
 from coordinator.propagation import mirror
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import effective, job_messages, join_messages, messages
+from coordinator.propagation.protocol import effective, join_messages, messages
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.transfer import encoding
-from coordinator.support import redaction
+from coordinator.support import job_messages, redaction
 from coordinator.trust import authority, signing
 from nodeagent.servershell import (
     certificate_renewal,

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 import msgspec
 
 from coordinator.host import disk
-from coordinator.propagation.protocol import job_messages
+from coordinator.support import job_messages
 
 DIRECTORY = "jobs"
 REQUESTS_REMEMBERED = 256  # the coordinator repeats a request only until it has been confirmed

@@ -5,7 +5,7 @@ import pathlib
 import msgspec
 import pytest
 
-from coordinator.propagation.protocol import job_messages
+from coordinator.support import job_messages
 from nodeagent.roles import job_type
 from nodeagent.supervision import job_folder
 from tests.integration import nodes, processes

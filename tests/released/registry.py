@@ -51,7 +51,6 @@ from coordinator.propagation.keys import records as key_records
 from coordinator.propagation.protocol import (
     activity,
     effective,
-    job_messages,
     join_messages,
     objects,
     orders,
@@ -67,7 +66,7 @@ from coordinator.store.backends.etcd import messages as etcd_messages
 from coordinator.store.backends.raft import log, transport
 from coordinator.store.backends.raft import messages as raft
 from coordinator.store.backends.raft.disk import journal, snapshot
-from coordinator.support import format_number, measurements
+from coordinator.support import format_number, job_messages, measurements
 from coordinator.trust import authority, certificate_renewal, passphrases, sealing, secret_transfer, signing
 from nodeagent.basedrole import events as node_events
 from nodeagent.main import clean, leave_system

@@ -10,7 +10,7 @@ import zoneinfo
 import msgspec
 import pytest
 
-from coordinator.propagation.protocol import job_messages
+from coordinator.support import job_messages
 from nodeagent.roles.jobs import planner, schedule
 from nodeagent.supervision import job_folder
 

@@ -13,8 +13,7 @@ from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.config import findings, selection
 from coordinator.host import durations
-from coordinator.propagation.protocol import job_messages
-from coordinator.support import wording
+from coordinator.support import job_messages, wording
 
 HEAD = ("JOB", "RESULT", "SERVER", "LAST RUN", "DURATION", "NEXT RUN", "DETAIL")
 

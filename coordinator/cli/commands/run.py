@@ -16,8 +16,7 @@ from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.config import references, selection
 from coordinator.host import durations
-from coordinator.propagation.protocol import job_messages
-from coordinator.support import units, wording
+from coordinator.support import job_messages, units, wording
 
 RUNS = f"{api_client.CFG}/jobs/runs"
 RESULTS = f"{api_client.CFG}/jobs/results"

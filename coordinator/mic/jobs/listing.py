@@ -1,14 +1,13 @@
-"""Shows the last known state of jobs: as a list, as the failures in `status`, and as metrics."""
+"""Shows the last known state of jobs: as a list and as metrics."""
 
 import functools
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 
 from coordinator.apitypes import jobs
 from coordinator.config import selection
 from coordinator.mic.jobs import servers
 from coordinator.mic.request import context, visibility
-from coordinator.propagation.protocol import job_messages
-from coordinator.support import measurements
+from coordinator.support import job_messages, measurements
 
 PAGE = 1_000
 REFRESH_S = 3.0  # a server that takes longer is shown with its last known state
@@ -60,20 +59,6 @@ def _row(ctx: context.RequestContext, job: servers.Job, queued_until: float) -> 
     )
 
 
-def _has_failed(status: job_messages.Status | None) -> bool:
-    run = None if status is None else status.last_finished
-    return run is not None and run.result in job_messages.FAILURES
-
-
-def failed(ctx: context.RequestContext, sites: Collection[str]) -> list[str]:
-    """Return the names of the jobs at these sites whose last run did not succeed."""
-    return sorted(
-        job.role
-        for job in servers.placed(ctx)
-        if job.site in sites and _has_failed(servers.known(ctx).status(job.server, job.role))
-    )
-
-
 def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     """Yield the metrics of the scheduled jobs that their servers have reported."""
     known = [
@@ -96,5 +81,5 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     yield measurements.labelled(
         "job_failed",
         "Whether the last run of a scheduled job did not succeed",
-        [(labels, _has_failed(status)) for labels, status in known],
+        [(labels, status.has_failed) for labels, status in known],
     )

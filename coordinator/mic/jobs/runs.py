@@ -17,9 +17,8 @@ from coordinator.mic.programs import places
 from coordinator.mic.request import context
 from coordinator.mic.state import job_table
 from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import job_messages
 from coordinator.store import commands
-from coordinator.support import wording
+from coordinator.support import job_messages, wording
 
 WITHIN_S = 15.0  # a request to the coordinator times out after 30 s
 WAIT_S = 2.0

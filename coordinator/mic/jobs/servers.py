@@ -12,7 +12,8 @@ from coordinator.config import expansion, references
 from coordinator.mic.request import context
 from coordinator.mic.state import job_table
 from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import job_messages, messages, orders
+from coordinator.propagation.protocol import messages, orders
+from coordinator.support import job_messages
 
 PER_SITE = 16  # a quarter of what one connection accepts
 PROTOCOL = 4

@@ -4,12 +4,13 @@ Invariant: comparing each report with the previous one yields the event of a run
 """
 
 import datetime as dt
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 import msgspec
 
 from coordinator import names
-from coordinator.propagation.protocol import job_messages
+from coordinator.config import expansion, references
+from coordinator.support import job_messages
 
 REPORTS = b"/private/jobs/reports/"
 QUEUE = b"/private/jobs/queue/"
@@ -63,6 +64,13 @@ class Table:
     def status(self, server: names.ServerName | None, role: str) -> job_messages.Status | None:
         """Return the last known state of a job."""
         return self.reports.get(server, {}).get(role) if server else None
+
+    def failed(self, expanded: expansion.Expanded, sites: Collection[str]) -> list[str]:
+        """Return the names of the enabled jobs at these sites whose last run did not succeed."""
+        jobs = (job for job in expanded.by_type.get(references.JOB, ()) if job.enabled and job.site in sites)
+        return sorted(
+            job.name for job in jobs if (status := self.status(job.server, job.name)) and status.has_failed
+        )
 
     def is_due(self, server: names.ServerName, connection: object, now: float) -> bool:
         """Return whether to ask a server. `connection` changes when the server reconnects or its ack changes."""

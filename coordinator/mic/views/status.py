@@ -17,11 +17,10 @@ from coordinator.host import compatibility
 from coordinator.mic.artifacts import usage
 from coordinator.mic.config import revision_traces
 from coordinator.mic.holds import verbs
-from coordinator.mic.jobs import listing
 from coordinator.mic.request import context, long_poll, other_names
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.servers import unplaced
-from coordinator.mic.state import failover, holds, membership, records, rollout_record
+from coordinator.mic.state import failover, holds, job_table, membership, records, rollout_record
 from coordinator.mic.views import histories
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages, objects
@@ -225,7 +224,7 @@ async def status(
     expelled = () if request.site or only is not None else _expelled(ctx)
     remarked, following = _remarked(ctx, frozenset(wanted)), _next_revision(ctx)
     record = ctx.state.latest_rollout.in_progress
-    failed_jobs = listing.failed(ctx, frozenset(wanted))
+    failed_jobs = ctx.component(job_table.Table).failed(past.expanded, frozenset(wanted))
     return base.StatusView(
         version=past.version,
         digest=past.content.digest,

@@ -11,8 +11,7 @@ import msgspec
 
 from coordinator import effects, role
 from coordinator.host import logs
-from coordinator.propagation.protocol import job_messages
-from coordinator.support import redaction, units
+from coordinator.support import job_messages, redaction, units
 from nodeagent.roles import process, process_params
 from nodeagent.roles.programs import process_tree, program, server_order, startup
 from nodeagent.supervision import machine, orphans, output

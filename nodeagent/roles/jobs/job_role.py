@@ -16,8 +16,7 @@ import msgspec
 from coordinator import names, role
 from coordinator.config import model, rollout_settings
 from coordinator.host import logs
-from coordinator.propagation.protocol import job_messages
-from coordinator.support import redaction, units
+from coordinator.support import job_messages, redaction, units
 from nodeagent.roles.jobs import execution, planner, schedule
 from nodeagent.roles.jobs import params as job_params
 from nodeagent.roles.programs import judging, process_tree, program, startup

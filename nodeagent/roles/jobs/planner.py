@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from coordinator.propagation.protocol import job_messages
+from coordinator.support import job_messages
 from nodeagent.roles.jobs import schedule as schedules
 from nodeagent.supervision import job_folder
 

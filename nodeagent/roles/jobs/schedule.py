@@ -10,6 +10,8 @@ import hashlib
 import cronsim
 import msgspec
 
+from coordinator.support import redaction
+
 EXPRESSION_CHARACTERS = 400
 _FIELDS = "minute, hour, day of the month, month and day of the week"
 _SHORTHANDS = {
@@ -77,4 +79,4 @@ def _problem(expression: str) -> str:
     try:
         return "" if Schedule(expression).next_after(0.0) else "no date matches it"
     except cronsim.CronSimError as error:
-        return _RULES.get(str(error).removeprefix("Bad "), f"check its {_FIELDS}")
+        return _RULES.get(redaction.reason(error).removeprefix("Bad "), f"check its {_FIELDS}")

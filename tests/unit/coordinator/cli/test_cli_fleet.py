@@ -11,7 +11,7 @@ from coordinator.apitypes import base
 from coordinator.cli.http import api_client
 from coordinator.config import model
 from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import job_messages
+from coordinator.support import job_messages
 from tests.support import builders, mic_world, terminal
 
 replace = msgspec.structs.replace

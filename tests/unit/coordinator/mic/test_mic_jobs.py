@@ -7,7 +7,8 @@ from coordinator.apitypes import base, jobs, people, programs, routes, views
 from coordinator.config import model
 from coordinator.mic.jobs import collector
 from coordinator.mic.request import permissions
-from coordinator.propagation.protocol import job_messages, messages, orders
+from coordinator.propagation.protocol import messages, orders
+from coordinator.support import job_messages
 from coordinator.trust import signing
 from tests.support import builders, mic_world, people_world
 

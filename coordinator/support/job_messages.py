@@ -63,6 +63,12 @@ class Status(msgspec.Struct, frozen=True):
     def last_finished(self) -> Run | None:
         return next((run for run in reversed(self.runs) if run.result != RUNNING), None)
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether the last finished run did not succeed."""
+        run = self.last_finished
+        return run is not None and run.result in FAILURES
+
 
 class Report(msgspec.Struct, frozen=True):
     """The response to `STATUS`."""
