@@ -38,6 +38,8 @@ STOPS_S = limits.SERVER_STOP_TIMEOUT_S + 15.0
 LOOK_S = 0.1
 DELETED = (
     "active.json",
+    "bundle",
+    "jobs",
     "joining",
     "ledger",
     "nodes",

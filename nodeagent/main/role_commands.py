@@ -58,8 +58,8 @@ class _Server:
 def _seconds(_context: click.Context, _parameter: click.Parameter, text: str | None) -> float | None:
     try:
         return None if text is None else units.seconds(text)
-    except ValueError as error:
-        raise click.BadParameter(redaction.reason(error)) from None
+    except ValueError:
+        raise click.BadParameter(f"it must be {units.DURATION_FORM}") from None
 
 
 def _printable(text: str) -> str:

@@ -10,8 +10,6 @@ import hashlib
 import cronsim
 import msgspec
 
-from coordinator.support import redaction
-
 EXPRESSION_CHARACTERS = 400
 _FIELDS = "minute, hour, day of the month, month and day of the week"
 _SHORTHANDS = {
@@ -23,13 +21,13 @@ _SHORTHANDS = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
-_RULES = {
-    "minute": "the minute must be from 0 to 59",
-    "hour": "the hour must be from 0 to 23",
-    "day-of-month": "the day must exist in the month",
-    "month": "the month must be from 1 to 12 or from JAN to DEC",
-    "day-of-week": "the day of the week must be from 0 to 7 or from SUN to SAT",
-}
+_RULES = (
+    "the minute must be from 0 to 59",
+    "the hour must be from 0 to 23",
+    "the day must be from 1 to 31",
+    "the month must be from 1 to 12 or from JAN to DEC",
+    "the day of the week must be from 0 to 7 or from SUN to SAT",
+)
 
 
 class Schedule(msgspec.Struct, frozen=True):
@@ -76,7 +74,16 @@ def _problem(expression: str) -> str:
         return f"the shorthands are {', '.join(_SHORTHANDS)}"
     if len(expression.split()) != 5:
         return f'it must have five fields ({_FIELDS}), as in "0 2 * * *"'
+    if _is_valid(expression):
+        return ""
+    for position, field in enumerate(expression.split()):
+        if not _is_valid(" ".join(field if other == position else "*" for other in range(5))):
+            return _RULES[position]
+    return "the day must exist in the month"
+
+
+def _is_valid(expression: str) -> bool:
     try:
-        return "" if Schedule(expression).next_after(0.0) else "no date matches it"
-    except cronsim.CronSimError as error:
-        return _RULES.get(redaction.reason(error).removeprefix("Bad "), f"check its {_FIELDS}")
+        return Schedule(expression).next_after(0.0) is not None
+    except cronsim.CronSimError:
+        return False
