@@ -63,6 +63,8 @@ class Verb(enum.StrEnum):
     JOBS = "cfg.jobs"
     JOB_START = "programs.run"
     JOB_RESULTS = "programs.results"
+    BUNDLE = "servers.bundle"
+    RECEIPT = "servers.receipt"
     SWITCHOVER = "programs.switchover"
     ARTIFACTS = "artifacts.list"
     ARTIFACT_STATUS = "artifacts.status"

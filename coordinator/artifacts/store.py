@@ -26,6 +26,8 @@ from coordinator.support import units
 
 DIGEST = re.compile(r"[0-9a-f]{64}")
 FILES, MANIFEST, NAME, VERIFIED, UNVERIFIED = "files", "manifest", "name", "verified", "unverified"
+RELAY_FOLDER = "artifacts"
+"""The name of a site relay's store in the relay's state directory."""
 PASSABLE = 0o711  # a program may run as another user
 RESERVE_BYTES, RESERVE_SHARE = 64 * 1024 * 1024, 20
 """An artifact never takes the last 64 MiB of a disk, or the last twentieth of a small one."""

@@ -6,7 +6,7 @@ It combines a subscriber and a publisher with the ack table, request forwarding 
 Invariants: the relay never creates or alters a signed object, and it reports only servers that have contacted it.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import msgspec
 
@@ -72,6 +72,8 @@ class Relay:
         self.publisher = publisher.Publisher(me.cluster, me.server_id, content, shelf, self._authorize)
         self.asks = requests.Asks()
         self.table = ack_table.Table()
+        self.from_bundle: Callable[[str, bytes], bytes | None] = lambda _verb, _request: None
+        """Returns an imported bundle's response to a request for the coordinator, if there is one."""
         self._unanswered: set[names.ServerId] = set()
         self._expected = expected.Expected()
         self._drain = drain.Drain()
@@ -213,6 +215,10 @@ class Relay:
     def follow(self, parents: tuple[events.Parent, ...], now: float) -> tuple[Output, ...]:
         """Set the coordinator's addresses."""
         return tuple(self._process(self.subscriber.follow(parents, now), now))
+
+    def imported(self, outputs: Iterable[intake.Output], now: float) -> tuple[Output, ...]:
+        """Handle what the intake has made of a bundle."""
+        return tuple(self._process(outputs, now))
 
     def redial(self, now: float) -> tuple[Output, ...]:
         """Reconnect to the coordinator after a certificate renewal; see `Subscriber.redial`."""
@@ -380,6 +386,8 @@ class Relay:
             if request.verb not in requests.UPWARD_VERBS:
                 return self._process(self.asks.answer(request.link, request.id, "not_allowed", b""), now)
             up = self.subscriber.link
+            if up is None and (response := self.from_bundle(request.verb, request.data)) is not None:
+                return self._process(self.asks.answer(request.link, request.id, "", response), now)
             return self._process(self.asks.ask(owner, up, request.verb, "", request.data, now), now)
         if not request.server and request.verb == requests.CHECK:
             data = msgspec.json.encode(self.intake.holding.status())

@@ -25,6 +25,11 @@ class Wanted(msgspec.Struct, frozen=True, array_like=True):
     pin: str
     offset: int
 
+    @property
+    def key(self) -> str:
+        """Identifies the response in a bundle."""
+        return f"{self.server_id} {self.pin} {self.offset}"
+
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
     """The request as it is sent."""

@@ -48,7 +48,7 @@ def server() -> None:
 for _command in (
     *(join_commands.join, join_commands.leave, join_commands.check),
     *(service_commands.install, service_commands.uninstall),
-    *(role_commands.logs, role_commands.restart, role_commands.run_job),
+    *(role_commands.logs, role_commands.restart, role_commands.run_job, role_commands.import_),
 ):
     server.add_command(_command)
 

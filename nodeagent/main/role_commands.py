@@ -192,3 +192,22 @@ def run_job(directory: str | None, role: str) -> int:
     cause = f" ({_printable(run.detail)})" if run.detail else ""
     click.echo(f"{role}: {run.result} after {durations.written(run.duration_s)}{cause}", err=True)
     return 0 if run.result == job_messages.SUCCEEDED else FAILED
+
+
+@click.command("import")
+@_DIR
+@click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
+@click.option("--receipt", type=click.Path(path_type=pathlib.Path, dir_okay=False), metavar="FILE",
+              help="Write the receipt to this file [default: FILE.receipt].")  # fmt: skip
+@click.option("--timeout", callback=_seconds, default="5m", show_default=True, metavar="DURATION",
+              help="Wait this long for the site's servers before writing the receipt.")  # fmt: skip
+def import_(directory: str | None, file: pathlib.Path, receipt: pathlib.Path | None, timeout: float) -> int:
+    """Verify a bundle from `tiercast bundle create`, pass it to this server and its site relay, and write a receipt.
+
+    The exit code is 5 if a server of the site has failed, and 6 if one was not ready in time.
+    """
+    from nodeagent.main import import_bundle  # noqa: PLC0415 only this command needs it
+
+    return import_bundle.run(
+        _Server(directory).layout, file, receipt or pathlib.Path(f"{file}.receipt"), timeout
+    )

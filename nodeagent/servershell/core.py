@@ -183,6 +183,10 @@ class Shell:
         """See `Subscriber.redial`."""
         return tuple(self._through(self.subscriber.redial(now), now))
 
+    def imported(self, outputs: Iterable[intake.Output], now: float) -> tuple[Output, ...]:
+        """Handle what the intake has made of a bundle."""
+        return (*self._through(outputs, now), *self._report_ack())
+
     def takes(self, objects_: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
         """Take the signed objects that the coordinator has sent with a response, as if they had been offered."""
         return tuple(self._through(self.intake.offered(_NO_LINK, messages.Offer(objects_, None)), now))

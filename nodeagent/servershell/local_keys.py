@@ -150,6 +150,7 @@ class LocalKeys:
         copy = replica.Replica(layout.published, ground.clock)
         self.reader = Reader(copy, lambda: self._published)
         self._follower = follower.Follower(copy, ground, shell.me.cluster)
+        self.adopt = self._follower.adopt
 
     async def run(self) -> None:
         """Run until cancelled."""

@@ -2,6 +2,7 @@
 
 import enum
 
+from coordinator.propagation import bundles
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages
 from coordinator.support import job_messages
@@ -71,6 +72,7 @@ _TABLE: dict[Asker, dict[str, Fate]] = {
     Asker.LOCAL: {
         "renew": Fate.RENEW,
         requests.RESTART: Fate.RESTART,
+        bundles.IMPORT: Fate.LOOK,
         **dict.fromkeys(LOCAL, Fate.ACT),
         **dict.fromkeys(requests.UPWARD_VERBS, Fate.UPWARDS),
         **dict.fromkeys(DOWNWARD, Fate.STATUS),

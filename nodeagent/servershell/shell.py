@@ -28,7 +28,7 @@ from coordinator.hop import (
     voter_links,
 )
 from coordinator.host import disk, logs, procfs, role_types, settings
-from coordinator.propagation import mirror
+from coordinator.propagation import bundles, mirror
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, join_messages, messages
@@ -42,6 +42,7 @@ from nodeagent.servershell import (
     core,
     events,
     failover,
+    imported_bundle,
     job_requests,
     listeners,
     local_keys,
@@ -136,6 +137,7 @@ class ServerShell:
         self._programs = programs.Programs(place.layout, lambda: self.machine.nodes)
         self._jobs = job_requests.JobRequests(place.layout.root, self.machine, place.ground.clock)
         self._looks = {
+            bundles.IMPORT: self._import,
             **dict.fromkeys(job_messages.VERBS, self._answer_jobs),
             requests.CHECK: self._check,
             requests.TRACE: self._trace,
@@ -150,7 +152,15 @@ class ServerShell:
         self._upward = parent_requests.Upward(self._ask)
         papers = (place.layout, place.ground, self.machine, self.driver)
         self._renewing = certificate_renewal.Renewing(*papers, self._upward.ask)
-        self._secrets = secret_sync.SecretSync(place.layout, place.ground, self.machine, self._upward.ask)
+        self._bundle = imported_bundle.Imported(
+            place.layout.root,
+            self.machine,
+            self.driver,
+            place.ground.clock,
+            self._keys.adopt,
+            self._upward.ask,
+        )
+        self._secrets = secret_sync.SecretSync(place.layout, place.ground, self.machine, self._bundle.ask)
         join = functools.partial(self._upward.ask, join_messages.JOIN)
         self._failover = failover.Failover(place.layout, self.machine, place.ground, boot)
         assert place.ground.own is not None
@@ -182,6 +192,7 @@ class ServerShell:
                 await tasks.start(self._listeners.run)
                 tasks.start_soon(self._renewing.run)
                 tasks.start_soon(self._secrets.run)
+                tasks.start_soon(self._bundle.courier.run)
                 tasks.start_soon(self._releases.run)
                 tasks.start_soon(self._store_orders.keep)
                 tasks.start_soon(self._watch_driver)
@@ -238,6 +249,11 @@ class ServerShell:
         """Send logs or exits of programs, or follow an order about MIC's store."""
         answers = self._store_orders.answer if request.verb == requests.STORE else self._programs.answer
         code, answer = await answers(request)
+        now_s = self._place.ground.clock.monotonic()
+        self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
+
+    async def _import(self, request: requests.Asked) -> None:
+        code, answer = await self._bundle.courier.adopt()
         now_s = self._place.ground.clock.monotonic()
         self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
 

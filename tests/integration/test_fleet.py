@@ -1,13 +1,15 @@
 """A head office and three branches as real processes: b1 is online, b2 goes offline, and b3 never has a line.
 
-The servers of b3 are given an address of the head office on which nothing listens.
+The servers of b3 run only while the head office is switched off, so they never reach it.
 """
 
+import hashlib
 import json
 
 import pytest
 
 from bench.demo import addresses
+from nodeagent.supervision import memory_directory
 from tests.integration import town
 from tests.support import loaded_commands
 
@@ -19,6 +21,8 @@ PLACES = {
         addresses.Place("c1", "central", "127.0.57.1"),
         addresses.Place("s1", "b1", "127.0.57.11"),
         addresses.Place("s2", "b2", "127.0.57.21"),
+        addresses.Place("s3", "b3", "127.0.57.31"),
+        addresses.Place("s4", "b3", "127.0.57.32"),
     )
 }
 CHECK = "echo {server} >> runs; cat {files}/word; test ! -e broken"
@@ -42,7 +46,7 @@ class Fleet:
     def jobs(self):
         return {job["server"]: job for job in json.loads(self.run("jobs -o json").out)["jobs"]}
 
-    def document(self, word):
+    def document(self, word, **at_s4):
         roles = {
             "mic1": {"type": "mic"},
             "dc1": {"type": "dc"},
@@ -53,6 +57,7 @@ class Fleet:
         sites = {"central": {"type": "master_communication", "domains": ["acme"]}}
         for name, place in list(PLACES.items())[1:]:
             params = {"command": ["sh", "-c", CHECK], "files": {"word": word}, "schedule": "0 2 29 2 *"}
+            params |= at_s4 if name == "s4" else {}
             own = {f"check-{name}": {"type": "job", "params": params}}
             if place.site not in sites:
                 sites[place.site] = {"type": "communication", "timezone": "Asia/Tokyo"}
@@ -60,9 +65,10 @@ class Fleet:
             roles |= own
             structure.setdefault(place.site, {})[name] = list(own)
         document = {
-            "schema": "tiercast/1",
+            "schema": "tiercast/2",
             "general": {"master_domain": "acme"},
             "domains": {"acme": {"fqdn": "acme.example"}},
+            "keys": {"publish": ["flags/"]},
             "sites": sites,
             "servers": {name: {"interfaces": {"lan": place.address}} for name, place in PLACES.items()},
             "roles": roles,
@@ -92,6 +98,7 @@ def fleet():
             lambda: world.run("roles", "--type", "job").out.count(" ready ") == 2, "the jobs are ready"
         )
         yield fleet
+        memory_directory.remove_all(world.directory("s4"))
 
 
 def test_run_prints_each_result_and_a_failure_shows_everywhere_but_in_the_rollout(fleet):
@@ -129,3 +136,63 @@ def test_a_queued_run_happens_once_with_the_newest_revision_when_the_branch_retu
     town.until(lambda: fleet.jobs()["s2"]["last_run"]["trigger"] == "request", "the queued run has started")
     town.until(lambda: "second" in fleet.run("logs check-s2").out, "its output has arrived")
     assert (fleet.state("s2") / "runs").read_text().split() == ["s2"] * 3
+
+
+def test_a_site_without_a_line_gets_revisions_secrets_and_artifacts_by_file(fleet):
+    world, root = fleet.world, fleet.world.root
+    fleet.run("bundle create --site b3 -o", root / "old.bundle")
+    (root / "build").mkdir()
+    (root / "build" / "version").write_text("release 2")
+    fleet.run("artifact put --name shop/2", root / "build")
+    assert world.run("secret", "put", "db", given="open sesame").code == 0
+    fleet.run("kv put flags/sale on")
+    uses = {
+        "command": ["sh", "-c", "cat {artifact:app}/version {secret:db} > seen"],
+        "artifacts": {"app": "shop/2"},
+        "secrets": {"db": {"from": "db"}},
+    }
+    fleet.run("apply --yes --wait none", fleet.document("third", **uses))
+    for site in ("b3", "b1"):
+        fleet.run(f"bundle create --site {site} -o", root / f"{site}.bundle")
+    content = (root / "b3.bundle").read_bytes()
+    assert b"open sesame" not in content
+    altered = content[:-32].replace(b"s4", b"s5")
+    (root / "altered.bundle").write_bytes(altered + hashlib.sha256(altered).digest())
+    (root / "cut.bundle").write_bytes(content[:-1])
+
+    world.cut_power(["c1", "s1", "s2"])
+    for name in ("s3", "s4"):
+        world.start(name, root / f"{name}.identity")
+    for name in ("s3", "s4"):
+        town.until(
+            lambda name=name: world.run("server", "status", "--dir", str(world.directory(name))).code == 0,
+            name,
+        )
+    fleet.on(
+        "s4", "import --timeout 0s", root / "old.bundle", code=6
+    )  # from which s4 learns where its relay is
+    assert fleet.on("s3", "import --timeout 50s", root / "b3.bundle").out == "s3: ready\ns4: ready\n"
+    fleet.on("s4", "run-job check-s4")
+    assert (fleet.state("s4") / "seen").read_text() == "release 2open sesame"
+    assert fleet.run("kv get --local flags/sale --dir", world.directory("s4")).out.strip() == "on"
+    for name, code, cause in (
+        ("old", 4, "older"),
+        ("b1", 4, "site b1"),
+        ("altered", 4, "signature"),
+        ("cut", 10, "incomplete"),
+    ):
+        assert cause in fleet.on("s3", "import", root / f"{name}.bundle", code=code).talk
+
+    world.cut_power(["s3", "s4"])
+    world.start("c1")
+    town.until(lambda: town.mic_answers(world), "the head office is back")
+    receipt = root / "b3.bundle.receipt"
+    (root / "altered.receipt").write_bytes(receipt.read_bytes()[:-1] + bytes([receipt.read_bytes()[-1] ^ 1]))
+    fleet.run("bundle receipt", root / "altered.receipt", code=4)
+    fleet.run("bundle receipt", receipt)
+    fleet.run("bundle receipt", root / "old.bundle.receipt", code=7)
+    listed = json.loads(fleet.run("servers --site b3 -o json").out)
+    revision = f"r{json.loads(world.run('status', '-o', 'json').out)['version'][1]}"
+    assert [(one["revision"], one["level"], one["linked"]) for one in listed] == [
+        (revision, "ready", False)
+    ] * 2

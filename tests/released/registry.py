@@ -44,7 +44,7 @@ from coordinator.mic.state import (
     secret_index,
 )
 from coordinator.mic.views import status as views_status
-from coordinator.propagation import stopwatch
+from coordinator.propagation import bundles, stopwatch
 from coordinator.propagation.failover import records as failover_records
 from coordinator.propagation.keys import messages as key_messages
 from coordinator.propagation.keys import records as key_records
@@ -67,7 +67,15 @@ from coordinator.store.backends.raft import log, transport
 from coordinator.store.backends.raft import messages as raft
 from coordinator.store.backends.raft.disk import journal, snapshot
 from coordinator.support import format_number, job_messages, measurements
-from coordinator.trust import authority, certificate_renewal, passphrases, sealing, secret_transfer, signing
+from coordinator.trust import (
+    authority,
+    certificate_renewal,
+    passphrases,
+    sealing,
+    secret_transfer,
+    signing,
+    statements,
+)
 from nodeagent.basedrole import events as node_events
 from nodeagent.main import clean, leave_system
 from nodeagent.roles.jobs import job_role
@@ -150,6 +158,10 @@ _MSGPACK: dict[str, Any] = {
     "votes of a server": votes.Stored,
     "value vote": failover_records.Vote,
     "store order": orders.StoreOrder,
+    "bundle": bundles.Bundle,
+    "signed bundle": bundles.Signed,
+    "statement of a server": statements.Statement,
+    "receipt": bundles.Receipt,
     "job order": orders.JobOrder,
     "value job reports": job_table.Jobs,
     "value queued runs": job_table.Queued,

@@ -74,6 +74,8 @@ EXPECTED: dict[Verb, Who] = {
     Verb.JOBS: Who(V, False, False),
     Verb.JOB_START: Who(O, True, True),
     Verb.JOB_RESULTS: Who(O, True, False),
+    Verb.BUNDLE: Who(A, True, True),
+    Verb.RECEIPT: Who(O, True, True),
     Verb.SWITCHOVER: Who(O, True, True),
     Verb.DIFF: Who(O, True, False),
     Verb.EVENTS: Who(V, True, False),

@@ -3,7 +3,7 @@
 from typing import Any
 
 from coordinator import names
-from coordinator.apitypes import base, jobs, programs
+from coordinator.apitypes import base, bundles, jobs, programs
 
 WALL = 1_700_000_000.0
 STATE = base.RoleView("web1", "process", "healthy", "ready", "r42", "", "")
@@ -38,5 +38,7 @@ GOOD: dict[str, Any] = {
     base.Verb.JOB_RESULTS: jobs.RunsView(
         (jobs.RunView("backup", "n1", "north", "0" * 16, "succeeded", "", 0),)
     ),
+    base.Verb.BUNDLE: bundles.BundleView("north", names.Version(1, 42), ("n1",), b"signed"),
+    base.Verb.RECEIPT: bundles.ReceiptView("north", (bundles.Acknowledged("n1", 42, "ready"),)),
     base.Verb.SWITCHOVER: programs.Switching("cache", "redis1", "n1", "redis2", "n2"),
 }

@@ -74,6 +74,25 @@ class Follower:
                     await self._clear()
                 await anyio.sleep_forever()
 
+    async def adopt(self, whole_update: bytes, created: float) -> bool:
+        """Take the keys of a bundle unless the copy is newer. Returns False if no keys are expected yet.
+
+        Raises `SignatureError`, `ProtocolError` or `OSError`.
+        """
+        route, clock = self._route, self._ground.clock
+        if route is None or not self._copy.loaded.is_set():
+            return False
+        update = msgspec.structs.replace(
+            messages.UPDATE.decode(whole_update), age_s=max(0.0, clock.wall() - created)
+        )
+        keyring = signing.Keyring(self._cluster, route.trust())
+        new = receiver.Receiver(None).take(update, keyring, route.admission.content.site, clock.monotonic())
+        if new is not None and new.head.position > self._receiver.position:
+            self._receiver = receiver.Receiver(new)
+            self._scope.cancel()  # a parent must learn what the copy now has
+            await self._copy.accept(new)
+        return True
+
     async def _clear(self) -> None:
         self._receiver = receiver.Receiver(None)
         try:

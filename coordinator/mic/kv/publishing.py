@@ -1,10 +1,12 @@
 """Publishes keys from the active coordinator: follows the store and the document, and feeds the sites' connections."""
 
 import contextlib
+import sys
 from collections.abc import Iterator
 
 import anyio
 import anyio.to_thread
+import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.config import core_params, model, published_keys
@@ -12,7 +14,7 @@ from coordinator.hop import link
 from coordinator.hop.keys import service
 from coordinator.mic.request import context
 from coordinator.mic.state import keys
-from coordinator.propagation.keys import hash_tree, origin, snapshot
+from coordinator.propagation.keys import hash_tree, messages, origin, sender, snapshot
 from coordinator.propagation.protocol import objects
 from coordinator.store import port
 
@@ -56,6 +58,17 @@ class Publisher:
     @property
     def stored(self) -> dict[names.ServerName, tuple[int, int]]:
         return self.service.stored
+
+    def whole_update(self, site: names.SiteName) -> bytes | None:
+        """Return all keys of a site as one encoded update, or None if they are not available yet."""
+        if site not in self.sites():
+            return b""
+        current = self._current(site)
+        if current is None:
+            return None
+        from_nothing = sender.Sender(messages.Hello(b"", True, messages.NOWHERE, {}))
+        (update,) = from_nothing.updates(current, sys.maxsize)
+        return msgspec.msgpack.encode(update)
 
     def ask_relays(self, site: names.SiteName) -> None:
         self.service.ask_relays(site)

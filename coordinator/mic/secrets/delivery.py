@@ -66,15 +66,24 @@ async def deliver(ctx: context.RequestContext, _caller: context.Caller, body: by
         return secret_transfer.Piece(
             problem="no role of this server uses this version in the current revision"
         )
-    deliveries = ctx.component(_Deliveries)
-    payload = await _payload(ctx, deliveries, wanted.pin)
+    payload = await release(ctx, server.server_id, reference)
     if payload is None:
         return secret_transfer.Piece(
             problem="the coordinator has lost the value; set it with `tiercast secret put`"
         )
-    await deliveries.record(ctx, _prefix(server.server_id) + wanted.name.encode(), reference.version)
     _authenticated(ctx, wanted.server_id, signer)  # it may have been revoked in the meantime
     return secret_transfer.respond(wanted, payload)
+
+
+async def release(
+    ctx: context.RequestContext, server_id: names.ServerId, reference: secret_references.Reference
+) -> bytes | None:
+    """Record that a server gets a secret, and return its payload. Returns None if the value has been lost."""
+    deliveries = ctx.component(_Deliveries)
+    payload = await _payload(ctx, deliveries, reference.pin)
+    if payload is not None:
+        await deliveries.record(ctx, _prefix(server_id) + reference.name.encode(), reference.version)
+    return payload
 
 
 def _authenticated(ctx: context.RequestContext, server_id: names.ServerId, signer: str) -> objects.Admission:

@@ -6,6 +6,7 @@ same identity, and a request for the same name with another key is rejected.
 
 import re
 
+import msgspec
 from cryptography import exceptions, x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -15,8 +16,9 @@ from coordinator.apitypes import base
 from coordinator.config import topology
 from coordinator.mic.request import context
 from coordinator.mic.servers import admissions
-from coordinator.mic.state import bootstrap, membership
+from coordinator.mic.state import bootstrap, keys, membership
 from coordinator.propagation.protocol import objects
+from coordinator.store import commands
 from coordinator.trust import authority, join_lines
 
 SERVER_ID_BYTES = 8
@@ -37,7 +39,9 @@ async def enroll(ctx: context.RequestContext, caller: context.Caller, request: b
             raise errors.ConflictError(f"a server named {name} already exists", hint="choose another name")
         if held is None:
             new = admission(ctx, name, key_digest)
-            await ctx.commit(admissions.change(ctx, (new,), caller, f"server {name} enrolled"))
+            change = admissions.change(ctx, (new,), caller, f"server {name} enrolled")
+            operations = (*change.operations, commands.put(keys.public_key(new.server_id), public))
+            await ctx.commit(msgspec.structs.replace(change, operations=operations))
         return _answer(ctx, name, public)
 
 

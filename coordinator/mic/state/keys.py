@@ -135,6 +135,11 @@ def member(server: names.ServerId) -> bytes:
     return MEMBERS + server.encode()
 
 
+def public_key(server: names.ServerId) -> bytes:
+    """The public key of a server, to which the secrets in a bundle are encrypted."""
+    return b"/private/public-keys/" + server.encode()
+
+
 def sealed(server: names.ServerId) -> bytes:
     """The authority's keys, encrypted to the server of a member of MIC."""
     return b"/private/authority/" + server.encode()

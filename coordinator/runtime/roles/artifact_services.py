@@ -25,7 +25,6 @@ SYNC_S = 5.0
 TIDY_S = 60.0
 REMOVED_S = 10.0  # removed content may be in the middle of being uploaded again
 UNNAMED_S = 7 * 24 * 3600.0  # left by a failed upload, or newer than a restored store
-RELAY_FOLDER = "artifacts"
 
 _LOG = logs.Log("artifacts")
 
@@ -61,7 +60,9 @@ class AtRelay:
         self, context: role.Context, home: server_state.Home, content: Callable[[], mirror.Content]
     ) -> None:
         self._context, self._home, self._content = context, home, content
-        self._depot = _depot(context, home, pathlib.Path(context.state_directory, RELAY_FOLDER), self._route)
+        self._depot = _depot(
+            context, home, pathlib.Path(context.state_directory, store.RELAY_FOLDER), self._route
+        )
         self.service = service.Service(self._depot, service.Policy(self._newest, fetches_on_demand=True))
         context.background(self._tidy)
 

@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator import errors, limits, names, role
 from coordinator.config import core_params
-from coordinator.hop import driver, enrollment, former_addresses, ledger, parent_requests, serve
+from coordinator.hop import courier, driver, enrollment, former_addresses, ledger, parent_requests, serve
 from coordinator.host import disk, logs, settings
 from coordinator.propagation import mirror, relay, timed_relay
 from coordinator.propagation.child import intake, next_target
@@ -44,6 +44,7 @@ class IcRole:
         self._relay: relay.Relay | None = None
         self._artifacts: artifact_services.AtRelay
         self._timed: timed_relay.TimedRelay
+        self._courier: courier.Courier
         self._driver: driver.Driver | None = None
         self._keys: relay_keys.RelayKeys
         self._etcd: relay_etcd.RelayEtcd | None = None
@@ -72,8 +73,14 @@ class IcRole:
             context, self._home, self._content, keeps_history=params.etcd_port is not None
         )
         self._artifacts = artifact_services.AtRelay(context, self._home, self._content)
+        receiver = courier.Receiver(
+            context.role, self._home.identity.server_id, lambda: self._machine.intake, self._imported,
+            self._rows, self._keys.follower.adopt,
+        )  # fmt: skip
+        self._courier = courier.Courier(settings.Layout(context.server_directory).root, receiver)
         await self._begin()
         context.background(self._watch)
+        context.background(self._courier.run)
         if params.etcd_port is not None:
             self._etcd = relay_etcd.RelayEtcd(context, self._home, self._content, lambda: self._params)
             context.background(functools.partial(self._etcd.run, self._keys, self._upward, params.etcd_port))
@@ -90,6 +97,7 @@ class IcRole:
             raise server_state.refused(problem, "") from problem
         me = self._home.me(messages.ChildKind.IC, context)
         self._relay = relay.Relay(me, content, shelf, _any_document, floor=book.load().accepted)
+        self._relay.from_bundle = self._courier.answer
         self._timed = timed_relay.TimedRelay(self._relay)
         self._driver = driver.Driver(self._timed, self._home.ground(context), self._perform, book)
         view = context.view()
@@ -102,6 +110,18 @@ class IcRole:
 
     def _content(self) -> mirror.Content:
         return self._home.content if self._relay is None else self._relay.content
+
+    @property
+    def _machine(self) -> relay.Relay:
+        assert self._relay is not None
+        return self._relay
+
+    def _rows(self) -> list[messages.Row]:
+        return list(self._machine.table.rows.values())
+
+    def _imported(self, outputs: list[intake.Output]) -> None:
+        assert self._driver is not None
+        self._driver.act(self._machine.imported(outputs, self._context.clock.monotonic()))
 
     def _learned(self, held: credentials.Papers) -> None:
         if held.returned and self._relay is not None and self._driver is not None:

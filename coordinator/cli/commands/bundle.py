@@ -1,0 +1,101 @@
+"""Defines `tiercast bundle`, which serves a site without a line by file."""
+
+import pathlib
+import tempfile
+
+import click
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import bundles
+from coordinator.cli import artifact_transfer, completion, exits, options, session
+from coordinator.cli.http import api_client
+from coordinator.cli.output import printing
+from coordinator.host import command_group
+from coordinator.support import bundle_file, new_file, redaction, units, wording
+
+PATH = f"{api_client.CFG}/bundles"
+
+
+@click.group(cls=command_group.Group)
+def bundle() -> None:
+    """Carry revisions to a site without a line, and its acks back, in files."""
+
+
+@bundle.command(epilog=options.examples("tiercast bundle create --site b004 -o /media/usb/b004.bundle"))
+@click.option(
+    "--site", required=True, metavar="SITE", shell_complete=completion.sites, help="The site to serve."
+)
+@click.option("-o", "--output", "path", type=click.Path(path_type=pathlib.Path, dir_okay=False), metavar="FILE",
+              help="Write this file, which must not exist [default: SITE-rREVISION.bundle].")  # fmt: skip
+@options.system
+def create(site: str, path: pathlib.Path | None) -> int:
+    """Write the signed active revision, with everything else that a site needs to run it, to a file."""
+    console = session.current()
+    client = console.client()
+    request = msgspec.json.encode(bundles.CreateBundle(site))
+    view = client.call(api_client.post(PATH, request, console.random.token(16))).as_(bundles.BundleView)
+    path = path or pathlib.Path(f"{site}-{view.version}.bundle")
+    try:
+        with (
+            new_file.created(path) as output,
+            tempfile.TemporaryDirectory(dir=path.absolute().parent) as scratch,
+        ):
+            parts = {bundle_file.SIGNED: pathlib.Path(scratch, bundle_file.SIGNED)}
+            parts[bundle_file.SIGNED].write_bytes(view.signed)
+            for number, name in enumerate(view.artifacts):
+                pack = pathlib.Path(scratch, str(number))
+                parts[artifact_transfer.download(console, client, name, pack)] = pack
+            bundle_file.write(output, parts.items())
+    except FileExistsError:
+        raise errors.UsageError(
+            f"{path} already exists", hint="remove it, or choose another file with -o"
+        ) from None
+    except OSError as error:
+        raise errors.UsageError(f"cannot write {path}: {redaction.reason(error)}") from error
+    for warning in view.warnings:
+        console.message(f"warning: {warning}")
+    size = units.written_size(path.stat().st_size)
+    console.say(
+        f"wrote {path} ({size}): revision {view.version.revision} for {wording.listing(view.servers)}"
+    )
+    console.message(f"on the server of the site's relay, run: tiercast server import {path.name}")
+    return exits.Exit.OK
+
+
+@bundle.command()
+@click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
+@options.system
+@printing.output("table", "json")
+def receipt(file: pathlib.Path, form: str) -> int:
+    """Record the acks in a receipt that `tiercast server import` has written.
+
+    The exit code is 5 if a server has failed, 6 if one was not ready yet, and 7 if the receipt lacks a server.
+    """
+    console = session.current()
+    with file.open("rb") as opened:
+        magic, data = opened.read(len(bundle_file.RECEIPT_MAGIC)), opened.read(bundle_file.RECEIPT_BYTES + 1)
+    if magic != bundle_file.RECEIPT_MAGIC or len(data) > bundle_file.RECEIPT_BYTES:
+        raise errors.UsageError(
+            f"{file} is not a receipt", hint="`tiercast server import` writes BUNDLE.receipt"
+        )
+    request = msgspec.json.encode(bundles.SubmitReceipt(data))
+    answer = console.client().call(api_client.post(f"{PATH}/receipts", request, console.random.token(16)))
+    view = answer.as_(bundles.ReceiptView)
+    rows = [
+        (
+            one.server,
+            one.state,
+            str(one.revision),
+            "ignored: a newer state is known" if one.outdated else one.detail,
+        )
+        for one in view.servers
+    ] + [(server, "unknown", "-", "not in the receipt") for server in view.missing]
+    table = printing.table(("SERVER", "STATE", "REVISION", "DETAIL"), rows)
+    console.say(printing.structured(form, answer.body) or "\n".join(table))
+    states = {one.state for one in view.servers if not one.outdated}
+    if states & {"failed", "refused"}:
+        return exits.Exit.FAILED
+    return (
+        exits.Exit.TIMED_OUT if states - {"ready"} else exits.Exit.ABSENT if view.missing else exits.Exit.OK
+    )

@@ -1,0 +1,140 @@
+"""Stands in for the coordinator at a site that is served by bundles. The server agent and the site relay each have one.
+
+    bundle/incoming    a bundle that `tiercast server import` has asked the server agent to verify
+    bundle/current     the last bundle that the server agent has accepted
+    bundle/acks-NAME   the acks that the server agent or the relay has, from which the receipt is made
+
+A courier verifies the current bundle itself, and does nothing while there is none.
+"""
+
+import pathlib
+from collections.abc import Awaitable, Callable, Iterable
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, names
+from coordinator.host import disk, logs
+from coordinator.propagation import bundles
+from coordinator.propagation.child import intake
+from coordinator.propagation.parent import requests
+from coordinator.propagation.protocol import join_messages, messages
+from coordinator.support import redaction
+from coordinator.trust import secret_transfer
+
+INCOMING, CURRENT, ACKS = "bundle/incoming", "bundle/current", "bundle/acks-"
+IDLE_S, BUSY_S = 2.0, 0.25
+
+_LOG = logs.Log("bundle")
+
+
+class Receiver(msgspec.Struct, frozen=True):
+    """The server agent or site relay that a courier serves."""
+
+    name: str
+    server_id: names.ServerId
+    current_intake: Callable[[], intake.Intake]
+    perform: Callable[[list[intake.Output]], None]
+    rows: Callable[[], Iterable[messages.Row]]
+    adopt_keys: Callable[[bytes, float], Awaitable[bool]]
+
+
+class Courier:
+    """Feeds the current bundle of a server's directory to a receiver, and writes down the receiver's acks."""
+
+    def __init__(self, server_directory: pathlib.Path, receiver: Receiver) -> None:
+        self.bundle: bundles.Bundle | None = None
+        """The current bundle, unless the receiver has something newer."""
+        self._root = server_directory
+        self._receiver = receiver
+        self._file: tuple[int, int] | None = None
+        self._written: tuple[messages.Row, ...] | None = None
+        self._keys = b""
+        """The bundle's published keys, until they have been adopted."""
+        self._wake = anyio.Event()
+
+    async def adopt(self) -> tuple[str, bytes]:
+        """Verify the incoming bundle and make it the current one. Returns an error code with its message, or the
+        bundle without its content.
+        """
+        try:
+            bundle = await self._read(INCOMING)
+            await anyio.to_thread.run_sync((self._root / INCOMING).replace, self._root / CURRENT)
+        except errors.TiercastError as error:
+            return error.code, error.message.encode()
+        except OSError as error:
+            return errors.DamagedError.code, redaction.reason(error).encode()
+        self._wake.set()
+        return "", msgspec.msgpack.encode(
+            msgspec.structs.replace(bundle, objects=(), bodies=(), secrets={}, keys=b"")
+        )
+
+    def answer(self, verb: str, request: bytes) -> bytes | None:
+        """Return the bundle's response to a request for the coordinator, or None if the bundle has none."""
+        if self.bundle is None or verb != requests.SECRET:
+            return None
+        try:
+            cluster = self._receiver.current_intake().keyring.cluster
+            wanted, _signer = secret_transfer.read(cluster, join_messages.carried(request).body)
+        except errors.TiercastError:
+            return None
+        return self.bundle.secrets.get(wanted.key)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            self._wake = anyio.Event()
+            try:
+                await self._step()
+            except (OSError, errors.TiercastError) as error:
+                _LOG.info("the imported bundle is not used", reason=redaction.reason(error))
+            with anyio.move_on_after(IDLE_S if self.bundle is None else BUSY_S):
+                await self._wake.wait()
+
+    async def _read(self, name: str) -> bundles.Bundle:
+        data, receiver = (
+            await anyio.to_thread.run_sync((self._root / name).read_bytes),
+            self._receiver.current_intake(),
+        )
+        bundle = await anyio.to_thread.run_sync(bundles.verify, data, receiver.keyring)
+        bundles.check(bundle, receiver, self._receiver.server_id)
+        return bundle
+
+    async def _step(self) -> None:
+        try:
+            status = (self._root / CURRENT).stat()
+        except FileNotFoundError:
+            return
+        is_new = self._file != (status.st_ino, status.st_mtime_ns)
+        if is_new:
+            self._file, self.bundle, self._written = (status.st_ino, status.st_mtime_ns), None, None
+            self.bundle = await self._read(CURRENT)
+            self._keys = self.bundle.keys
+        receiver = self._receiver.current_intake()
+        if self.bundle is None or receiver.content.numbers.target > self.bundle.serial:
+            self.bundle = None
+            return
+        if is_new or not bundles.is_taken(self.bundle, receiver):
+            self._receiver.perform(bundles.feed(self.bundle, receiver))
+        elif self._keys:
+            keys, self._keys = self._keys, b""  # keys that cause an error are not tried again
+            if not await self._receiver.adopt_keys(keys, self.bundle.created):
+                self._keys = keys
+        rows = tuple(self._receiver.rows())
+        if rows != self._written:
+            self._written = rows
+            files = disk.DirectoryDisk(self._root)
+            await anyio.to_thread.run_sync(
+                files.write, ACKS + self._receiver.name, msgspec.msgpack.encode(rows)
+            )
+
+
+def newest_acks(server_directory: pathlib.Path) -> dict[names.ServerId, messages.AckState]:
+    """Return the newest ack of each server that a courier of this server has written down."""
+    files, acks = disk.DirectoryDisk(server_directory), dict[names.ServerId, messages.AckState]()
+    for name in files.names(ACKS):
+        for row in msgspec.msgpack.decode(files.read(name) or b"\x90", type=tuple[messages.Row, ...]):
+            if row.ack is not None and (row.server not in acks or row.ack.epoch > acks[row.server].epoch):
+                acks[row.server] = row.ack
+    return acks

@@ -1,0 +1,57 @@
+"""Encrypts a site's secrets for a bundle, each to the one server that uses it.
+
+A connected server presents its public key with each request. For bundles, the key is remembered from the server's
+enrolment or from its last receipt.
+"""
+
+from collections.abc import Mapping
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import secret_references
+from coordinator.mic.request import context
+from coordinator.mic.secrets import delivery, revisions
+from coordinator.mic.state import keys
+from coordinator.trust import certificates, secret_transfer
+
+
+async def collect(
+    ctx: context.RequestContext, servers: Mapping[names.ServerId, names.ServerName]
+) -> tuple[dict[str, bytes], list[str]]:
+    """Return the responses to all requests that these servers can make, and a warning for each that is missing."""
+    responses, warnings = dict[str, bytes](), list[str]()
+    documents = await revisions.distributed(ctx)
+    for server_id, name in servers.items():
+        needed = sorted(
+            {reference for document in documents for reference in secret_references.of_server(document, name)}
+        )
+        public_pem = await _public_key(ctx, server_id) if needed else b""
+        if needed and not public_pem:
+            warnings.append(
+                f"the bundle has no secrets for {name}, whose current key is not known;"
+                f" import it on {name}, submit that receipt, and create another bundle"
+            )
+        for reference in needed if public_pem else ():
+            payload = await delivery.release(ctx, server_id, reference)
+            if payload is None:
+                warnings.append(
+                    f"the value of the secret {reference.name} is lost; set it with `tiercast secret put`"
+                )
+            for offset in range(0, len(payload or b""), secret_transfer.PIECE_BYTES):
+                wanted = secret_transfer.Wanted(server_id, public_pem, reference.name, reference.pin, offset)
+                responses[wanted.key] = msgspec.json.encode(secret_transfer.respond(wanted, payload or b""))
+    return responses, warnings
+
+
+async def _public_key(ctx: context.RequestContext, server_id: names.ServerId) -> bytes:
+    """Return the remembered key if the server's membership record still names it, or else empty bytes."""
+    item, signed = await ctx.store.get(keys.public_key(server_id)), ctx.state.content.admissions[server_id]
+    is_current = item is not None and signed.content.key_digest == certificates.key_digest(
+        certificates.public_key(item.value)
+    )
+    return (
+        item.value
+        if item is not None and is_current and server_id not in ctx.state.content.trust.content.revoked
+        else b""
+    )

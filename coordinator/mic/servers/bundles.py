@@ -1,0 +1,184 @@
+"""Creates the bundle of a site without a line, and turns the receipt of its import into acks.
+
+A receipt counts as much as a report over a connection would: the server of a relay speaks for its site, and any other
+server only for itself. It never makes a server count as connected, and never replaces a newer ack.
+"""
+
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, limits, names
+from coordinator.apitypes import bundles as api
+from coordinator.config import artifact_references, core_params, findings
+from coordinator.mic.request import context
+from coordinator.mic.servers import bundle_secrets
+from coordinator.mic.state import keys
+from coordinator.propagation import bundles
+from coordinator.propagation.protocol import ack_bounds, messages, objects
+from coordinator.propagation.transfer import encoding
+from coordinator.store import commands
+from coordinator.support import bundle_file, units, wording
+from coordinator.trust import statements
+
+SIGNED_BYTES = limits.ASK_BYTES * 2 // 3  # the response has it in base64
+
+
+async def create(
+    ctx: context.RequestContext, caller: context.Caller, request: api.CreateBundle
+) -> api.BundleView:
+    """Sign what a site needs to run the active revision. Raises `NotFoundError` or `RefusedError`."""
+    ctx.may_change()
+    state, site = ctx.state, names.SiteName(request.site)
+    content, members = state.content, _members(ctx, site)
+    if not members:
+        _raise_unknown(ctx, site)
+    assert content.target is not None
+    assert content.record is not None
+    if content.target.content.unconfirmed is not None:
+        raise errors.RefusedError(
+            "the active revision is not confirmed, so the site would revert it",
+            hint="run `tiercast confirm` first",
+        )
+    documents = [state.body, *(() if state.prepared is None else (state.prepared.body,))]
+    admissions = sorted(content.admissions.values(), key=lambda admission: admission.content.serial)
+    secrets, warnings = await bundle_secrets.collect(ctx, members)
+    bundle = bundles.Bundle(
+        site,
+        content.version,
+        content.numbers.target,
+        (
+            content.trust.raw,
+            *(admission.raw for admission in admissions),
+            content.record.raw,
+            content.target.raw,
+        ),
+        tuple([await anyio.to_thread.run_sync(_chunk, body) for body in documents]),
+        members,
+        {
+            role.name: role.server
+            for role in state.expanded.by_type.get(core_params.IC, ())
+            if role.site == site and role.server and role.enabled
+        },
+        {
+            used.digest: used.name
+            for role, used in artifact_references.in_use(state.expanded)
+            if role.site == site
+        },
+        secrets,
+        _published_keys(ctx, site),
+        ctx.clock.wall(),
+    )
+    signed = bundles.sign(ctx.signer, content.trust.raw, bundle)
+    if len(signed) > SIGNED_BYTES:
+        size, limit = units.written_size(len(signed)), units.written_size(SIGNED_BYTES)
+        raise errors.RefusedError(f"the bundle is too large: {size} without its artifacts (limit {limit})")
+    async with ctx.write_lock:
+        detail = f"created a bundle of revision {content.version.revision} for the site {site}"
+        await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
+    artifacts = tuple(sorted(bundle.artifacts.values()))
+    return api.BundleView(
+        site, content.version, tuple(sorted(members.values())), signed, artifacts, tuple(warnings)
+    )
+
+
+def _published_keys(ctx: context.RequestContext, site: names.SiteName) -> bytes:
+    publisher = None if ctx.kv is None else ctx.kv.publisher
+    update = b"" if publisher is None else publisher.whole_update(site)
+    if update is None:
+        raise errors.NoCoordinatorError(
+            "the coordinator is still loading the published keys", hint="try again"
+        )
+    return update
+
+
+def _members(ctx: context.RequestContext, site: names.SiteName) -> dict[names.ServerId, names.ServerName]:
+    """Return the enrolled servers of a site."""
+    admissions = (signed.content for signed in ctx.state.content.admissions.values())
+    return {
+        admission.server_id: admission.name
+        for admission in admissions
+        if admission.site == site and admission.state is objects.AdmissionState.PLACED
+    }
+
+
+def _raise_unknown(ctx: context.RequestContext, site: names.SiteName) -> None:
+    if site not in ctx.state.document.sites:
+        hint = findings.near(site[:64], ctx.state.document.sites, "`tiercast sites` lists the sites")
+        raise errors.NotFoundError(f"there is no site {site[:64]}", hint=hint)
+    raise errors.RefusedError(
+        f"no server of the site {site} is enrolled",
+        hint="run `tiercast server enroll` for each of its servers",
+    )
+
+
+def _chunk(body: bytes) -> messages.Chunk:
+    data = encoding.encode(body, None)
+    return messages.Chunk(encoding.digest_of(body), "", 0, len(data), len(body), data)
+
+
+async def take_receipt(
+    ctx: context.RequestContext, caller: context.Caller, request: api.SubmitReceipt
+) -> api.ReceiptView:
+    """Record the acks in a receipt. Raises `RefusedError` unless a current server of this system has signed it."""
+    statement, author = _verified(ctx, request.receipt)
+    try:
+        rows = msgspec.msgpack.decode(statement.payload, type=bundles.Receipt).rows
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise errors.RefusedError("the content of the receipt cannot be read") from error
+    members, roles = _members(ctx, author.site), ctx.state.expanded.by_server.get(author.name, ())
+    is_relay = any(role.type == core_params.IC and role.enabled for role in roles)
+    acks = {
+        row.server: row.ack
+        for row in ack_bounds.fitting_rows(rows)
+        if row.ack is not None and row.server in members and (is_relay or row.server == author.server_id)
+    }
+    async with ctx.write_lock:
+        detail = (
+            f"receipt from {author.name} with {wording.count(len(acks), 'ack')} of the site {author.site}"
+        )
+        remember = commands.put(keys.public_key(author.server_id), statement.public_pem)
+        await ctx.commit(context.Change((remember,), ctx.state, caller=caller, detail=detail))
+    servers = sorted(
+        (_record(ctx, server, members[server], ack) for server, ack in acks.items()),
+        key=lambda one: one.server,
+    )
+    ctx.notifier.notify()
+    return api.ReceiptView(
+        author.site, tuple(servers), tuple(sorted(members[one] for one in members.keys() - acks))
+    )
+
+
+def _verified(ctx: context.RequestContext, receipt: bytes) -> tuple[statements.Statement, objects.Admission]:
+    try:
+        statement = statements.verify(ctx.deps.cluster, bundle_file.RECEIPT, receipt)
+    except errors.SignatureError as error:
+        raise errors.RefusedError(
+            error.message, hint="import the bundle again to get a new receipt"
+        ) from error
+    content = ctx.state.content
+    signed = content.admissions.get(statement.server_id)
+    if (
+        signed is None
+        or signed.content.state is not objects.AdmissionState.PLACED
+        or statement.server_id in content.trust.content.revoked
+        or not signed.content.key_digest
+        or not signed.content.names_key(statement.key_digest)
+    ):
+        raise errors.RefusedError("the receipt is not signed by a current server of this system")
+    return statement, signed.content
+
+
+def _record(
+    ctx: context.RequestContext, server: names.ServerId, name: names.ServerName, ack: messages.AckState
+) -> api.Acknowledged:
+    convergence = ctx.master.convergence
+    facts = convergence.facts.get(server)
+    outdated = facts is not None and (
+        bool(facts.links) or (facts.ack is not None and facts.ack.epoch > ack.epoch)
+    )
+    if ack.code == messages.STALE:  # a site without a line never hears from the coordinator
+        ack = msgspec.structs.replace(ack, code="", detail="")
+    if not outdated:
+        convergence.row(names.LinkId(0), messages.Row(server, False, ack), ctx.clock.monotonic())
+    state = ack.level.word if ack.outcome is messages.Outcome.OK else ack.outcome.value
+    return api.Acknowledged(name, ack.version.revision, state, ack.detail, outdated)

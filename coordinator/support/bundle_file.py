@@ -1,0 +1,84 @@
+"""Reads and writes the files of a bundle and of its receipt.
+
+A bundle file is `MAGIC`, then named parts, then the SHA-256 of everything before it. The first part is the signed bundle.
+The others are artifacts, whose digests the signed document pins. The checksum only detects damage early.
+"""
+
+import hashlib
+import pathlib
+import struct
+from collections.abc import Iterable, Iterator
+from typing import BinaryIO
+
+import msgspec
+
+from coordinator import errors
+
+MAGIC = b"tiercast bundle 1\n"
+RECEIPT_MAGIC = b"tiercast receipt 1\n"
+RECEIPT = "receipt"
+"""The kind of statement that a receipt is."""
+SIGNED = "signed"
+SIGNED_BYTES = 128 * 1024 * 1024
+RECEIPT_BYTES = 1024 * 1024
+_HEADER = struct.Struct(">64sQ")
+_CHECKSUM_BYTES = 32
+_BLOCK_BYTES = 1024 * 1024
+
+
+class Part(msgspec.Struct, frozen=True):
+    """The position of one part in a bundle file."""
+
+    name: str
+    offset: int
+    size_bytes: int
+
+
+def write(output: BinaryIO, parts: Iterable[tuple[str, pathlib.Path]]) -> None:
+    """Write a bundle file from the files of its parts."""
+    checksum = hashlib.sha256()
+
+    def put(data: bytes) -> None:
+        checksum.update(data)
+        output.write(data)
+
+    put(MAGIC)
+    for name, path in parts:
+        part = Part(name, 0, path.stat().st_size)
+        put(_HEADER.pack(name.encode(), part.size_bytes))
+        with path.open("rb") as file:
+            for block in blocks(file, part):
+                put(block)
+    output.write(checksum.digest())
+
+
+def parts_of(file: BinaryIO) -> list[Part]:
+    """Check a bundle file, and return its parts, starting with the signed bundle. Raises `DamagedError`."""
+    if file.read(len(MAGIC)) != MAGIC:
+        raise errors.DamagedError("the file is not a bundle", hint="create one with `tiercast bundle create`")
+    damaged = errors.DamagedError(
+        "the bundle was altered or is incomplete", hint="copy it again, or create a new one"
+    )
+    end, checksum = file.seek(0, 2) - _CHECKSUM_BYTES, hashlib.sha256()
+    for block in blocks(file, Part("", 0, end)):
+        checksum.update(block)
+    if file.read() != checksum.digest():
+        raise damaged
+    parts, offset = list[Part](), len(MAGIC)
+    while offset + _HEADER.size <= end:
+        file.seek(offset)
+        name, size_bytes = _HEADER.unpack(file.read(_HEADER.size))
+        parts.append(Part(name.rstrip(b"\0").decode(errors="replace"), file.tell(), size_bytes))
+        offset = file.tell() + size_bytes
+    if offset != end or not parts or parts[0].name != SIGNED or parts[0].size_bytes > SIGNED_BYTES:
+        raise damaged
+    return parts
+
+
+def blocks(file: BinaryIO, part: Part) -> Iterator[bytes]:
+    """Yield the content of a part."""
+    file.seek(part.offset)
+    left = part.size_bytes
+    while left > 0 and (block := file.read(min(left, _BLOCK_BYTES))):
+        left -= len(block)
+        yield block

@@ -1,0 +1,54 @@
+"""Signs and verifies a statement with the key of a server's certificate, for data that does not travel over TLS."""
+
+import msgspec
+from cryptography import exceptions
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from coordinator import errors, names
+from coordinator.trust import authority, certificates
+
+
+class Statement(msgspec.Struct, frozen=True, array_like=True):
+    """A payload with its author. The reader must check that `public_pem` is the key of that server."""
+
+    server_id: names.ServerId
+    public_pem: bytes
+    payload: bytes
+    signature: bytes
+
+    @property
+    def key_digest(self) -> str:
+        return certificates.key_digest(certificates.public_key(self.public_pem))
+
+
+def sign(identity: authority.Identity, kind: str, payload: bytes) -> bytes:
+    """Return the encoded statement."""
+    signed = _signed_bytes(identity.cluster, kind, identity.server_id, payload)
+    signature = certificates.private_key(identity.key_pem).sign(signed, ec.ECDSA(hashes.SHA256()))
+    public_pem = certificates.public_pem(identity.key_pem)
+    return msgspec.msgpack.encode(Statement(identity.server_id, public_pem, payload, signature))
+
+
+def verify(cluster: names.ClusterId, kind: str, data: bytes) -> Statement:
+    """Return a statement whose signature matches its own key. Raises `SignatureError`."""
+    try:
+        statement = msgspec.msgpack.decode(data, type=Statement)
+        signed = _signed_bytes(cluster, kind, statement.server_id, statement.payload)
+        certificates.public_key(statement.public_pem).verify(
+            statement.signature, signed, ec.ECDSA(hashes.SHA256())
+        )
+    except (
+        msgspec.DecodeError,
+        UnicodeDecodeError,
+        exceptions.InvalidSignature,
+        errors.IdentityError,
+    ) as error:
+        raise errors.SignatureError(
+            f"the {kind} was altered, is damaged, or belongs to another system"
+        ) from error
+    return statement
+
+
+def _signed_bytes(cluster: names.ClusterId, kind: str, server_id: names.ServerId, payload: bytes) -> bytes:
+    return msgspec.msgpack.encode(("tiercast/1", kind, cluster, server_id, payload))

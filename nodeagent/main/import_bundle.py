@@ -1,0 +1,129 @@
+"""Carries out `tiercast server import`. The server agent verifies the bundle; this module moves the files."""
+
+import pathlib
+import time
+from collections.abc import Mapping, Sequence
+from typing import BinaryIO
+
+import click
+import msgspec
+
+from coordinator import errors, names
+from coordinator.artifacts import content, store
+from coordinator.hop import courier
+from coordinator.host import disk, settings
+from coordinator.propagation import bundles
+from coordinator.propagation.protocol import messages
+from coordinator.support import bundle_file, redaction
+from coordinator.trust import authority, statements
+from nodeagent.main import control_client
+
+POLL_S = 0.2
+FAILED, TIMED_OUT = 5, 6
+Acks = Mapping[names.ServerId, messages.AckState]
+
+
+def run(layout: settings.Layout, path: pathlib.Path, receipt: pathlib.Path, timeout_s: float) -> int:
+    """Import a bundle, wait for the site's servers, write the receipt, and return the exit code."""
+    if not layout.identity.is_dir():
+        raise errors.NotFoundError(
+            f"no server found in {layout.root}", hint="pass the server's directory with --dir"
+        )
+    identity = authority.Identity.load(disk.DirectoryDisk(layout.root))
+    try:
+        bundle = _hand_over(layout, identity, path)
+    except OSError as error:
+        raise errors.UsageError(f"cannot import {path}: {redaction.reason(error)}") from error
+    click.echo(
+        f"imported revision {bundle.version.revision} for the site {bundle.site}; waiting for its servers",
+        err=True,
+    )
+    acks = _wait(layout, bundle, timeout_s)
+    states = {server: _state(bundle, acks.get(server)) for server in bundle.servers}
+    for server, name in sorted(bundle.servers.items(), key=lambda item: item[1]):
+        detail = acks[server].detail if states[server] in {"failed", "refused"} else ""
+        click.echo(f"{name}: {states[server]}" + (f" ({detail!r})" if detail else ""))
+    rows = tuple(messages.Row(server, False, acks[server]) for server in bundle.servers if server in acks)
+    signed = statements.sign(identity, bundle_file.RECEIPT, msgspec.msgpack.encode(bundles.Receipt(rows)))
+    try:
+        receipt.write_bytes(bundle_file.RECEIPT_MAGIC + signed)
+    except OSError as error:
+        raise errors.UsageError(
+            f"the bundle was imported, but {receipt} cannot be written: {redaction.reason(error)}",
+            hint="run the command again with --receipt FILE",
+        ) from error
+    click.echo(f"wrote {receipt}; at the head office, run: tiercast bundle receipt {receipt.name}", err=True)
+    if {"failed", "refused"} & set(states.values()):
+        return FAILED
+    return 0 if set(states.values()) == {"ready"} else TIMED_OUT
+
+
+def _hand_over(layout: settings.Layout, identity: authority.Identity, path: pathlib.Path) -> bundles.Bundle:
+    """Let the server agent verify and adopt the bundle. Raises `RefusedError`, `DamagedError` or `OSError`."""
+    files = disk.DirectoryDisk(layout.root)
+    with path.open("rb") as file:
+        parts = bundle_file.parts_of(file)
+        files.write(courier.INCOMING, b"".join(bundle_file.blocks(file, parts[0])))
+        try:
+            code, response = control_client.ask(layout, identity.cluster, bundles.IMPORT)
+        finally:
+            files.remove(courier.INCOMING)
+        if code:
+            reason = response.decode(errors="replace") or "the running server agent is too old; restart it"
+            raise errors.RefusedError(
+                f"the bundle was rejected: {reason}",
+                hint="create a new one with `tiercast bundle create --site SITE`",
+            )
+        bundle = msgspec.msgpack.decode(response, type=bundles.Bundle)
+        for part in parts[1:]:
+            if part.name in bundle.artifacts:
+                _unpack(
+                    file,
+                    part,
+                    bundle.artifacts[part.name],
+                    _artifact_stores(layout, bundle, identity.server_id),
+                )
+    return bundle
+
+
+def _artifact_stores(
+    layout: settings.Layout, bundle: bundles.Bundle, server_id: names.ServerId
+) -> list[store.Store]:
+    """Return the cache of this server's relay, from which the whole site fetches, or else the server's own store."""
+    relays = [role for role, server in bundle.relays.items() if server == bundle.servers[server_id]]
+    for role in relays:
+        (layout.state / role).mkdir(mode=0o700, parents=True, exist_ok=True)
+    caches = [store.Store(layout.state / role / store.RELAY_FOLDER) for role in relays]
+    return caches or [store.Store(layout.releases, read_only=True)]
+
+
+def _unpack(file: BinaryIO, part: bundle_file.Part, name: str, stores: Sequence[store.Store]) -> None:
+    """Verify an artifact and add it to the stores that lack it."""
+    for destination in stores:
+        if destination.has(part.name):
+            continue
+        scratch = destination.new_scratch()
+        try:
+            with (scratch / "pack").open("wb") as pack:
+                pack.writelines(bundle_file.blocks(file, part))
+            content.import_pack(destination, scratch / "pack", part.name, name)
+        finally:
+            store.remove_tree(scratch)
+
+
+def _wait(layout: settings.Layout, bundle: bundles.Bundle, timeout_s: float) -> Acks:
+    deadline = time.monotonic() + timeout_s
+    while True:
+        acks = courier.newest_acks(layout.root)
+        states = {_state(bundle, acks.get(server)) for server in bundle.servers}
+        if states <= {"ready", "failed", "refused"} or time.monotonic() >= deadline:
+            return acks
+        time.sleep(POLL_S)
+
+
+def _state(bundle: bundles.Bundle, ack: messages.AckState | None) -> str:
+    if ack is None or ack.version < bundle.version:
+        return "has not reported this revision"
+    if ack.outcome is not messages.Outcome.OK:
+        return ack.outcome.value
+    return "ready" if ack.level is messages.Level.READY else "not ready yet"

@@ -1,0 +1,43 @@
+"""Connects the server agent to the courier of its directory, for a site that is served by bundles."""
+
+import pathlib
+from collections.abc import Awaitable, Callable
+
+from coordinator import effects
+from coordinator.hop import courier, driver
+from coordinator.propagation.child import intake
+from coordinator.propagation.protocol import messages
+from nodeagent.servershell import core
+
+NAME = "server.agent"  # no role can have this name
+
+
+class Imported:
+    """The bundle that was last imported on this server."""
+
+    def __init__(
+        self,
+        directory: pathlib.Path,
+        shell: core.Shell,
+        links: driver.Driver,
+        clock: effects.Clock,
+        adopt_keys: Callable[[bytes, float], Awaitable[bool]],
+        ask_parent: Callable[[str, bytes], Awaitable[tuple[str, bytes]]],
+    ) -> None:
+        self._shell, self._links, self._clock, self._ask_parent = shell, links, clock, ask_parent
+        receiver = courier.Receiver(
+            NAME, shell.me.server_id, lambda: shell.intake, self._perform, self._rows, adopt_keys
+        )
+        self.courier = courier.Courier(directory, receiver)
+
+    async def ask(self, verb: str, request: bytes) -> tuple[str, bytes]:
+        """Send a request to the coordinator. If it cannot be reached, use the bundle's response if there is one."""
+        code, response = await self._ask_parent(verb, request)
+        bundled = self.courier.answer(verb, request) if code else None
+        return (code, response) if bundled is None else ("", bundled)
+
+    def _perform(self, outputs: list[intake.Output]) -> None:
+        self._links.act(self._shell.imported(outputs, self._clock.monotonic()))
+
+    def _rows(self) -> tuple[messages.Row, ...]:
+        return (messages.Row(self._shell.me.server_id, False, self._shell.subscriber.ack),)
