@@ -136,6 +136,8 @@ class Keys(Protocol):
     """What the local socket needs."""
 
     reader: Reader
+    listed: anyio.Event
+    """Set once a role on this server lists prefixes."""
 
     def granted(self, uid: int) -> tuple[bytes, ...]: ...
 
@@ -147,6 +149,7 @@ class LocalKeys:
         self._shell = shell
         self._published: tuple[bytes, ...] = ()
         self._granted: dict[int, tuple[bytes, ...]] = {}
+        self.listed = anyio.Event()
         copy = replica.Replica(layout.published, ground.clock)
         self.reader = Reader(copy, lambda: self._published)
         self._follower = follower.Follower(copy, ground, shell.me.cluster)
@@ -163,6 +166,8 @@ class LocalKeys:
         own, expanded = shell.content.admissions.get(shell.me.server_id), shell.expanded
         if own is None or expanded is None:
             return
+        if any(placed.params.get("keys") for placed in expanded.by_server.get(own.content.name, ())):
+            self.listed.set()
         place = topology.place(expanded.document, own.content.name)
         self._published = () if place is None else published_keys.of_site(expanded.document, place.site)
         if not self._published:

@@ -93,7 +93,9 @@ class Window:
         await unix_socket.serve(path, self._attend, task_status=task_status)
 
     async def serve_other_users(self, path: str) -> None:
-        """Serve the socket that every user can open, until cancelled. An error is only logged."""
+        """Serve the socket that every user can open, once a role needs it. An error is only logged."""
+        assert self._keys is not None
+        await self._keys.listed.wait()
         try:
             await unix_socket.serve(path, self._attend, mode=0o666)
         except OSError as error:

@@ -225,7 +225,7 @@ def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_rebo
     town.until(
         lambda: client.put("flags/x", "on") and "PUT" in world.log("consumer").read_text(), "etcdctl watches"
     )
-    assert not client.wait_published("flags/x", 0).waiting
+    assert not client.wait_published("flags/x", client.delete("flags/missing"), timeout=10).waiting
     before = next(watch)
     with client.lease(ttl=3) as lease, line_cut():
         world.cut_power(BRANCH)

@@ -30,6 +30,8 @@ class Replica:
         self.history = history.History() if keeps_history else None
         self.clock = clock
         self.current: snapshot.Snapshot | None = None
+        self.cannot_store = False
+        """Whether the last attempt to store a snapshot failed, as it does on a full disk."""
         self.loaded = anyio.Event()
         self.listeners: list[Callable[[], None]] = []
         """Called after each new snapshot, including one that only confirms the same keys."""
@@ -56,8 +58,12 @@ class Replica:
         """Store a verified snapshot, and then show it to the readers. Raises `OSError`."""
         with anyio.CancelScope(shield=True):
             if not self._has_keys_of(new) or new.confirmed - self._saved_at > CONFIRMATION_SAVED_S:
-                await anyio.to_thread.run_sync(self._journal.store, new, self._wall_offset)
-                self._saved_at = new.confirmed
+                try:
+                    await anyio.to_thread.run_sync(self._journal.store, new, self._wall_offset)
+                except OSError:
+                    self.cannot_store = True
+                    raise
+                self._saved_at, self.cannot_store = new.confirmed, False
             self._show(new)
 
     async def clear(self) -> None:

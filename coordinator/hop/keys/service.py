@@ -138,6 +138,8 @@ class Service:
                     )
                     if (member.site, member.name) != (child.member.site, child.member.name):
                         return
+                if not self._source.accepts(child.member, child.is_relay):
+                    return
                 await self._update(child)
                 heartbeat = loop.call_later(limits.PUBLISHED_CONFIRM_S, child.wake.set)
                 await child.wake.wait()

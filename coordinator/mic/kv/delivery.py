@@ -28,7 +28,7 @@ async def wait(ctx: context.RequestContext, caller: context.Caller, request: kv.
             f"the key {key_access.shown(key)} is not published to any site",
             hint="add its prefix to `keys.publish` in the document",
         )
-    revision = request.revision or access.space.usage.revision
+    revision = request.revision or (await ctx.store.status()).revision
     deadline = ctx.clock.monotonic() + min(max(request.wait_s, SETTLE_S), operations.WAIT_S)
     delays_s = backoff.delays_s(ASK_FIRST_S, ASK_LIMIT_S)
     while True:

@@ -28,6 +28,7 @@ class Publisher:
         self.service = service.Service(source, own, ctx.clock)
         self.origin: origin.Origin | None = None
         self._document: model.Document | None = None
+        self._watch: port.Watch | None = None
         self._sites: origin.Sites = {}
         self._restart = anyio.CancelScope()
         term = 0 if ctx.office is None else ctx.office.term
@@ -51,7 +52,9 @@ class Publisher:
 
     def required(self, site: names.SiteName, revision: int) -> tuple[int, int] | None:
         """Return what a server of a site must have stored to include `revision`, or None while that is unknown."""
-        if self.origin is None or self.origin.revision < revision or site not in self.origin.revisions:
+        if self.origin is None or self._watch is None or site not in self.origin.revisions:
+            return None
+        if max(self.origin.revision, self._watch.revision) < revision:
             return None
         return self._ctx.state.version.generation, min(revision, self.origin.revisions[site])
 
@@ -115,10 +118,11 @@ class Publisher:
 
     async def _follow_store(self, sites: origin.Sites) -> None:
         with contextlib.closing(self._ctx.store.watch(keys.KV)) as watch:
+            self._watch = watch
             while True:
                 batch = await watch.next()
                 if batch.reset is not None:
-                    entries = map(_entry, batch.reset.items)
+                    self.origin, entries = None, map(_entry, batch.reset.items)
                     built = await anyio.to_thread.run_sync(origin.Origin, sites, entries, batch.revision)
                     if self.sites() is not sites:
                         return

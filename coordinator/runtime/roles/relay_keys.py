@@ -62,7 +62,7 @@ class RelayKeys:
         self.follower.follow(follower.Route(own, lambda: self._content().trust.content, parents))
 
     def _accepts(self, member: objects.Admission, is_relay: bool) -> bool:
-        return member.site == self._site and not is_relay
+        return member.site == self._site and not is_relay and not self.copy.cannot_store
 
     def _current(self, site: names.SiteName) -> snapshot.Snapshot | None:
         current = self.copy.current
