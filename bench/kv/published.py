@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import functools
 import itertools
+import socket
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any
@@ -19,8 +20,8 @@ from bench import measures
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.kv import fan_out, load, systems
 from coordinator import limits, names
-from coordinator.hop import credentials, store_stream
-from coordinator.hop.keys import follower
+from coordinator.hop import credentials, tls_transport
+from coordinator.hop.keys import connection
 from coordinator.host import clock, contexts, disk
 from coordinator.propagation.keys import messages
 from coordinator.propagation.protocol import objects
@@ -104,16 +105,23 @@ class _Tree:
         signed = self._authority.signer().sign(objects.Kind.ADMISSION, objects.encode(member))
         own = credentials.Credentials(identity, clock.SystemClock())
         ack = msgspec.msgpack.encode(messages.Ack((0, 0)))
-        with contextlib.closing(
-            await store_stream.dial(relay.address, limits.PORT_IC, own, None, follower.SERVICE)
-        ) as stream:
-            await stream.send(msgspec.msgpack.encode(messages.Hello(signed, False, messages.NOWHERE, {})))
-            while True:
-                for patch in messages.UPDATE.decode(await stream.receive()).patches:
-                    for entry in patch.puts:
-                        self._on_value(entry.value)
-                await stream.send(ack)
-                connected.set()
+
+        def take(message: bytes) -> None:
+            for patch in messages.UPDATE.decode(message).patches:
+                for entry in patch.puts:
+                    self._on_value(entry.value)
+            line.send(ack)
+            connected.set()
+
+        line, plain = connection.Connection(take), socket.create_connection((relay.address, limits.PORT_IC))
+        plain.sendall(messages.PREFACE)
+        plain.setblocking(False)
+        await tls_transport.start(plain, own.client, line, server_side=False)
+        try:
+            line.send(msgspec.msgpack.encode(messages.Hello(signed, False, messages.NOWHERE, {})))
+            await asyncio.Event().wait()
+        finally:
+            line.transport.abort()
 
     async def _program(self, number: int, key: str, connected: asyncio.Event) -> None:
         local = aio.Local(self._world.directory(self._relays[number % len(self._relays)].name))

@@ -91,17 +91,23 @@ class Stream:
             self._writer.close()
 
 
+async def read_preface(connected: socket.socket, service: Service) -> None:
+    """Consume the service's preface. Raises `OSError` or `ProtocolError`."""
+    data = b""
+    while len(data) < len(service.preface):
+        piece = await asyncio.get_running_loop().sock_recv(connected, len(service.preface) - len(data))
+        data += piece
+        if not piece or not service.preface.startswith(data):
+            raise errors.ProtocolError(
+                "the client sent neither a TLS handshake nor a request for a known service"
+            )
+
+
 async def accept(connected: socket.socket, until: float, own: link.Own, service: Service = STORE) -> Stream:
     """Accept a connection that starts with the service's preface. Raises `OSError`, `ProtocolError` or `IdentityError`."""
-    loop, data = asyncio.get_running_loop(), b""
+    loop = asyncio.get_running_loop()
     async with asyncio.timeout_at(until):
-        while len(data) < len(service.preface):
-            piece = await loop.sock_recv(connected, len(service.preface) - len(data))
-            data += piece
-            if not piece or not service.preface.startswith(data):
-                raise errors.ProtocolError(
-                    "the client sent neither a TLS handshake nor a request for a known service"
-                )
+        await read_preface(connected, service)
         reader = asyncio.StreamReader(limit=BUFFER_BYTES)
         protocol = asyncio.StreamReaderProtocol(reader)
         transport, _ = await loop.connect_accepted_socket(

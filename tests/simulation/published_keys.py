@@ -78,7 +78,7 @@ class Holder:
             target = self.parent.snapshot(self.site)
             if target is None or not self.sender.is_behind(target):
                 return
-            self.parts = self.sender.updates(target, PART_BYTES)
+            self.parts = self.sender.updates(target, PART_BYTES, world.shared[self.site])
         update = next(self.parts)
         if update.head:
             self.parts = None
@@ -137,6 +137,7 @@ class World:
         self.history = [{}, {}]
         self.layout = LAYOUTS[0]
         self.coordinators = [Coordinator(self, 1)]
+        self.shared = {site: sender.Shared() for site in SITES}
         self.reconnections = 0.02
         self.checked = self.rejected = 0
         self._mischief, self._heads = [], []

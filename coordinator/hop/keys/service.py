@@ -5,21 +5,29 @@ Each connection has one small update in flight, so keys never fill a line's queu
 """
 
 import asyncio
+import collections
 import contextlib
+import functools
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import msgspec
 
 from coordinator import effects, errors, limits, names
-from coordinator.hop import link, serve, side_streams, store_stream
-from coordinator.hop.keys import follower
+from coordinator.hop import link, serve, side_streams, store_stream, tls_transport
+from coordinator.hop.keys import connection, follower
 from coordinator.host import logs
 from coordinator.propagation import mirror
 from coordinator.propagation.keys import messages, sender, snapshot
 from coordinator.propagation.protocol import objects
 from coordinator.support import redaction
+from coordinator.trust import peers
 
+TICK_S = 1.0
+HELLO_S = 120.0  # a summary of all buckets has up to 1.6 MB
+SLOWEST_BYTES_PER_S = 4000
+
+_ENCODE = msgspec.msgpack.Encoder().encode
 _LOG = logs.Log("keys")
 _FAILURES = (OSError, errors.TiercastError, msgspec.DecodeError, UnicodeDecodeError)
 
@@ -35,13 +43,23 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class _Child:
-    def __init__(self, stream: store_stream.Stream, hello: messages.Hello, member: objects.Admission) -> None:
-        self.stream, self.member = stream, member
+    def __init__(
+        self,
+        line: connection.Connection,
+        peer: peers.PeerIdentity,
+        hello: messages.Hello,
+        member: objects.Admission,
+    ) -> None:
+        self.line, self.peer, self.member = line, peer, member
         self.admission, self.is_relay = hello.admission, hello.is_relay
         self.sender = sender.Sender(hello)
-        self.wake = asyncio.Event()
+        self.parts: Iterator[messages.Update] = iter(())
+        """The remaining parts of the change to `target`."""
+        self.target: snapshot.Snapshot | None = None
         self.wants_servers = False
-        self.task: asyncio.Task[None]
+        self.awaits_ack = False
+        self.due = 0.0
+        """The monotonic time by which the ack must arrive or, without one outstanding, the next update must be sent."""
 
 
 class Service:
@@ -51,6 +69,9 @@ class Service:
         self._source, self._own, self._clock = source, own, clock
         self._children: dict[names.SiteName, dict[tuple[names.ServerId, bool], _Child]] = {}
         self._is_closed = False
+        self._shared: dict[names.SiteName, sender.Shared] = collections.defaultdict(sender.Shared)
+        self._checked: mirror.Content | None = None
+        self._timer: asyncio.TimerHandle | None = None
         self.stored: dict[names.ServerName, messages.Stored] = {}
         """What each server last confirmed, directly or through its relay."""
 
@@ -60,53 +81,59 @@ class Service:
 
     def notify(self, site: names.SiteName) -> None:
         """Send a site's current snapshot to its children."""
-        for child in self._children.get(site, {}).values():
-            child.wake.set()
+        self._recheck()
+        for child in tuple(self._children.get(site, {}).values()):
+            self._send_next(child)
 
     def ask_relays(self, site: names.SiteName) -> None:
         """Update `stored` soon with what the servers behind a site's relays have."""
         for child in self._children.get(site, {}).values():
             if child.is_relay:
                 child.wants_servers = True
-                child.wake.set()
+                self._send_next(child)
 
     def close(self) -> None:
         """Close all connections, and accept no more."""
         self._is_closed = True
-        for children in self._children.values():
-            for child in children.values():
-                child.task.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
+        for child in self._all():
+            child.line.transport.abort()
+
+    def _all(self) -> list[_Child]:
+        return [child for children in self._children.values() for child in children.values()]
 
     async def attend(self, connected: socket.socket, until: float) -> None:
-        """Authorize a connection, and then serve it in the background.
+        """Authorize a connection, and then serve it through callbacks.
 
         The listener treats a connection as unauthenticated until this method returns, and then closes its descriptor.
         """
+        first: asyncio.Queue[bytes] = asyncio.Queue()
+        line = connection.Connection(lambda data: first.put_nowait(data) if first.empty() else None)
+        line.on_lost = lambda: first.put_nowait(b"")
         try:
             with contextlib.ExitStack() as on_failure:
-                duplicate = connected.dup()
-                on_failure.callback(asyncio.get_running_loop().call_soon, duplicate.close)
-                stream = await store_stream.accept(duplicate, until, self._own, follower.SERVICE)
-                on_failure.pop_all()
-                on_failure.callback(stream.close)
-                self._start(await self._greet(stream))
-                on_failure.pop_all()
+                async with asyncio.timeout_at(until):
+                    await store_stream.read_preface(connected, follower.SERVICE)
+                    await tls_transport.start(connected.dup(), self._own.server, line, server_side=True)
+                on_failure.callback(line.transport.abort)
+                peer = self._own.peer(line.transport)
+                async with asyncio.timeout(HELLO_S):
+                    hello = messages.HELLO.decode(await first.get())
+                try:
+                    member = self._admitted(peer, hello.admission, is_relay=hello.is_relay)
+                except errors.NotAllowedError as error:
+                    line.send(_ENCODE(messages.Update(refusal=error.message)))
+                    raise
+                if not line.transport.is_closing():
+                    self._start(_Child(line, peer, hello, member))
+                    on_failure.pop_all()
         except _FAILURES as error:
             _LOG.debug("a connection for keys was not accepted", reason=redaction.reason(error))
 
-    async def _greet(self, stream: store_stream.Stream) -> _Child:
-        hello = messages.HELLO.decode(await stream.receive())
-        try:
-            return _Child(stream, hello, self._admitted(stream, hello.admission, is_relay=hello.is_relay))
-        except errors.NotAllowedError as error:
-            await stream.send(msgspec.msgpack.encode(messages.Update(refusal=error.message)))
-            raise
-
-    def _admitted(
-        self, stream: store_stream.Stream, admission: bytes, *, is_relay: bool
-    ) -> objects.Admission:
-        member = side_streams.admitted(self._source.content(), stream.peer, admission)
-        if self._is_closed or not self._own.counts(stream.peer) or not self._source.accepts(member, is_relay):
+    def _admitted(self, peer: peers.PeerIdentity, admission: bytes, *, is_relay: bool) -> objects.Admission:
+        member = side_streams.admitted(self._source.content(), peer, admission)
+        if self._is_closed or not self._own.counts(peer) or not self._source.accepts(member, is_relay):
             raise errors.NotAllowedError(f"this parent does not serve keys to server {member.name}")
         return member
 
@@ -114,59 +141,83 @@ class Service:
         children = self._children.setdefault(child.member.site, {})
         identity = child.member.server_id, child.is_relay
         if identity in children:
-            children[identity].task.cancel()
+            children[identity].line.transport.abort()
         children[identity] = child
 
-        def forget(_task: object) -> None:
-            child.stream.close()
+        def forget() -> None:
             if children.get(identity) is child:
                 del children[identity]
 
-        child.task = asyncio.get_running_loop().create_task(self._serve(child))
-        child.task.add_done_callback(forget)
+        child.line.on_lost, child.line.on_message = forget, functools.partial(self._take_ack, child)
+        self._send_next(child, always=True)
+        if self._timer is None:
+            self._tick()
 
-    async def _serve(self, child: _Child) -> None:
-        checked, loop = self._source.content(), asyncio.get_running_loop()
-        try:
-            while True:
-                child.wake.clear()
-                content = self._source.content()
-                if content.trust is not checked.trust or content.admissions is not checked.admissions:
-                    member, checked = (
-                        self._admitted(child.stream, child.admission, is_relay=child.is_relay),
-                        content,
-                    )
-                    if (member.site, member.name) != (child.member.site, child.member.name):
-                        return
-                if not self._source.accepts(child.member, child.is_relay):
-                    return
-                await self._update(child)
-                heartbeat = loop.call_later(limits.PUBLISHED_CONFIRM_S, child.wake.set)
-                await child.wake.wait()
-                heartbeat.cancel()
-        except _FAILURES as error:
-            _LOG.debug("a connection for keys ended", reason=redaction.reason(error))
+    def _tick(self) -> None:
+        """Close the connections that are silent or no longer authorized, and keep the idle ones alive."""
+        self._recheck()
+        now, children = self._clock.monotonic(), self._all()
+        for child in children:
+            if (child.awaits_ack and now > child.due) or not self._source.accepts(
+                child.member, child.is_relay
+            ):
+                child.line.transport.abort()
+            elif now > child.due:
+                self._send_next(child, always=True)
+        self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick) if children else None
 
-    async def _update(self, child: _Child) -> None:
-        target = self._source.current(child.member.site)
-        if target is None or not child.sender.is_behind(target):
-            await self._exchange(child, messages.Update())
+    def _recheck(self) -> None:
+        """Authorize all children again if the trust bundle or a membership record has changed."""
+        old, new = self._checked, self._source.content()
+        self._checked = new
+        if old is not None and old.trust is new.trust and old.admissions is new.admissions:
             return
-        for update in child.sender.updates(target):
-            await self._exchange(child, update, target.age_s(self._clock.monotonic()))
+        for child in self._all():
+            try:
+                member = self._admitted(child.peer, child.admission, is_relay=child.is_relay)
+            except errors.NotAllowedError:
+                member = None
+            if member is None or (member.site, member.name) != (child.member.site, child.member.name):
+                child.line.transport.abort()
 
-    async def _exchange(self, child: _Child, update: messages.Update, age_s: float = 0.0) -> None:
-        update = msgspec.structs.replace(update, age_s=age_s, wants_servers=child.wants_servers)
-        child.wants_servers = False
-        await child.stream.send(msgspec.msgpack.encode(update))
-        ack = messages.ACK.decode(await child.stream.receive())
+    def _send_next(self, child: _Child, *, always: bool = False) -> None:
+        """Send the child's next update unless one is in flight. With `always`, an empty one is sent if there is none."""
+        if child.awaits_ack:
+            return
+        update = next(child.parts, None)
+        if update is None:
+            child.target = target = self._source.current(child.member.site)
+            if target is not None and child.sender.is_behind(target):
+                child.parts = child.sender.updates(target, shared=self._shared[child.member.site])
+                update = next(child.parts)
+            elif always or child.wants_servers:
+                update = messages.Update()
+            else:
+                return
+        now = self._clock.monotonic()
+        age_s = 0.0 if child.target is None else child.target.age_s(now)
+        data = _ENCODE(messages.Update(update.patches, update.head, age_s, child.wants_servers))
+        child.awaits_ack, child.wants_servers = True, False
+        child.due = now + follower.SERVICE.silent_s + len(data) / SLOWEST_BYTES_PER_S
+        child.line.send(data)
+
+    def _take_ack(self, child: _Child, data: bytes) -> None:
+        try:
+            ack = messages.ACK.decode(data)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            ack = None
+        if ack is None or not child.awaits_ack:
+            child.line.transport.abort()
+            return
         if not child.is_relay:
             self.stored[child.member.name] = ack.stored
-        elif update.wants_servers:
+        elif ack.servers:
             members = self._source.content().admissions.values()
             of_site = {member.content.name for member in members if member.content.site == child.member.site}
             for name in of_site & ack.servers.keys():
                 self.stored[name] = ack.servers[name]
+        child.awaits_ack, child.due = False, self._clock.monotonic() + limits.PUBLISHED_CONFIRM_S + TICK_S
+        self._send_next(child)
 
     def connected(self, site: names.SiteName) -> dict[names.ServerName, messages.Stored]:
         """Return what the connected servers of a site have stored."""

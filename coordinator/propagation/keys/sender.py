@@ -13,6 +13,20 @@ _Step = hash_tree.Entry | bytes | int
 """An entry to put, a key to delete, or a bucket to clear."""
 
 
+class Shared:
+    """The updates to one snapshot that fit into one part, so that children with the same keys share the work."""
+
+    def __init__(self) -> None:
+        self._target: snapshot.Snapshot | None = None
+        self._updates: dict[messages.Position, messages.Update] = {}
+
+    def towards(self, target: snapshot.Snapshot) -> dict[messages.Position, messages.Update]:
+        """Return the known updates by the position from which they start."""
+        if target is not self._target:
+            self._target, self._updates = target, {}
+        return self._updates
+
+
 class Sender:
     """What one child has."""
 
@@ -25,21 +39,32 @@ class Sender:
         return self._position < target.head.position
 
     def updates(
-        self, target: snapshot.Snapshot, part_bytes: int = limits.PUBLISHED_PART_BYTES
+        self,
+        target: snapshot.Snapshot,
+        part_bytes: int = limits.PUBLISHED_PART_BYTES,
+        shared: Shared | None = None,
     ) -> Iterator[messages.Update]:
         """Yield the parts of the change to `target`. The caller adds the age to the last one, which has the head."""
+        # A child that has just connected may have a draft, so its position does not determine its keys.
+        known = shared.towards(target) if shared is not None and self._trees else {}
+        start = self._position
+        if start in known:
+            self._position, self._trees = target.head.position, target.trees
+            yield known[start]
+            return
         patches: dict[bytes, messages.Patch] = {}
         size_bytes = 0
         for prefix, tree in target.trees.items():
             for step in self._steps(prefix, tree):
                 if size_bytes >= part_bytes:
                     yield messages.Update(tuple(patches.values()))
-                    patches, size_bytes = {}, 0
+                    patches, size_bytes, known = {}, 0, {}
                 if prefix not in patches:
                     patches[prefix] = messages.Patch(prefix, [], [], [])
                 size_bytes += _add(patches[prefix], step)
         self._position, self._trees, self._summary = target.head.position, target.trees, {}
-        yield messages.Update(tuple(patches.values()), target.signed)
+        known[start] = messages.Update(tuple(patches.values()), target.signed)
+        yield known[start]
 
     def _steps(self, prefix: bytes, tree: hash_tree.Node) -> Iterator[_Step]:
         if prefix in self._summary:

@@ -74,10 +74,11 @@ def test_pages_go_on_after_keys_and_values_that_are_no_text(driven: terminal.Ter
     ]
 
 
-@pytest.mark.parametrize("value", [bytes(2**20), b"\n" * 2**20, b'"' * 2**20, "é".encode() * 2**19])
+@pytest.mark.parametrize("character", [b"\0", b"\n", b'"', "é".encode()])
 def test_the_largest_value_fits_into_a_request_whatever_it_has(
-    value: bytes, driven: terminal.Terminal
+    character: bytes, driven: terminal.Terminal
 ) -> None:
+    value = character * (limits.STORE_VALUE_BYTES // len(character))
     assert driven.run("kv", "put", "k", stdin=value).exit == 0
     asked = driven.system.request(Verb.KV_PUT)
     assert (base64.b64decode(asked.value) if asked.encoding else asked.value.encode()) == value

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from coordinator import limits
 from coordinator.apitypes import base, kv
 from coordinator.host import procfs
 from tests.support import terminal
@@ -256,7 +257,7 @@ def test_an_import_names_what_it_would_overwrite_and_asks(driven: terminal.Termi
         (b'{"key": "/kv/"}', "empty key"),
         (b'{"key": ""}', "empty key"),
         (b'{"key": "a", "value": "\xff"}', "UTF-8"),
-        (b'{"key": "a", "value": "' + bytes(2**20 + 1).replace(b"\0", b"v") + b'"}', "too large"),
+        (b'{"key": "a", "value": "' + b"v" * (limits.STORE_VALUE_BYTES + 1) + b'"}', "too large"),
     ],
 )
 def test_a_file_is_checked_whole_before_anything_is_asked(
