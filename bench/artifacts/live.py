@@ -8,10 +8,11 @@ from collections.abc import Iterator
 
 from bench import measures
 from bench.artifacts import branch, releases
-from bench.demo import cleanup
+from bench.demo import cleanup, story
 
 KBIT_PER_S, THROTTLED_BYTES = 256, 1_000_000
 SWITCHES = 9
+LARGE_S = 3600.0
 _UNTHROTTLED_KBIT_PER_S = 10_000_000
 _PEAK = re.compile(r"VmHWM:\s+([0-9]+) kB")
 
@@ -37,7 +38,10 @@ class Run:
     def _upload(self, folder: pathlib.Path) -> str:
         """Upload the next version, and return the document that uses it."""
         self._version += 1
-        self._system.run("artifact", "put", str(folder), "--name", f"shop/{self._version}")
+        words = ("artifact", "put", str(folder), "--name", f"shop/{self._version}")
+        command = self._system.world.begin(*words)
+        command.wait(LARGE_S)  # longer than the usual limit of a command
+        story.good(self._system.world.ended(command, words, time.monotonic()))
         return self._system.document(str(self._version))
 
     def line_bytes(self, case: str, old: pathlib.Path, new: pathlib.Path) -> measures.Measure:
@@ -82,7 +86,7 @@ class Run:
         """Return the largest growth of the peak memory of any process that outlives the transfer."""
         before = self._peaks()
         self._system.apply(self._upload(self._build(size_bytes)), "--wait", "none")
-        self._system.await_version(str(self._version), within_s=3600.0)
+        self._system.await_version(str(self._version), within_s=LARGE_S)
         growth = max(peak - before[pid] for pid, peak in self._peaks().items() if pid in before)
         return _measure(f"an artifact of {size_bytes >> 20} MiB", "added_memory_bytes", growth)
 

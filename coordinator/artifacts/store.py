@@ -71,16 +71,16 @@ class Store(msgspec.Struct, frozen=True):
         return self.root / "scratch"
 
     def folder(self, digest: str) -> pathlib.Path:
-        return self.root / _checked(digest)
+        return self.root / checked_digest(digest)
 
     def files(self, digest: str) -> pathlib.Path:
         return self.folder(digest) / FILES
 
     def pack(self, digest: str, base: str = "") -> pathlib.Path:
-        return self.packs / f"{_checked(digest)}-{_checked(base) if base else ''}"
+        return self.packs / f"{checked_digest(digest)}-{checked_digest(base) if base else ''}"
 
     def partial(self, pack_id: str) -> pathlib.Path:
-        return self.partials / _checked(pack_id)
+        return self.partials / checked_digest(pack_id)
 
     def has(self, digest: str) -> bool:
         """Return whether the artifact is complete and verified."""
@@ -185,7 +185,8 @@ def unprotect(root: pathlib.Path) -> None:
             folders += [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
 
 
-def _checked(digest: str) -> str:
+def checked_digest(digest: str) -> str:
+    """Return a digest that is safe to use as a file name. Raises `UsageError`."""
     if not DIGEST.fullmatch(digest):
         raise errors.UsageError(f"invalid digest {digest[:80]!r}", hint="a digest has 64 hexadecimal digits")
     return digest

@@ -52,6 +52,7 @@ async def upload(
         raise errors.TooLargeError(f"the upload is too large: {request.size} bytes (limit {PACK_BYTES})")
     if not 0 <= request.offset <= request.offset + len(request.data) <= request.size:
         raise errors.UsageError("the part is not within the size of the upload")
+    store.checked_digest(request.pack)
     ctx.may_change()
     artifact_store = catalogue.of(ctx).depot.store
     path = artifact_store.partial(request.pack)
@@ -114,6 +115,7 @@ def _check(ctx: context.RequestContext, request: artifacts.Put) -> None:
         raise errors.UsageError(
             f"invalid artifact name {request.name[:80]!r}", hint=artifact_references.NAME_FORM
         )
+    store.checked_digest(request.digest)
     ctx.may_change()
     known = catalogue.of(ctx)
     record = known.records.get(request.name)
