@@ -1,9 +1,9 @@
-"""`tiercast bench convergence`: the time from `apply` to the last ready role, with real processes, with and without
-faults.
+"""`tiercast bench convergence`: measures the time from `apply` to the last ready role, with real processes.
 
-The servers of the demo: two sites of three, over mutual TLS, each a ServerShell with its nodes. Every revision
-changes a greeting on each of them. With faults: as the revision is applied, either a ServerShell or all processes of
-a server are killed, in turn, and started again at once. The figure is MIC's own, from the activation to the last ack.
+It uses the demo's system: two sites of three servers over mutual TLS. Every revision changes a greeting on each
+server. In the runs with faults, either one server agent or all processes of one server are killed during the
+apply and restarted immediately. The reported time is the coordinator's own measurement, from the activation to
+the last ack.
 """
 
 import json

@@ -1,7 +1,8 @@
-"""`tiercast bench documents`: the cost of processing a document before it is sent: MIC's steps, and the commands that
-need no server.
+"""`tiercast bench documents`: measures how long the coordinator and the offline commands take to process a
+document.
 
-Names are in the usual order of written documents: the core roles first, then all others by name.
+The generated documents list names in the order that users typically do: the core roles first, then all others by
+name.
 """
 
 import datetime as dt

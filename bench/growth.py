@@ -1,8 +1,8 @@
-"""`tiercast bench growth`: the cost of a revision for growing numbers of servers and sites and growing documents, one
-of them at a time.
+"""`tiercast bench growth`: measures how the cost of a revision grows with the servers, the sites or the document
+size.
 
-Every point is a short run of `bench propagation` without other systems: the same programs, the same format of
-results.
+One parameter varies at a time. Each data point is a short run of `bench propagation` for Tiercast alone, in the
+same result format.
 """
 
 import os

@@ -1,8 +1,8 @@
-"""`tiercast bench roles`: the cost of a server with many idle programs, and the time until a running program has a
-new parameter.
+"""`tiercast bench roles`: measures the cost of many idle programs, and how quickly a running program gets a new
+parameter.
 
-One server with MIC, DC, WS and sleeping programs, each in a worker node of its own, or all in one. CPU and memory are
-read from /proc after everything has converged and settled.
+One server runs the coordinator, the domain centre, the web role and sleeping programs. The programs have one
+worker process each or share one. CPU and memory are read from /proc after the system has converged and settled.
 """
 
 import json

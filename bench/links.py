@@ -1,6 +1,7 @@
-"""`tiercast bench idle` and `tiercast bench herd`: the cost of an idle link, and of the reconnection of a whole site.
+"""`tiercast bench idle` and `tiercast bench herd`: measure the cost of an idle connection, and of a whole site
+reconnecting.
 
-Both start the tree of `bench propagation` (its programs, its transports) and publish nothing.
+Both start the same tree of processes as `bench propagation`, but publish nothing.
 """
 
 import asyncio

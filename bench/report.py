@@ -1,5 +1,5 @@
-"""`tiercast bench report`: shows saved results as tables, a page or a picture; other commands use it at the end of a
-run.
+"""`tiercast bench report`: shows saved results as tables, an HTML page or an image. Other benchmarks use it after
+a run.
 """
 
 import os

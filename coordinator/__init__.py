@@ -1,5 +1,8 @@
-"""The coordinating components of Tiercast: documents, store, propagation, MIC (Master Infrastructure Configurator),
-IC (Site Infrastructure Configurator), API and command line. It never imports `nodeagent`.
+"""The coordinating side of Tiercast: documents, store, propagation, coordinator, site relay, API and command
+line.
+
+In the code, the coordinator is MIC (Master Infrastructure Configurator) and the site relay is IC (Site
+Infrastructure Configurator). This package never imports `nodeagent`.
 """
 
 from coordinator import renamed

@@ -1,7 +1,8 @@
-"""Protocols for clock, randomness, disk and processes; the pure core gets them injected and has no other access to
-the system.
+"""Defines the protocols for the clock, randomness, the disk and processes, which are the pure core's only access
+to the system.
 
-The real ones are in `coordinator.host` and `nodeagent.supervision.launcher`, fakes in `tests`.
+The real implementations are in `coordinator.host` and `nodeagent.supervision.launcher`, and the fakes are in
+`tests`.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,4 @@
-"""The version of this program, as peers and people see it; the same as in `pyproject.toml`."""
+"""The Tiercast version that peers and users see. It must match `pyproject.toml`."""
 
 from typing import Final
 

@@ -1,7 +1,8 @@
-"""Modules that moved stay importable under their old names, with a `DeprecationWarning` that names the new one.
+"""Keeps moved modules importable under their old names, with a `DeprecationWarning` that gives the new name.
 
-`MODULES` is the whole table: old name to present name. A module that moves again changes its line here; a line is never
-removed. Law: the old and the new name are one module, so classes and state are shared; those of `NAMES` hold types alone.
+`MODULES` maps each old name to the current name. If a module moves again, update its line; never remove a line.
+Both names refer to the same module object, so classes and state are shared. The modules in `NAMES` are the
+exception, and contain only types.
 """
 
 import importlib

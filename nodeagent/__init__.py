@@ -1,5 +1,5 @@
-"""The processes that run on every server: ServerShell (the root process), its worker nodes (BasedRole) and their
-roles.
+"""The processes that run on every server: the server agent (ServerShell), its worker processes (BasedRole) and
+their roles.
 """
 
 import coordinator  # noqa: F401 it makes old names of modules importable

@@ -1,5 +1,5 @@
-"""`tiercast bench api`: response times for people: a large document, the status of many servers, events to many
-clients.
+"""`tiercast bench api`: measures API response times for a large document, the status of many servers, and events
+to many clients.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
-"""Test setup of `bench api`: a MIC with a large system in memory, the HTTP server in front of it, and simulated acks
-of all servers.
+"""The setup for `bench api`: a coordinator with a large system, its HTTP server, and simulated acks from all
+servers.
 
-The store is in memory; `bench store` measures the cost of fsync.
+The store is in memory. `bench store` measures the cost of fsync.
 """
 
 import contextlib

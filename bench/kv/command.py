@@ -1,5 +1,5 @@
-"""`tiercast bench kv`: the users' keys over HTTPS and over the etcd API, in comparison with etcd; and many local
-watchers.
+"""`tiercast bench kv`: compares the key-value store, over HTTPS and the etcd API, with etcd, and measures many
+local watchers.
 """
 
 import asyncio

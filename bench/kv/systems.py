@@ -1,7 +1,8 @@
-"""The compared systems, each as real processes, with one interface: put a key, watch a prefix.
+"""Runs the compared key-value systems as real processes behind one interface: put a key, and watch a prefix.
 
-Tiercast is one server with a node of MIC and a node of WS, over HTTPS and over the etcd API (mutual TLS); etcd is one
-member with Debian's settings, without TLS, and a minimal client.
+Tiercast is one server with separate worker processes for the coordinator and the web role, accessed over HTTPS
+and over the etcd API (mutual TLS). etcd is one member with Debian's settings, accessed without TLS by a minimal
+client.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""Shared by the Python clients of the compared systems: receipts, the loop of questions, and a minimal connection.
+"""Code shared by the Python clients of the compared systems: receipts, the command loop and a minimal connection.
 
-As fast as Python allows, so that the figures show the system and not its client.
+It is as fast as Python allows, so that the results measure the system rather than its client.
 """
 
 import asyncio

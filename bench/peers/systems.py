@@ -1,4 +1,4 @@
-"""The systems that Tiercast is compared with: how each is started with its minimal clients."""
+"""Starts each of the systems that Tiercast is compared with, together with its minimal clients."""
 
 import pathlib
 import shutil

@@ -1,8 +1,9 @@
-"""A minimal tree of three levels in Python, as lower bound: bare frames, on the same event loop as Tiercast's
-processes.
+"""A minimal three-level tree in Python that serves as a lower bound. It sends bare frames on the same event loop
+as Tiercast.
 
-Down: length and revision (4 bytes each), then the body. Up: revision and count (4 bytes each); a relay answers once
-all its agents have. Root and relays write and fsync what they forward; agents check the sha256.
+A downward frame has the length and the revision (4 bytes each), followed by the body. An upward frame has the
+revision and a count (4 bytes each), and a relay sends it once all its agents have responded. The root and the
+relays write and fsync what they forward, and the agents check the SHA-256 digest.
 """
 
 import asyncio

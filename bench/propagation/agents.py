@@ -1,8 +1,10 @@
-"""Runs many agents in one process, each with its own connection: subscriber, intake and hop of the product.
+"""Runs many agents in one process. Each has its own connection and uses the product's subscriber, intake and
+transport.
 
-In the mode *propagation* an agent acks `ready` after checking the digest, without verifying signatures (`Believing`):
-the same work as the clients of the compared systems. In the mode *full* it verifies every signature and acks only
-what is durable in its own ledger, as a ServerShell does. Neither mode starts programs.
+In *propagation* mode, an agent acknowledges `ready` after checking the digest, without verifying signatures
+(`Believing`). This is the same work that the compared systems' clients do. In *full* mode, an agent verifies
+every signature and acknowledges only what is durable in its own ledger, as a server agent does. Neither mode
+starts programs.
 """
 
 import pathlib

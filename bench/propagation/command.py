@@ -1,5 +1,5 @@
-"""`tiercast bench propagation`: the time for a revision to reach all agents and their acks to return, in comparison
-with other systems.
+"""`tiercast bench propagation`: measures how long a revision takes to reach all agents and be acknowledged,
+compared with other systems.
 """
 
 import os

@@ -1,4 +1,6 @@
-"""An IC of the benchmark in its own process: the product's relay with its ledger on disk; signatures are verified."""
+"""Runs one site relay for the benchmark in its own process. It is the product's relay, with signature checks and
+a ledger on disk.
+"""
 
 import pathlib
 import sys

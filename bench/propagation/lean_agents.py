@@ -1,7 +1,7 @@
-"""Minimal agents for Tiercast's own protocol, in Python: they do the work of the compared systems' clients and no more.
+"""Minimal Python agents for Tiercast's protocol, which do only the work that the compared systems' clients do.
 
-An agent greets its IC, receives what is offered, checks the digest of the body, and acks. It verifies no signature,
-keeps no ledger, and knows one parent. Law: every agent decodes and hashes for itself.
+An agent connects to its site relay, receives the offered revision, checks the body's digest and acknowledges it.
+It verifies no signature, keeps no ledger and has a single parent. Every agent decodes and hashes the body itself.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
-"""MIC of the benchmark in its own process: the product's, with its own store, publishing prepared documents.
+"""Runs the product's coordinator and store in their own process, and publishes pregenerated documents.
 
-The time starts with a valid document in memory (`bench documents` measures reading, validating and planning), and
-ends when the convergence state has the last ack.
+The measurement starts with a valid document in memory and ends when the last ack is counted. `bench documents`
+measures parsing, validation and planning.
 """
 
 import asyncio

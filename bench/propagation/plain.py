@@ -1,8 +1,8 @@
-"""Hops without TLS, for the benchmark only: the product's driver over plain TCP on loopback.
+"""Runs the product's driver over plain TCP on loopback, without TLS. This is for benchmarks only.
 
-Each end sends its server id in a first line of fixed length, and the other end accepts it: this is no authentication.
-No module of the product imports this one or can be configured to (a test checks it), and it refuses addresses outside
-of this machine.
+Each end sends its server id in a fixed-length first line, and the other end accepts it without authentication.
+The module rejects addresses outside this machine. A test checks that no product module imports it or can be
+configured to use it.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
-"""The participants of a run of Tiercast: one MIC, an IC per site, and the agents, independent of the document's
-content.
+"""Lists the participants of a Tiercast run: one coordinator, one relay per site, and the agents.
 
-A document of 1 KiB names one server, and 1,000 agents receive it all the same, as the clients of other systems do:
-the roster lists the servers that must ack. It is created once and read by every process of the run.
+The roster, not the document, determines which servers must acknowledge. A 1 KiB document that lists one server
+can therefore be sent to 1,000 agents, as with the other systems. The roster is created once and read by every
+process of the run.
 """
 
 import pathlib

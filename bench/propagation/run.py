@@ -1,8 +1,8 @@
-"""Runs the measurement: in each round every system runs alone, once, in rotating order; yields results as they
-arrive.
+"""Runs the measurement and yields results as they arrive. In each round, every system runs once and alone, in
+rotating order.
 
-Every system publishes the same documents in the same order. The first revisions after each start do not count,
-because there is no base for a delta and caches are cold.
+Every system publishes the same documents in the same order. The first revisions after each start are discarded,
+because caches are cold and there is no base for a delta.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Starts Tiercast for the benchmark: MIC, an IC per site, and the agents, each in its own process."""
+"""Starts Tiercast's processes for the benchmark: the coordinator, one relay per site, and the agents."""
 
 import sys
 

@@ -1,9 +1,9 @@
-"""Generates the published documents: a series of one size, each different from the one before as `change` says.
+"""Generates a series of documents to publish. All have exactly the requested size, and no two have the same
+digest.
 
-Generated from a seed, so that every system gets the same bytes in the same order. `full`: all content is new;
-`small`: one parameter of one role differs. The texts are random, so that compression saves little (about a fifth) and
-the savings of a delta are its own. Law: every document has exactly the requested size, and no two of a series have
-the same digest.
+`change` selects how each document differs from the previous one: with `full`, all content is new, and with
+`small`, one parameter of one role differs. A fixed seed gives every system the same bytes in the same order. The
+text is random, so compression saves only about a fifth and does not hide the effect of deltas.
 """
 
 import base64

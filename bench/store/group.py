@@ -1,4 +1,6 @@
-"""Runs the members of a store's group as processes with production's mutual TLS, which can be killed and suspended."""
+"""Runs the store's members as processes that can be killed and suspended. They use the same mutual TLS as in
+production.
+"""
 
 import asyncio
 import itertools

@@ -1,4 +1,4 @@
-"""One member of the store in its own process: `python -m bench.store.member BASE NAME`, until it is ended."""
+"""`python -m bench.store.member BASE NAME` runs one store member in its own process until it is stopped."""
 
 import asyncio
 import pathlib

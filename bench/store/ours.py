@@ -1,4 +1,6 @@
-"""Tiercast's store: embedded in this process, as in MIC; further members are separate processes, over mutual TLS."""
+"""Runs Tiercast's store embedded in this process, as the coordinator does. Other members are separate processes,
+over mutual TLS.
+"""
 
 import asyncio
 import pathlib

@@ -1,7 +1,8 @@
-"""Protocol to control a member in its own process: a Unix socket beside its directory, msgpack frames.
+"""Controls a store member in another process, with msgpack frames over a Unix socket next to the member's
+directory.
 
-For benchmarks and tests; MIC has its member in its own process. Law: every request is answered once, or its
-connection ends.
+Only benchmarks and tests use this; the coordinator embeds its member. Every request gets exactly one response
+unless its connection closes.
 """
 
 import asyncio

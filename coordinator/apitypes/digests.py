@@ -38,17 +38,17 @@ _fields = functools.cache(msgspec.structs.fields)
 
 
 def request(verb: str, request: msgspec.Struct) -> bytes:
-    """Digest input of a repeatable request, with the verb."""
+    """Return the bytes to hash for an idempotent request, including its operation."""
     return verb.encode() + b"\0" + msgspec.msgpack.encode(_plain(request))
 
 
 def transaction(txn: commands.Txn) -> bytes:
-    """Digest input of a repeatable transaction on users' keys."""
+    """Return the bytes to hash for an idempotent transaction on users' keys."""
     return msgspec.msgpack.encode((commands.level(txn), _plain(txn)))
 
 
 def exported(file: people.Carried) -> bytes:
-    """Digest input of a domain's file, without its own digest."""
+    """Return the bytes to hash for an exported domain, excluding the file's own digest."""
     return msgspec.json.encode(_plain(msgspec.structs.replace(file, digest="")), order="sorted")
 
 

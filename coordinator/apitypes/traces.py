@@ -1,4 +1,4 @@
-"""Where the time of a rollout went. Same rules as `coordinator.apitypes.base`."""
+"""The API types for the timing of a rollout. The conventions of `coordinator.apitypes.base` apply."""
 
 import msgspec
 
@@ -7,22 +7,24 @@ from coordinator import names
 
 class Trace(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     rollout: str
-    """Its id, its revision, or `active`."""
+    """The rollout's id, its revision, or `active`."""
 
 
 class Step(msgspec.Struct, frozen=True):
-    """A part of the way, on one machine or between two."""
+    """One part of a revision's path, either on one machine or between two."""
 
     tier: str
     """`mic`, `ic`, `server` or `role`."""
     name: str
     what: str
-    """`plan`, `commit`; `link`: there and back; `store`; `start`; `all`: everything, where the machine does not say more."""
+    """`plan`, `commit`, `link` (the network round trip), `store`, `start`, or `all` if the machine reports no
+    breakdown.
+    """
     took_ms: float
 
 
 class SiteTrace(msgspec.Struct, frozen=True):
-    """Milliseconds from the activation until MIC heard that a server was ready."""
+    """The milliseconds from the activation until the coordinator learned that a site's servers were ready."""
 
     site: str
     servers: int
@@ -31,22 +33,24 @@ class SiteTrace(msgspec.Struct, frozen=True):
     last_ms: float
     slowest: str
     steps: tuple[Step, ...] = ()
-    """The way of the slowest server; of the slowest sites alone."""
+    """The steps of the site's slowest server. Only the slowest sites have them."""
 
 
 class TraceView(msgspec.Struct, frozen=True):
-    """`critical` are the steps one after the other that the whole took; `traceparent` stands for this rollout."""
+    """The timing of a rollout. `critical` lists the steps of the critical path, and `traceparent` identifies the
+    rollout.
+    """
 
     rollout: str
     version: names.Version
     state: str
     started: float
-    """Seconds since 1970, by MIC's clock."""
+    """Unix time on the coordinator's clock."""
     total_ms: float
-    """From the request to the last ack so far."""
+    """The time from the request to the most recent ack."""
     critical: tuple[Step, ...]
     sites: tuple[SiteTrace, ...]
-    """The slowest first."""
+    """The sites, slowest first."""
     traceparent: str = ""
     caused_by: str = ""
     """The span of the caller that asked for the change."""

@@ -1,6 +1,8 @@
-"""One address can be written in several ways: `fd00::2`, `FD00:0::2`. Nodes are named by the text, so the first one stays.
+"""Keeps the existing notation of an address that a new document only writes differently, such as `fd00::2` and
+`FD00:0::2`. Pure.
 
-Pure. Law: `kept(old, new)` differs from `new` in the notation of addresses alone.
+Worker processes are named after the text of the address, so a new notation would restart them. `kept(old, new)`
+differs from `new` only in the notation of addresses.
 """
 
 import ipaddress

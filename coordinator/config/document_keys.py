@@ -1,8 +1,8 @@
-"""The protocol version of the hop from which on programs read each key of the document. Pure.
+"""Records the protocol version that introduced each key of the document. Pure.
 
-A program refuses a document with an unknown key, so a document may use a newer key only once every program that reads
-the document knows that key (rule D13). Law: `newer(document, protocol)` is empty where all keys that are set are in
-the table up to `protocol`; a key outside the table is newer than every protocol in it.
+Tiercast rejects a document with an unknown key, so a document may use a new key only once every component that
+reads it knows the key (rule D13). `newer(document, protocol)` is empty if `protocol` covers all keys that are
+set. A key that is missing from the table counts as newer than every protocol.
 """
 
 import functools

@@ -1,6 +1,6 @@
-"""The document of a new system.
+"""Builds the document of a new system, which `server init` signs as generation 1, revision 1.
 
-One site of type `master`, one server, and on it MIC, DC and WS. `server init` signs it as generation 1, revision 1.
+It has one master site with one server, which runs the coordinator, the domain centre and the web role.
 """
 
 from coordinator import names

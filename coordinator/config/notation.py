@@ -1,6 +1,6 @@
-"""Documents and their values as text: for hints that can be copied, and for files that are shown again.
+"""Formats documents and their values as text, for hints that can be copied and for showing uploaded files. Pure.
 
-Pure. Law: every YAML reader reads the text of `flow` as the original value, and that of `stream` as the original
+Any YAML parser reads the output of `flow` as the original value, and the output of `stream` as the original
 files.
 """
 

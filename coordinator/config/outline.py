@@ -1,8 +1,7 @@
-"""Digest of the parts of a document that the rules of change and the search for a parent read: all but most
-parameters.
+"""Computes a document's outline: a digest of the parts that the change rules and parent selection read. Pure.
 
-Pure. Law: documents with the same outline get the same result from every rule of change, whatever they are compared
-with; so of a hundred revisions that differ only in parameters, one has to be compared.
+The outline excludes most parameters. Documents with the same outline get the same result from every change rule,
+so only one of many revisions that differ only in parameters has to be checked.
 """
 
 import hashlib

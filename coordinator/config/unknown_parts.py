@@ -1,7 +1,7 @@
-"""The parts of a document that are unknown because of an error in it, so that one mistake gives one finding.
+"""Tracks the parts of a document that an error makes unknowable, so that one mistake produces only one error.
 
-Example: a misspelt role name in `structure` leaves its site without that role; that the site then has no ic is not
-reported. Law: where every value was read and every reference resolves, nothing is in doubt.
+For example, a misspelt role name in `structure` leaves its site without that role, but the missing site relay is
+not reported as well. If every value was read and every reference resolves, no part is unknown.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

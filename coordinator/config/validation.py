@@ -1,7 +1,7 @@
-"""The static rules S01-S19: all faults of a single document, reported at once.
+"""Checks a single document against the static rules, and reports all errors together.
 
-S00, the text, belongs to `config.reading`; rules of change (D1-D13) belong to `config.transition`. Law: the verdict
-depends on the document and the catalogue alone, and no document makes it raise.
+`config.reading` checks the text (S00), and `config.transition` checks the change rules. The result depends only
+on the document and the catalogue of role types, and no document causes an exception.
 """
 
 import functools

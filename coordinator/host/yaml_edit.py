@@ -1,6 +1,6 @@
-"""Changes values in YAML written by a person; comments, order and layout stay. Pure.
+"""Changes values in a user's YAML text while preserving comments, order and layout. Pure.
 
-Law: the result parses to the requested values, or `ValueError` is raised and nothing is changed.
+Either the result parses to the requested values, or `ValueError` is raised and nothing is changed.
 """
 
 from collections.abc import Iterator, Mapping

@@ -147,7 +147,7 @@ class Mic:
             case master.Drained():
                 self._drained.set()
             case _:
-                raise AssertionError(f"not an output of MIC: {output}")
+                raise AssertionError(f"unknown output of the coordinator's state machine: {output}")
 
     def _recover(self, version: names.Version, reason: str) -> None:
         """Refuse all further changes, also after a restart, until the store has been recovered."""
@@ -223,7 +223,7 @@ class Mic:
             try:
                 return await held.renew()
             except (errors.NoQuorumError, errors.UnknownOutcomeError, errors.NoSpaceError) as problem:
-                _LOG.warning("lease not renewed yet", reason=problem.message)
+                _LOG.warning("could not renew the leadership lease yet", reason=problem.message)
                 await anyio.sleep(leadership.RETRY_S)
 
     async def _depart(self) -> None:
@@ -279,7 +279,7 @@ class Mic:
                 rest_s = last_seen.rest_s(self.ctx.clock.monotonic() - began)
                 await self.ctx.expect_revision()
             except errors.TiercastError as problem:
-                _LOG.warning("server states not saved", reason=problem.message)
+                _LOG.warning("could not save the states of the servers", reason=problem.message)
                 await anyio.sleep(
                     limits.SEEN_COMMIT_S
                 )  # a lasting error of the store makes the coordinator step down elsewhere
@@ -301,13 +301,15 @@ class Mic:
         try:
             await enroll.park(self.ctx, server)
         except errors.TiercastError as problem:
-            _LOG.warning("server not marked as unassigned", server=server, reason=problem.message)
+            _LOG.warning("could not mark the server as unassigned", server=server, reason=problem.message)
 
     async def _readmit(self, admission: objects.Admission) -> None:
         try:
             await enroll.readmit(self.ctx, admission)
         except errors.TiercastError as problem:
-            _LOG.warning("membership record not renewed", server=admission.server_id, reason=problem.message)
+            _LOG.warning(
+                "could not renew the membership record", server=admission.server_id, reason=problem.message
+            )
 
     # --- requests -------------------------------------------------------------------------------------------------
 

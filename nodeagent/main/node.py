@@ -1,6 +1,6 @@
-"""The process of a worker node: BasedRole with its roles, connected to the ServerShell of its server.
+"""The main function of a worker process, which runs the role host and connects it to the server agent.
 
-It continues while a ServerShell restarts, and ends on SIGTERM once its roles have stopped.
+The process keeps running while the server agent restarts. On SIGTERM, it stops its roles and exits.
 """
 
 import functools
@@ -74,7 +74,7 @@ class Node:
             self._driver.start()
             await self._host.run()
             tasks.cancel_scope.cancel()
-        await self._driver.close("the node stops")
+        await self._driver.close("the worker process is stopping")
 
     async def _end_on_signal(self) -> None:
         with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as received:
@@ -180,6 +180,6 @@ def main(path: str) -> int:
     try:
         event_loop.run(run)
     except errors.SignatureError as problem:
-        _LOG.error("node cannot start", reason=problem.message)
+        _LOG.error("the worker process cannot start", reason=problem.message)
         return 10
     return 0

@@ -137,7 +137,7 @@ class Renewing:
             )
             if self._failures > 1 and redaction.reason(problem) != self._last_warning:
                 self._last_warning = redaction.reason(problem)
-                _LOG.warning("identity not renewed yet", reason=self._last_warning)
+                _LOG.warning("could not renew the server's certificate yet", reason=self._last_warning)
             self._pause_s = min(2 * self._pause_s, AGAIN_MAX_S)
             pause = self._ground.random.uniform(AGAIN_MIN_S, self._pause_s)
             self._due_at = self._ground.clock.monotonic() + pause

@@ -34,7 +34,7 @@ class Mode:
                 self._layout, explicit=self._explicit, published=published
             )
         except OSError as problem:
-            _LOG.error("compatibility mode not recorded", reason=redaction.reason(problem))
+            _LOG.error("could not record the compatibility mode", reason=redaction.reason(problem))
             self.enabled = compatibility.on_server(self._layout.root)
             return ()
         self._published = (published,)

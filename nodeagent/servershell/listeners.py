@@ -76,7 +76,7 @@ class Listeners:
                 except (errors.TiercastError, OSError) as problem:
                     self._report(address, problem, former=address != wanted[0])
         for address in [address for address in self._open if address not in wanted]:
-            await self._open.pop(address).close("this address is not in use any more")
+            await self._open.pop(address).close("the server no longer uses this address")
         return all(address in self._open for address in wanted[:1])
 
     def _report(self, address: str, problem: Exception, *, former: bool) -> None:

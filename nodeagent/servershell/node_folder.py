@@ -62,7 +62,9 @@ def prepare(
         try:
             shared_data.rescue(state, on_server)
         except OSError as problem:
-            _LOG.error("shared data stays in the folder of a removed role", reason=redaction.reason(problem))
+            _LOG.error(
+                "leaving shared data in the folder of a removed role", reason=redaction.reason(problem)
+            )
         for role in set(sharing).difference(_working_in(directory)):
             _link_state(directory, state, role)
             (directory / FILES / role).mkdir(mode=0o700, parents=True)
@@ -124,13 +126,15 @@ def take_along(directory: pathlib.Path, state: pathlib.Path) -> None:
                 _take_files(directory, state, role)
         except (OSError, shutil.Error) as problem:
             _LOG.error(
-                "data of programs stays in the old place",
+                "leaving program data in its old location",
                 directory=str(directory),
                 reason=redaction.reason(problem),
             )
             return
     if data:
-        _LOG.info("data of programs moved", source=str(directory), target=str(state / roles[0]))
+        _LOG.info(
+            "moved program data to its new location", source=str(directory), target=str(state / roles[0])
+        )
 
 
 def _take_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:

@@ -59,7 +59,7 @@ def _of_role(
     known = catalogue.get(placed.type)
     if known is None:
         yield Trouble(
-            placed.name, "unknown_type", f"nothing on this server provides the role type {placed.type!r}"
+            placed.name, "unknown_type", f"the role type {placed.type!r} is not installed on this server"
         )
         return
     try:
@@ -69,7 +69,7 @@ def _of_role(
         return
     if (why := unbindable(placed.address, 0)) is not None:
         yield Trouble(
-            placed.name, "address", f"the address {placed.address} is not one of this machine ({why})"
+            placed.name, "address", f"the address {placed.address} does not belong to this machine ({why})"
         )
         return
     try:
@@ -82,7 +82,7 @@ def _of_role(
         if (placed.address, port) not in taken and (
             why := unbindable(placed.address, port, for_program=placed.type == "process")
         ) is not None:
-            yield Trouble(placed.name, "port", f"{placed.address}:{port} cannot be listened at ({why})")
+            yield Trouble(placed.name, "port", f"cannot listen on {placed.address}:{port} ({why})")
     for sentence in sentences:
         yield Trouble(placed.name, "local", sentence[:SENTENCE])
 

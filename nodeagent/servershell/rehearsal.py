@@ -1,6 +1,6 @@
-"""Run the `check` commands of programs on the new files of a prepared configuration, before any of it runs.
+"""Runs the programs' `check` commands on the new files of a prepared revision, before the revision is activated.
 
-Law: the checks run beside the current programs, and have ended before their results are reported.
+The current programs keep running during the checks. Every check has exited before the results are reported.
 """
 
 import functools

@@ -118,7 +118,7 @@ class StoreOrders:
                     if ordered and self._process() is None and not self._has_mic():
                         await anyio.to_thread.run_sync(self._start)
                 except OSError as wrong:
-                    _LOG.warning("copy of the store not continued", reason=redaction.reason(wrong))
+                    _LOG.warning("could not resume copying the store", reason=redaction.reason(wrong))
             await anyio.sleep(AGAIN_S)
 
     def _start(self) -> None:
@@ -137,7 +137,7 @@ class StoreOrders:
         except OSError:  # on a full disk it would not be found again, and each order would start another one
             self._launcher.kill(process, machine.SIGKILL, group=True)
             raise
-        _LOG.info("copies the store", pid=process.pid)
+        _LOG.info("copying the store", pid=process.pid)
 
     async def _end(self) -> None:
         running = self._process()
@@ -149,7 +149,7 @@ class StoreOrders:
         for pattern in _TRACES:
             for found in self._layout.root.glob(pattern):
                 _remove(found)
-        _LOG.info("nothing of MIC is left here")
+        _LOG.info("deleted the coordinator's data from this server")
 
 
 def _read(file: pathlib.Path) -> bytes:

@@ -112,7 +112,7 @@ class Window:
                 except errors.TiercastError as error:
                     await _refuse(stream, error)
         except _GONE as gone:
-            _LOG.debug("a program has gone", reason=type(gone).__name__)
+            _LOG.debug("a local client disconnected", reason=type(gone).__name__)
         finally:
             self._open -= 1
 
@@ -129,7 +129,7 @@ class Window:
             raise errors.TooLargeError(f"too many programs are connected (limit {limits.LOCAL_WATCHERS})")
         request = await _read_request(stream)
         what = request.get or request.watch
-        assert what is not None, "one of them is asked for"
+        assert what is not None, "the request must have exactly one of `get` and `watch`"
         if what == "keys":
             await self._answer_keys(stream, request, None if is_owner else uid)
             return
@@ -210,10 +210,14 @@ async def _read_request(stream: anyio.abc.SocketStream) -> Asked:
                 data += await stream.receive(ASK_BYTES)
         request = msgspec.json.decode(data.partition(b"\n")[0], type=Asked)
     except (*_GONE, msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        why = "none came in time" if isinstance(wrong, _GONE) else redaction.reason(wrong)
-        raise errors.UsageError(f'one line asks, such as {{"watch": "view"}} ({why})') from wrong
+        why = "no request arrived in time" if isinstance(wrong, _GONE) else redaction.reason(wrong)
+        raise errors.UsageError(
+            f'the request must be one line of JSON, such as {{"watch": "view"}} ({why})'
+        ) from wrong
     if (request.get is None) == (request.watch is None):
-        raise errors.UsageError('one line asks, such as {"watch": "view"} or {"get": "document"}')
+        raise errors.UsageError(
+            'the request must be one line of JSON, such as {"watch": "view"} or {"get": "document"}'
+        )
     return request
 
 

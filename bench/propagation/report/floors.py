@@ -1,4 +1,6 @@
-"""How many times longer a system takes than the bare trees of the same run, which do no more than the work demands."""
+"""Computes how many times slower a system is than the minimal trees of the same run, which do only the essential
+work.
+"""
 
 from collections.abc import Mapping, Sequence
 

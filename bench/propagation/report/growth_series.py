@@ -1,6 +1,7 @@
-"""Finds series of growth in results: by servers, sites or document size, where there are at least three points.
+"""Finds the series in the results in which only the number of servers, the number of sites or the document size
+varies.
 
-Law: only one parameter changes along a series; ratios compare its first and last point.
+A series needs at least three points. Its ratios compare the first point with the last.
 """
 
 import enum

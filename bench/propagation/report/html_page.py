@@ -1,6 +1,6 @@
 """Writes results as a self-contained HTML page with tables and SVG plots.
 
-Law: every result is shown with its mode, sizes, transport, machine, and the load of other programs.
+Every result is shown with its mode, sizes, transport and machine, and with the load of other programs.
 """
 
 import html

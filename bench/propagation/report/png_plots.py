@@ -1,4 +1,4 @@
-"""The plots of results as a PNG; needs the extra `tiercast[bench]`."""
+"""Plots the results as a PNG image. Requires the extra `tiercast[bench]`."""
 
 import importlib
 import importlib.util

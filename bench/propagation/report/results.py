@@ -1,6 +1,6 @@
-"""Results: one JSON object per revision and one per missing system, and a table of their medians.
+"""Defines the results (one JSON object per revision or missing system) and the table of their medians.
 
-Law: every result is complete by itself: sizes, mode, transport, loop and the load of other programs.
+Every result is self-contained: it includes the sizes, mode, transport, event loop and the load of other programs.
 """
 
 import statistics

@@ -1,6 +1,6 @@
-"""Draws series of growth as SVG; both axes are logarithmic, so a power law is a straight line.
+"""Plots the growth series as SVG. Both axes are logarithmic, so a power law is a straight line.
 
-Law: the dashed line shows linear growth; a flatter series grows more slowly.
+The dashed line shows linear growth, and a flatter series grows more slowly.
 """
 
 import html

@@ -1,7 +1,9 @@
-"""Serves gRPC and HTTP/1.1 on one port: connections of gRPC clients are forwarded, still encrypted, to gRPC's own socket.
+"""Serves gRPC and HTTP/1.1 on one port by forwarding gRPC connections, still encrypted, to the gRPC server's own
+socket.
 
-gRPC's library accepts connections only from sockets that it opened. The forwarding end of each connection is bound to an abstract
-name that contains the client's address, from which gRPC's requests get their source.
+The gRPC library accepts connections only on sockets that it opened itself. The forwarding end of each connection
+is bound to an abstract socket name that contains the client's address, so that requests can be attributed to
+their client.
 """
 
 import asyncio

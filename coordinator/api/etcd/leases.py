@@ -15,7 +15,7 @@ from coordinator.mic.request import context
 
 async def grant(call: service.Call) -> Any:
     if call.request.ID:
-        raise refusals.unsupported("a lease id of the client's choice", "ID 0 lets the server choose one")
+        raise refusals.unsupported("choosing the lease id", "use ID 0 to let the server choose the id")
     if call.request.TTL > limits.KV_LEASE_MAX_S:
         raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.TTL_TOO_LARGE)
     ttl_s = max(float(call.request.TTL), limits.KV_LEASE_MIN_S)

@@ -1,1 +1,1 @@
-"""Answers as text: tables, JSON, findings, rollouts."""
+"""Formats API responses for the terminal: tables, JSON, validation errors and rollouts."""

@@ -1,1 +1,1 @@
-"""What differs between two documents, and the plan of a change."""
+"""Computes the differences between two documents, and the plan for a change."""

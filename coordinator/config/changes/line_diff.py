@@ -1,8 +1,8 @@
-"""The unified difference of two lists of lines, as `diff -u` prints it.
+"""Computes the unified diff of two lists of lines, as `diff -u` prints it.
 
-Lines that occur once on both sides split a large text into small regions, and `difflib` compares those: its own time grows
-with the square of the text. Laws: the lines with ` ` and `-` are those of the old text within the hunks, the lines with ` `
-and `+` those of the new text; equal texts have no hunks.
+`difflib` takes quadratic time, so a large text is first split into small regions at lines that occur exactly once
+on both sides. Within the hunks, the lines marked ` ` and `-` reproduce the old text, and those marked ` ` and `+`
+the new text. Equal texts have no hunks.
 """
 
 import bisect

@@ -1,7 +1,9 @@
-"""What of an earlier change a document would take back: it was written on an older base, or means to.
+"""Detects the parts of an earlier change that a new document would revert, for example because it was edited from
+an outdated copy.
 
-Pure, over canonical bodies. Law: a place is named only where the active document still has what the change made of it, and
-the new document has what stood there before: right before, or in an older revision, which `holding` finds.
+The functions are pure and work on canonical bodies. A path is reported only if the active document still has the
+value that the change set, and the new document has an earlier value. That value may be from just before the
+change, or from an older revision that `holding` finds.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

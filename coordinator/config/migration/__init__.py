@@ -1,1 +1,3 @@
-"""Changes that need several steps: derives the next step from the active document and the goal. Pure."""
+"""Plans migrations (changes that need several steps) by deriving the next step from the active document and the
+goal. Pure.
+"""

@@ -1,4 +1,4 @@
-"""Edits of a document's structure for the steps between two documents."""
+"""Edits a document's structure to build the intermediate documents of a migration."""
 
 from collections.abc import Callable, Mapping
 

@@ -1,6 +1,7 @@
-"""The gate before a step that starts something on another server: the ports that it will use are free there.
+"""The precondition for a step that starts a role on another server: the role's ports must be free there. Pure.
 
-Pure. Law: a port that a role of this system has there already is not asked for, so nothing waits for its own predecessor.
+A port that one of this system's roles already uses on that server is not checked, so a role never waits for its
+own predecessor.
 """
 
 from collections.abc import Iterator, Mapping

@@ -1,8 +1,9 @@
-"""What a kind of change contributes to a step: its part of the next document, gates, and actions beside a document.
+"""Defines what each kind of change contributes to a migration step: its part of the next document, preconditions
+and actions.
 
-A kind is a function `propose(turn, draft) -> Proposal`. `draft` starts as the goal; each kind puts back what cannot be
-done yet and adds what is needed on the way. Law: a kind reads the active document, the goal and what is observed,
-never a memory of earlier steps; where its part of the goal is reached, it returns the draft unchanged.
+A kind is a function `propose(turn, draft) -> Proposal`. `draft` starts as the goal. Each kind reverts what cannot
+be done yet and adds what is needed temporarily. A kind reads only the active document, the goal and the observed
+state, and keeps no record of earlier steps. Once its part of the goal is reached, it returns the draft unchanged.
 """
 
 import datetime as dt

@@ -1,7 +1,8 @@
-"""Ordinary changes while a migration is under way: they are made to the active document and to the goal.
+"""Merges an ordinary change into a migration in progress, by applying it to both the active document and the
+goal. Pure.
 
-Pure. Law: a place that the migration does not change gets the value of the new document; a place that it changes keeps
-its value on both sides, whether the new document was written on the active one or on the goal.
+A path that the migration does not change gets the new document's value. A path that the migration changes keeps
+its value on both sides, whether the new document was based on the active document or on the goal.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,9 @@
-"""The kind of rules D1 and D2: the store is on the new servers before a document places mic there.
+"""Migrates the coordinator (rules D1 and D2): the store is copied to the new servers before a document places
+`mic` there.
 
-The copy is an action beside the documents; the one that places mic carries the store over. Law: until the new members are ready, mic
-stays where it is, and what only the master site may have stays with it.
+Copying is an action outside the documents, and the document that places `mic` switches the store over. Until the
+new members are ready, the coordinator stays where it is, together with everything that only the master site may
+have.
 """
 
 from collections.abc import Mapping

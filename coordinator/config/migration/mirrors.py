@@ -1,6 +1,7 @@
-"""The kind of rule D4 for `ic` and `dc`: a second instance runs at the new place before the first one moves there.
+"""Moves an `ic` or `dc` role (rule D4) by running a temporary second instance at the destination first.
 
-Their state is a copy of MIC's, so the role of the goal takes the place of the second instance without losing any.
+These roles only hold a copy of the coordinator's state, so nothing is lost when the goal's role replaces the
+temporary instance.
 """
 
 import msgspec

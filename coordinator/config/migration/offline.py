@@ -1,4 +1,4 @@
-"""The steps of a change as far as two documents tell them, without the system that runs the first one."""
+"""Plans a migration from two documents alone, without contacting a running system."""
 
 import datetime as dt
 

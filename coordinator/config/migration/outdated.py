@@ -1,4 +1,6 @@
-"""What people keep outside of the system with an address that a change gives up: contexts, and join lines. Pure."""
+"""Finds the contexts and join tokens that contain an address which a change removes. Users keep these outside the
+system. Pure.
+"""
 
 from collections.abc import Iterator
 

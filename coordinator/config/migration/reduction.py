@@ -1,8 +1,10 @@
-"""Leaves out what a change does not concern, so that its steps cost what changes, not what exists.
+"""Removes the unaffected parts of the documents, so that the cost of planning depends on the size of the change.
+Pure.
 
-Pure. Law: `restored(step)` of a step between reduced documents is the step between the whole ones. A server is left with
-its core roles, or left out, where nothing on it differs between any of the documents. Programs that refer to other roles stay, and so
-do the roles and servers that a program names, and roles of types that `requirements` name.
+A server that is the same in all documents is reduced to its core roles or omitted. Programs that refer to other
+roles are kept, as are the roles and servers that they refer to and the role types listed in `requirements`.
+
+Invariant: `restored(step)` of a step between reduced documents equals the step between the full documents.
 """
 
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""The steps of a change as text for people."""
+"""Formats the steps of a migration as readable text."""
 
 import textwrap
 

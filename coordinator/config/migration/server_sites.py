@@ -1,7 +1,8 @@
-"""The kind of rule D9: a server leaves its site, stops what it runs there, and is placed on the other one.
+"""Moves a server to another site (rule D9): the server leaves its site, stops its roles, and is then placed on
+the new site.
 
-Laws: a new site that gets its ic with such a server comes into the document together with that server; a site keeps the ic that
-it has until then.
+If a new site's relay runs on such a server, the site is added in the same step as the server. An existing site
+keeps its current relay until then.
 """
 
 import msgspec

@@ -1,4 +1,4 @@
-"""The kind of rule D5: a site keeps its old name in `former` until every server knows the new one."""
+"""Renames a site (rule D5): the site keeps its old name in `former` until every server knows the new one."""
 
 import msgspec
 

@@ -1,8 +1,8 @@
-"""The next step from the active document towards a goal, and the whole way as a plan.
+"""Computes the next migration step from the active document towards a goal, and the plan of all steps. Pure.
 
-Pure. Laws: `next_step` depends on the active document, the goal and what is observed, so a migration continues after
-any interruption; each step is valid and passes the rules of change relative to every document that is still held; the
-last step's document is the goal.
+`next_step` depends only on the active document, the goal and the observed state, so a migration can resume after
+any interruption. Each step is valid and passes the change rules against every document that a server still holds.
+The document of the last step is the goal.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

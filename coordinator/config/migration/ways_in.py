@@ -1,8 +1,9 @@
-"""The kind of rule D12: the old `ws` stays until an administrator has been answered at the place of the new one.
+"""Moves the admin endpoint (rule D12): the old `ws` role stays until an administrator has reached the new one.
 
-It compares the addresses and ports where the administration API answers. Where the draft would leave none of the present
-ones, the old roles stay, and a second `ws` runs at a new place before the old one moves there. Where a `ws` leaves a former
-address, clients that follow the change there have been told the present one before.
+The module compares the addresses and ports of the admin API. If the draft would keep none of the current
+endpoints, the old roles stay, and a temporary second `ws` runs at the new endpoint before the old one moves
+there. Before a `ws` stops listening on a former address, the clients that follow the change through that address
+are given the new one.
 """
 
 from collections.abc import Iterable

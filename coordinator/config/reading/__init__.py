@@ -1,4 +1,6 @@
-"""Strict reader of documents written by people: YAML or JSON with positions. Never imported by nodeagent."""
+"""Strictly parses users' YAML or JSON documents, and keeps source positions. `nodeagent` never imports this
+package.
+"""
 
 from coordinator.config.reading.document import Reading, Source, Traced, check, read, traced
 from coordinator.config.reading.files import ENDINGS, files

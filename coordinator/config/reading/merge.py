@@ -1,7 +1,7 @@
-"""Parses each text with the matching reader and joins all of them into one document.
+"""Parses each file with the matching reader and merges the files into one document.
 
-Texts are joined by their top-level keys; a name in two of them is a finding. Law: the result does not depend on the
-order of the texts, except for which of two positions is named first.
+Files are merged by their top-level keys, and a name that two files define is an error. The order of the files
+affects only which of two positions an error mentions first.
 """
 
 import json

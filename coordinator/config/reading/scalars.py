@@ -1,6 +1,7 @@
-"""Plain scalars by the YAML 1.2 core schema: `no` is text, `1:30` is text, `0o17` is fifteen.
+"""Resolves plain scalars by the YAML 1.2 core schema: `no` and `1:30` are strings, and `0o17` is fifteen.
 
-Integers have at most 64 bits and other numbers are finite, as JSON and every reader of the canonical form require.
+Integers must fit into 64 bits and other numbers must be finite, as JSON and the readers of the canonical form
+require.
 """
 
 import math

@@ -1,4 +1,4 @@
-"""Turns libyaml's errors into messages with the position to correct and how to correct it."""
+"""Turns libyaml's errors into messages that say where the mistake is and how to correct it."""
 
 import re
 from collections.abc import Sequence

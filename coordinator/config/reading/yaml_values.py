@@ -1,7 +1,8 @@
-"""The value of a YAML text without positions, for texts without faults, which are nearly all.
+"""The fast path for YAML: parses a text without recording positions, which is enough if the text has no errors.
 
-Returns None on anything unusual; `yaml_text` then reads the same text again and reports positions, which takes half
-as long again. Law: a value that it returns is the one that `yaml_text` returns, without findings.
+It returns None for anything unusual. `yaml_text` then parses the text again with positions, which takes about 50%
+longer. Any value that the fast path returns is the value that `yaml_text` would return, without errors or
+warnings.
 """
 
 from typing import Any

@@ -1,1 +1,1 @@
-"""The rules for documents: static rules S01-S19, and rules of change D1-D13."""
+"""The rules for documents: the static validation rules (S) and the change rules (D)."""

@@ -1,1 +1,1 @@
-"""The life cycle of a revision: drafts, plan, prepare, apply, roll back."""
+"""The life cycle of a revision: drafting, planning, preparing, applying and rolling back."""

@@ -1,6 +1,7 @@
-"""Reads and validates the document that a request names: uploaded files, a draft, or a revision.
+"""Reads and validates the document that a request refers to: uploaded files, a draft or a revision.
 
-Large texts are read in a child process: a megabyte of YAML takes seconds, and heartbeats must not wait for it.
+Large documents are parsed in a child process, because a megabyte of YAML takes seconds and would delay
+heartbeats.
 """
 
 import collections
@@ -35,7 +36,7 @@ INLINE_BYTES = 64 * 1024  # about 50 ms of YAML; starting a child process takes 
 
 
 class FoundError(errors.TiercastError):
-    """A refusal with findings."""
+    """A rejection that carries validation errors or warnings."""
 
     def __init__(self, message: str, items: tuple[base.Fault, ...], *, hint: str = "") -> None:
         super().__init__(message, hint=hint)
@@ -56,7 +57,7 @@ class Prepared(msgspec.Struct, frozen=True):
     digest: names.Digest
     warnings: tuple[base.Fault, ...]
     texts: tuple[records.Text, ...]
-    """The uploaded files; empty where there are none."""
+    """The uploaded files, if there are any."""
     has_new_source: bool = False
     """The document is the active one, but the files replace its `tiercast/2` source, so they need a revision."""
 
@@ -64,7 +65,7 @@ class Prepared(msgspec.Struct, frozen=True):
 def faults(
     items: Sequence[findings.Finding], texts: Mapping[str, str] | None = None
 ) -> tuple[base.Fault, ...]:
-    """The findings as API faults, each with its line where the text is known."""
+    """Convert validation results to API faults, adding the source line if the text is available."""
     known = texts or {}
     return tuple(_fault(finding, known.get(finding.file, "") if finding.file else "") for finding in items)
 
@@ -91,7 +92,7 @@ def judged(files: Sequence[tuple[str, bytes]], catalogues: Callable[[], role.Cat
 
 
 async def read(ctx: context.RequestContext, files: Sequence[base.File]) -> reading.Reading:
-    """Read the files and check all static rules. Raises `UsageError` where their names are not unique or not
+    """Parse the files and check all static rules. Raises `UsageError` if their names are not unique or not
     printable.
     """
     _check_names([file.name for file in files])
@@ -228,10 +229,10 @@ async def _named(ctx: context.RequestContext, source: base.Source) -> Prepared:
 
 
 async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
-    """A draft, from its canonical form, which is read a hundred times faster than its text; from the text where there
-    are findings.
+    """Load a draft. Raises `NotFoundError` or `InvalidError`.
 
-    Raises `NotFoundError`, `InvalidError`.
+    The canonical form is used if possible, because it is much faster to read. A draft with errors or warnings is
+    read from its text.
     """
     files = await draft(ctx, draft_id)
     held = ctx.state.drafts[draft_id]
@@ -256,14 +257,14 @@ async def draft(ctx: context.RequestContext, draft_id: str) -> tuple[base.File, 
 
 
 async def texts(ctx: context.RequestContext, prefix: bytes) -> tuple[base.File, ...]:
-    """The files stored under a prefix; may be none."""
+    """Return the files that are stored under a prefix, if any."""
     data = await chunks.read(ctx.store, prefix)
     result = () if data is None else records.TEXTS.decode(data)
     return tuple(base.File(text.name, text.text) for text in result)
 
 
 async def kept_revision(ctx: context.RequestContext, revision: int) -> Prepared:
-    """An older document to look at, whether it is valid today or not. Raises `NotFoundError`."""
+    """Load an earlier revision's document for display, even if it is no longer valid. Raises `NotFoundError`."""
     body = await ctx.body(revision)
     if body is None:
         raise errors.NotFoundError(
@@ -306,7 +307,7 @@ def of_document(document: model.Document, files: tuple[records.Text, ...] = ()) 
 
 
 def valid(read_: reading.Reading) -> Prepared:
-    """The document of a reading without errors. Raises `InvalidError`."""
+    """Return the parsed document. Raises `InvalidError` if it has errors."""
     if read_.document is None or not read_.valid:
         wrong = sum(finding.severity == "error" for finding in read_.findings)
         raise InvalidError(

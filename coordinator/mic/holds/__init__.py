@@ -1,1 +1,1 @@
-"""Maintenance of servers and sites, and freezes of changes."""
+"""Maintenance periods for servers and sites, and change freezes."""

@@ -1,1 +1,1 @@
-"""The members of the store: it moves to other servers while the system runs."""
+"""Changes the store's membership, moving the store to other servers while the system is running."""

@@ -1,7 +1,8 @@
-"""Ends a move of the store: once every new member has everything, the former ones drop store and keys.
+"""Completes a move of the store: once every new member has all data, the former members delete their store and
+keys.
 
-Until then the old group's files and keys stay where they are, because they are the way back. Law: the record of the move goes
-last, so that another MIC goes on here after a crash.
+Until then, the old group's files and keys are kept so that the move can be rolled back. The record of the move is
+deleted last, so that another coordinator can resume the cleanup after a crash.
 """
 
 from coordinator.host import logs
@@ -18,7 +19,7 @@ _LOG = logs.Log("mic")
 
 
 class _Wait:
-    """When the end of the current move began to wait, and whether it has waited for `LATE_S`."""
+    """When the cleanup of the current move started waiting, and whether it has waited for `LATE_S`."""
 
     since: float | None = None
     is_late = False
@@ -37,7 +38,11 @@ async def reconcile(ctx: context.RequestContext) -> float:
 
 
 async def finish(ctx: context.RequestContext, *, late: bool = False) -> tuple[str, ...]:
-    """`late` is that of `prepare.followers`. What the end of a decided move waits for, by name; empty where there is none any more. Raises what a commit raises."""
+    """Advance the cleanup of a committed move, and return what it is still waiting for. An empty result means
+    that it is done.
+
+    `late` is passed to `prepare.followers`. Raises any error of the commit.
+    """
     move = await prepare.record(ctx)
     if move is None or not move.decided:
         return ()

@@ -1,8 +1,12 @@
-"""Prepares a move of the store to other servers, and decides it together with the revision that places mic there.
+"""Prepares a move of the store to other servers, and commits it with the revision that places the coordinator
+there.
 
-`prepare` is repeated until nothing is waited for; it orders the new members' servers to copy the store and looks how far they are.
-Until `decision` all of it can be taken back. Laws: the revision that needs the new members and the decision are one
-transaction; an order is signed for one server and one run of it; the authority's keys leave this MIC sealed to one server.
+The caller repeats `prepare` until nothing is pending. Each call tells the new members' servers to copy the store
+and checks their progress. The move can be cancelled until `decision` is committed.
+
+Invariants: the move and the revision that needs the new members are committed in one transaction. An order is
+signed for one run of one server. The certificate authority's keys leave this coordinator only encrypted for a
+single server.
 """
 
 from collections.abc import Mapping, Sequence
@@ -43,15 +47,15 @@ class _Orders:
 
 
 class _Present(msgspec.Struct, frozen=True):
-    """The members now."""
+    """The current members of the store."""
 
     addresses: Mapping[names.ServerId, str]
-    """By server; empty where a store of one member never had one."""
+    """The address of each member by server. Empty if a single-member store never had an address."""
     status: port.StoreStatus
 
 
 async def record(ctx: context.RequestContext) -> moves.Move | None:
-    """The move under way. Raises what the store raises."""
+    """Return the move in progress, if any. Raises any error of the store."""
     item = await ctx.store.get(keys.MOVE)
     return None if item is None else moves.MOVE.decode(item.value)
 
@@ -59,9 +63,10 @@ async def record(ctx: context.RequestContext) -> moves.Move | None:
 async def prepare(
     ctx: context.RequestContext, wanted: Wanted, caller: context.Caller | None = None
 ) -> tuple[str, ...]:
-    """What is waited for before the store can have these members; empty once it can.
+    """Advance the move to these members, and return what it is still waiting for. An empty result means that it
+    is ready.
 
-    Raises `RefusedError` where it never will, and what a commit raises.
+    Raises `RefusedError` if the move is impossible, or any error of the commit.
     """
     ctx.may_change()
     if len(wanted) not in {1, 3, 5}:
@@ -85,9 +90,9 @@ async def prepare(
 
 
 async def cancel(ctx: context.RequestContext) -> None:
-    """Take back what was prepared; without an effect where nothing was, or where it is decided.
+    """Cancel a prepared move. Does nothing if there is no move or if the move is already committed.
 
-    To be repeated: the record stays until every server has dropped what it has, also one that is away.
+    Call this repeatedly: the record stays until every server, including an offline one, has deleted its copy.
     """
     move = await record(ctx)
     if move is None or move.decided:
@@ -102,7 +107,7 @@ async def cancel(ctx: context.RequestContext) -> None:
 
 
 async def ready(ctx: context.RequestContext) -> moves.Move | None:
-    """The prepared move, where it could be decided at this moment."""
+    """Return the prepared move if it can be committed now."""
     move = await record(ctx)
     if move is None or move.decided or await _waits(ctx, move, await _present(ctx)):
         return None
@@ -112,10 +117,11 @@ async def ready(ctx: context.RequestContext) -> moves.Move | None:
 async def decision(
     ctx: context.RequestContext, expanded: expansion.Expanded
 ) -> tuple[commands.Operation, ...]:
-    """What belongs into the transaction that issues this document; empty where the store stays where it is.
+    """Return the operations that commit the move in the same transaction as this document, or none if the store
+    does not move.
 
-    Afterwards `ctx.moving` is what `leaves` says. Raises `RefusedError` where mic would be without a member
-    of the store.
+    Afterwards, `ctx.moving` equals the result of `leaves`. Raises `RefusedError` if a coordinator would have no
+    store member.
     """
     live, wanted = membership.by_name(ctx.state.content), _placed(expanded)
     by_id = {live[name].server_id: address for name, address in wanted.items() if name in live}
@@ -139,12 +145,17 @@ async def decision(
 
 
 def leaves(decided: tuple[commands.Operation, ...]) -> bool:
-    """Whether this MIC ends by the transaction with these operations of `decision`, and publishes nothing of it."""
+    """Return whether committing these operations of `decision` stops this coordinator, which then does not
+    publish the revision.
+    """
     return any(isinstance(one, commands.Delete) and one.key == keys.LEASE for one in decided)
 
 
 def _check_quorum(present: _Present, placed: Mapping[names.ServerId, str]) -> None:
-    """Raises `RefusedError` where mic would be left without the store; the rules of change say it earlier and better."""
+    """Raise `RefusedError` if the coordinator would lose access to the store.
+
+    This is a safety net: the change rules normally reject such a change earlier, with a better message.
+    """
     left, needed = len(placed.keys() & present.addresses.keys()), len(present.addresses) // 2 + 1
     if left < (1 if present.status.shared else needed):
         raise errors.RefusedError(
@@ -174,14 +185,16 @@ async def _present(ctx: context.RequestContext) -> _Present:
 
 
 def _same(present: _Present, wanted: Mapping[names.ServerId, str]) -> bool:
-    """Whether these are the members; a member that is alone, or an external store, listens nowhere."""
+    """Return whether the store already has these members. A single member or an external store has no address to
+    compare.
+    """
     if len(wanted) == 1 or present.status.shared:
         return present.addresses.keys() == wanted.keys()
     return dict(present.addresses) == dict(wanted)
 
 
 def _new(move: moves.Move | None, present: _Present) -> tuple[names.ServerId, ...]:
-    """The servers that may have something of a move that was not decided, and are no members."""
+    """Return the servers that are not members but may hold data from an uncommitted move."""
     servers = () if move is None else (*(seat.server for seat in move.seats), *move.former)
     return tuple(server for server in dict.fromkeys(servers) if server not in present.addresses)
 
@@ -191,7 +204,9 @@ def _leads_to(move: moves.Move, wanted: Mapping[names.ServerId, str]) -> bool:
 
 
 async def _sealed(ctx: context.RequestContext, servers: Sequence[names.ServerId]) -> tuple[commands.Put, ...]:
-    """The authority's keys for each of these servers. Raises `UnreachableError`, `IdentityError`."""
+    """Encrypt the certificate authority's keys for each of these servers. Raises `UnreachableError` or
+    `IdentityError`.
+    """
     publics, data = await rotate_keys.publics(ctx, servers, b""), ctx.deps.authority.encode()
     return tuple(commands.put(keys.sealed(one), sealing.sealed(publics[one], data, one)) for one in servers)
 
@@ -204,7 +219,9 @@ async def _begun(
     *,
     abandoned: tuple[names.ServerId, ...],
 ) -> moves.Move:
-    """`abandoned`: servers that have something of a move before this one; they drop it as former members do."""
+    """Start a move. The servers in `abandoned` hold data from an earlier move, and delete it as former members
+    do.
+    """
     made = [
         seats.Seat(ctx.deps.random.token(seats.TOKEN_BYTES), server, address)
         for server, address in sorted(wanted.items())
@@ -225,7 +242,7 @@ async def _begun(
 
 
 async def _waits(ctx: context.RequestContext, move: moves.Move, present: _Present) -> tuple[str, ...]:
-    """By name, what keeps the new members from beginning."""
+    """Return what prevents each new member from starting."""
     result = []
     heard = {_server(one): one for one in present.status.members}
     for seat in move.seats:
@@ -243,8 +260,9 @@ async def _waits(ctx: context.RequestContext, move: moves.Move, present: _Presen
 
 
 async def followers(ctx: context.RequestContext, move: moves.Move, *, late: bool) -> tuple[str, ...]:
-    """The new members that do not follow yet, by name; `late`: they may have missed the beginning of the group, and are
-    ordered to begin now.
+    """Describe the new members that are not following the leader yet.
+
+    If `late` is set, these members may have missed the start of the group, and are told to start now.
     """
     if move.external:
         return ()
@@ -258,7 +276,11 @@ async def followers(ctx: context.RequestContext, move: moves.Move, *, late: bool
 
 
 def _runs_mic(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    """A MIC is only well with a majority of its own group, which the store's leader may know and this MIC may not."""
+    """Return whether a coordinator is running on the server.
+
+    A coordinator is healthy only if its group has a majority, which the store's leader may know even if this
+    coordinator does not.
+    """
     ack = unplaced.ack(ctx, server)
     if ack is None or ack.version != ctx.state.version or ack.level < messages.Level.ACCEPTED:
         return False
@@ -284,7 +306,9 @@ def _server(member: port.MemberStatus) -> names.ServerId | None:
 
 
 def _standing(status: port.StoreStatus, member: port.MemberStatus | None) -> str:
-    """Only the leader knows; elsewhere the members that follow it are believed."""
+    """Describe a member's problem. Only the store's leader has this information; on other members, the followers
+    are trusted.
+    """
     if member is None or member.silent_s is None or member.matched is None:
         return ""
     if member.silent_s > SILENT_S:
@@ -311,7 +335,9 @@ async def _copying(ctx: context.RequestContext, seat: seats.Seat) -> str:
 
 
 async def order(ctx: context.RequestContext, server: names.ServerId, address: str = "") -> str:
-    """Order the server to copy the store, or without an address to drop what it has of MIC; returns what is in the way."""
+    """Tell the server to copy the store or, without an address, to delete its coordinator data. Returns the
+    obstacle, if any.
+    """
     ack = unplaced.ack(ctx, server)
     if ack is None:
         return "has not reported its state yet"
@@ -332,7 +358,10 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
 
 
 async def left(ctx: context.RequestContext, server: names.ServerId) -> str:
-    """Order the server to drop store and keys; why it still has them. Empty where it does not, or is expelled."""
+    """Tell the server to delete its store and keys, and return why it still has them.
+
+    The result is empty if the server has deleted them or has been expelled.
+    """
     seat = ctx.state.content.admissions.get(server)
     if seat is None or seat.content.state is objects.AdmissionState.EXPELLED:
         return ""
@@ -344,12 +373,14 @@ async def left(ctx: context.RequestContext, server: names.ServerId) -> str:
 
 
 async def act(ctx: context.RequestContext, arguments: Mapping[str, Any]) -> tuple[str, ...]:
-    """The action `store.members`: what is waited for. Raises as `prepare`."""
+    """Run the migration action `store.members` and return what it is waiting for. Raises the same errors as
+    `prepare`.
+    """
     return await prepare(ctx, arguments["members"])
 
 
 async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
-    """`migration.mic.FACT`."""
+    """Return the observed value of `migration.mic.FACT`."""
     move, present = await ready(ctx), await _present(ctx)
     held = present.addresses if move is None else {seat.server: seat.address for seat in move.seats}
     if present.status.shared:

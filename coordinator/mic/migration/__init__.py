@@ -1,1 +1,1 @@
-"""Changes in several steps: the requests about them, and the task that carries them out."""
+"""Migrations (changes that need several steps): their API operations and the task that runs them."""

@@ -1,4 +1,4 @@
-"""What gates and rules look at, from MIC's picture of the servers."""
+"""Collects the observed state of the servers that a migration's preconditions and the change rules evaluate."""
 
 import datetime as dt
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -18,11 +18,17 @@ from coordinator.mic.views import status
 from coordinator.propagation import convergence
 
 Fact = Callable[[context.RequestContext, model.Document], Awaitable[Mapping[str, str]]]
-"""Takes the goal; the names of what it returns begin with that of its kind, as `stateful.redis1`."""
+"""A function that observes facts for a goal document. Each fact's name starts with its kind, as in
+`stateful.redis1`.
+"""
 
 
 async def _instances(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
-    """`stateful.redis1@n2` is `synced`, and `stateful.redis1` says why another one is not active yet."""
+    """Observe the standby groups.
+
+    For example, `stateful.redis1@n2` is `synced`, and `stateful.redis1` explains why another instance is not
+    active yet.
+    """
     board = ctx.component(failover.Board)
     modes = {stateful.fact(role, server): mode for (server, role), mode in board.instances.items()}
     failures = {stateful.failure(name): reason for name in board.sets if (reason := board.failure(name))}
@@ -38,7 +44,7 @@ async def observe(
     stranded: frozenset[names.ServerName],
     entry: document_pair.Entry | None = None,
 ) -> kinds.Observed:
-    """The present state."""
+    """Return the current observed state."""
     away = plan.absent(ctx, goal)
     facts: dict[str, str] = {}
     for fact in FACTS:
@@ -63,7 +69,7 @@ async def observe(
 def _without(
     stranded: frozenset[names.ServerName], live: Sequence[transition.Live]
 ) -> Iterator[transition.Live]:
-    """The live documents, as if these servers held none."""
+    """Return the live documents, ignoring those that only the skipped offline servers hold."""
     for index, item in enumerate(live):
         if index == 0 or item.servers - stranded:
             yield msgspec.structs.replace(item, servers=item.servers - stranded)
@@ -77,7 +83,7 @@ def _of(stranded: frozenset[names.ServerName], live: Sequence[transition.Live]) 
 
 
 def _unready(ctx: context.RequestContext) -> dict[names.ServerName, str]:
-    """Linked servers that have not done what the active revision asks."""
+    """Return the connected servers that have not converged on the active revision."""
     picture = ctx.master.convergence
     result = {}
     for server, item in picture.asked.items():

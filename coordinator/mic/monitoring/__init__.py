@@ -1,1 +1,1 @@
-"""Metrics, and the time that a rollout took at each tier."""
+"""Metrics, and traces that show how long a rollout took at each tier."""

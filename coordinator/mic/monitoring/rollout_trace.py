@@ -1,8 +1,10 @@
-"""Where the time of a rollout went, tier by tier, and the server that everything waited for.
+"""Breaks down the duration of a rollout by tier, and identifies the slowest server.
 
-MIC knows when it heard that a server was ready. For the slowest server of each of the slowest sites it asks the IC and the
-server how long they took. Law: durations are compared, each measured on one machine, and never the clocks of two; what no
-machine accounts for was spent on the links between them. Acks carry nothing for it.
+The coordinator knows when each server reported that it was ready. For the slowest server of each of the slowest
+sites, it asks the site relay and the server how long they took, so acks need no timing data.
+
+Only durations that were each measured on a single machine are compared, never the clocks of two machines. Time
+that no machine accounts for is attributed to the network.
 """
 
 import collections
@@ -30,7 +32,9 @@ _LOG = logs.Log("mic")
 
 
 class Way(msgspec.Struct, frozen=True):
-    """The slowest server of a site: when MIC heard it, and what it and its IC say."""
+    """The slowest server of a site: when the coordinator received its ack, and the timings from the server and
+    its site relay.
+    """
 
     server: str
     heard_ms: float
@@ -40,7 +44,9 @@ class Way(msgspec.Struct, frozen=True):
 
 
 def steps(way: Way) -> tuple[traces.Step, ...]:
-    """The way as steps that follow one another; together they take as long as MIC waited."""
+    """Split the path to a server into consecutive steps, whose durations add up to the time that the coordinator
+    waited.
+    """
     left, result = way.heard_ms, list[traces.Step]()
 
     def step(tier: str, name: str, what: str, took_ms: float) -> None:
@@ -65,7 +71,9 @@ def steps(way: Way) -> tuple[traces.Step, ...]:
 async def trace(
     ctx: context.RequestContext, _caller: context.Caller, request: traces.Trace
 ) -> traces.TraceView:
-    """As it was kept when the rollout ended, or so far. Raises `NotFoundError`."""
+    """Return the stored trace of a finished rollout, or the trace so far of a running one. Raises
+    `NotFoundError`.
+    """
     entry = request_rollout.find(ctx, request.rollout)
     kept = await revision_traces.of_revision(ctx, entry.version.revision)
     if kept is not None and kept.view:
@@ -107,11 +115,11 @@ async def _keep(ctx: context.RequestContext, entry: records.Rollout) -> None:
                 put = revision_traces.ended(revision, begun, view)
                 await ctx.commit(context.Change((put,), ctx.state))
     except errors.TiercastError as problem:  # an error of the store ends this MIC elsewhere
-        _LOG.warning("trace not kept", revision=revision, reason=problem.message)
+        _LOG.warning("could not store the rollout trace", revision=revision, reason=problem.message)
 
 
 def _is_seen(ctx: context.RequestContext, entry: records.Rollout) -> bool:
-    """Whether this MIC has activated it and follows it now."""
+    """Return whether this coordinator activated the revision and is still tracking its rollout."""
     return request_rollout.is_active(ctx, entry) and entry.id in ctx.rollout_progress.activated_at
 
 
@@ -178,7 +186,9 @@ def _sites(
 async def _asked(
     ctx: context.RequestContext, version: names.Version, servers: Sequence[names.ServerId]
 ) -> dict[str, Way]:
-    """By name of the server; what does not answer in time is left out of its way."""
+    """Request the timings of these servers and return them by server name. Timings that arrive too late are
+    omitted.
+    """
     picture = ctx.master.convergence
     ways: dict[str, Way] = {}
 
@@ -204,7 +214,7 @@ async def _asked(
 
 
 def _relay(ctx: context.RequestContext, links: Iterable[names.LinkId]) -> tuple[names.LinkId | None, str]:
-    """The IC through which the server is heard, where there is one."""
+    """Return the site relay that the server is connected through, if any."""
     children = ctx.master.publisher.children
     for link in reversed(list(links)):
         if link in children and children[link].hello.kind is messages.ChildKind.IC:

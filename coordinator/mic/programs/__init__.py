@@ -1,1 +1,1 @@
-"""Programs of roles: how they are, what they print, and their restart."""
+"""The API operations for the programs that roles run: status, logs and restarts."""

@@ -1,9 +1,9 @@
-"""Authenticates the token of a request, and audits refused requests.
+"""Authenticates the token of a request, and records rejected requests in the audit log.
 
-Every refused change is audited, and every refusal for lack of permission. A caller that repeats refused requests
-could fill the audit, so of one account's refusals of one verb for one reason only one a second is written, of failed
-logins of unknown callers one a second, and of their other refusals one a second; each with the number of those
-omitted.
+Rejected changes and permission denials are audited. To keep a caller from flooding the log, at most one entry per
+second is written for each combination of account, operation and reason. Unknown callers share one entry per
+second for failed logins and one for all other rejections. Each entry includes the number of entries that were
+skipped.
 """
 
 import collections
@@ -34,12 +34,14 @@ class Reception:
         self._met: collections.OrderedDict[tuple[str, str, str], tuple[float, int]] = (
             collections.OrderedDict()
         )
-        """By kind of refusal: when the next one is written, and how many were omitted since the last."""
+        """For each kind of rejection, when the next entry may be written and how many were skipped since the last
+        one.
+        """
 
     async def known(self, caller: context.Caller, token: str, certified: str = "") -> context.Caller:
-        """The caller with the account of the token, or without one of the token with the id `certified`.
+        """Return the caller with the token's account. Raises `UnauthenticatedError`.
 
-        Raises `UnauthenticatedError`.
+        If the request has no token, the token with the id `certified` is used.
         """
         ctx, wall = self._ctx, self._ctx.clock.wall()
         if certified and not token:
@@ -55,7 +57,7 @@ class Reception:
         return msgspec.structs.replace(caller, name=person.called(master), person=person)
 
     async def refused(self, caller: context.Caller, error: errors.TiercastError, *, mutates: bool) -> None:
-        """Audit a refusal within the limits of this module; never raises."""
+        """Audit a rejection, subject to the rate limit. Never raises."""
         _LOG.info("refused", who=caller.name, source=caller.source, verb=caller.verb, code=error.code)
         if caller.name and not mutates and not isinstance(error, errors.NotAllowedError):
             return
@@ -66,7 +68,7 @@ class Reception:
             await self._ctx.audit_refusal(caller, error.code, error.message + more)
 
     def _more(self, kind: tuple[str, str, str]) -> str | None:
-        """Text about omitted refusals; None where this one is omitted."""
+        """Return a note about skipped entries, or None if this entry must be skipped too."""
         now = self._ctx.clock.monotonic()
         due, passed = self._met.get(kind, (now, 0))
         if now < due:
@@ -80,14 +82,14 @@ class Reception:
 
 
 def _kind(caller: context.Caller, error: errors.TiercastError) -> tuple[str, str, str]:
-    """Unknown callers are one kind, because they choose the name that they send."""
+    """Return the rate limit key of a rejection. Unknown callers share a key, because they can send any name."""
     if caller.name:
         return caller.name, caller.verb, error.code
     return "", base.Verb.LOGIN if caller.verb == base.Verb.LOGIN else "", ""
 
 
 async def digest(body: bytes) -> str:
-    """Digest of a request for the audit; of a large one in a thread."""
+    """Compute a request's digest for the audit log. Large requests are hashed in a thread."""
     if len(body) < INLINE_DIGEST_BYTES:
         return hashlib.sha256(body).hexdigest()
     return await anyio.to_thread.run_sync(lambda: hashlib.sha256(body).hexdigest())

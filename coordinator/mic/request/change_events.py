@@ -1,4 +1,4 @@
-"""Commits a change together with the events that tell of it, so that none is without the other."""
+"""Commits a change and the events that describe it in one transaction."""
 
 import msgspec
 
@@ -9,7 +9,7 @@ from coordinator.mic.state import kept_events, records
 async def commit(
     ctx: context.RequestContext, change: context.Change, events: tuple[records.Event, ...]
 ) -> None:
-    """`turn` must be held. Raises what a commit raises."""
+    """Commit the change with its events. The caller must hold the write lock. Raises any error of the commit."""
     log = ctx.log
     if log is None or not events:  # not read yet, right after the start of this MIC
         await ctx.commit(change)

@@ -153,7 +153,7 @@ class RequestContext:
     responses.
     """
     log: kept_events.Log | None = None
-    """Events that are kept, once they are read."""
+    """The persistent event log, once it has been read."""
 
     def __init__(  # noqa: PLR0913 each part of the startup state by name
         self,
@@ -275,7 +275,7 @@ class RequestContext:
 
     @functools.cached_property
     def counts(self) -> server_counts.Totals:
-        """What was added up of the servers' own metrics."""
+        """The totals of the servers' own metrics."""
         return server_counts.Totals()
 
     @property

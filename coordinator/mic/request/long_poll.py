@@ -1,7 +1,7 @@
-"""Long polling: one index for all views, and a limit for every wait.
+"""Implements long polling with a single index for all views.
 
-Law: the index rises with every change that a view could show, also across a change of MIC; every request is answered
-within `WAIT_S`, changed or not.
+The index increases with every change that a view could show, including across a coordinator failover. Every
+request gets a response within `WAIT_S`, even if nothing has changed.
 """
 
 import anyio
@@ -13,13 +13,13 @@ TERM_STEP = 10**9  # more changes than one term will see
 
 
 def index(ctx: context.RequestContext) -> int:
-    """The index of the present state."""
+    """Return the index of the current state."""
     term = 0 if ctx.office is None else ctx.office.term
     return term * TERM_STEP + ctx.master.convergence.index + ctx.settled
 
 
 async def until_above(ctx: context.RequestContext, given: int, wait_s: float) -> None:
-    """Return once the index is above `given`, after `wait_s`, or when this MIC ends."""
+    """Wait until the index exceeds `given`, `wait_s` has passed, or this coordinator stops."""
     with anyio.move_on_after(min(max(wait_s, 0.0), WAIT_S)):
         while ctx.step_down_reason is None and index(ctx) <= given:
             await ctx.notifier.wait()

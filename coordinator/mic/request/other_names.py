@@ -1,7 +1,7 @@
-"""What a word is that names no server, or no role, where one was asked for.
+"""Suggests what the user meant if a name is not the server or role that the request needs.
 
-People copy addresses, full names and names of worker nodes out of tables and logs. Law: pure; tells only of the sites
-that the caller sees.
+Users often copy addresses, full names and worker process names from tables and logs. The functions are pure, and
+mention only sites that the caller may see.
 """
 
 from collections.abc import Collection
@@ -11,7 +11,10 @@ from coordinator.config import model, topology
 
 
 def hint(document: model.Document, word: str, seen: Collection[names.SiteName] | None) -> str:
-    """The command that shows what `word` means; empty where it means nothing. `seen`: the caller's sites, None for all."""
+    """Return a hint with the command that shows what `word` refers to, or an empty string if nothing matches.
+
+    `seen` holds the sites that the caller may see, or None for all sites.
+    """
     places = {
         server: site for server, site in topology.places(document).items() if seen is None or site in seen
     }

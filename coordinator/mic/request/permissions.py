@@ -1,8 +1,9 @@
-"""Permissions by verb, account and kind of link. Deny by default.
+"""Checks permissions by API operation, account and kind of connection. The default is to deny.
 
-A request is allowed where rank, domain and the token's scopes permit it. A verb that is open to other domains answers
-them only what concerns their domain; the verb checks that itself by `context.Caller.person`, as it does the keys that
-a scope names. The permission of a verb is in its row of `apitypes.routes`.
+A request is allowed if the account's role, its domain and the token's scopes all permit it. Each operation's
+requirements are in its row of `apitypes.routes`. An operation that is open to other domains must itself limit its
+response to the domain of `context.Caller.person`. Likewise, operations on keys check the key prefixes of a scope
+themselves.
 """
 
 import enum
@@ -19,21 +20,21 @@ _FROM_SERVERS = frozenset({messages.ChildKind.WS, messages.ChildKind.IC, message
 
 
 def least(route: routes.Route) -> accounts.Rank | None:
-    """The least rank that a verb requires; None where it needs no token."""
+    """Return the lowest role that may use an operation, or None if the operation needs no token."""
     return None if route.permission is routes.Permission.ANYONE else accounts.rank(route.permission)
 
 
 def over(route: routes.Route) -> frozenset[messages.ChildKind]:
-    """Kinds of links on which a verb is accepted."""
+    """Return the kinds of connection on which an operation is accepted."""
     return _FROM_SERVERS if route.from_servers else _WEB
 
 
 DOOR = "door"
-"""In place of a kind of child: a machine without an identity, at MIC's own port."""
+"""The connection kind of a machine that has no identity yet and connects directly to the coordinator's port."""
 
 
 class Proven(enum.StrEnum):
-    """Verbs that contain their own proof instead of a token; their permissions are in `PROVEN`."""
+    """Operations that carry their own proof instead of a token. `PROVEN` lists their permissions."""
 
     JOIN = join_messages.JOIN
     LEAVE = join_messages.LEAVE
@@ -49,11 +50,11 @@ PROVEN: Mapping[Proven, frozenset[str]] = {
     _P.RENEW: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
     _P.SECRET: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
 }
-"""The links on which each of these verbs is accepted."""
+"""The kinds of connection on which each of these operations is accepted."""
 
 
 def proven(verb: str, over: str | None) -> Proven | None:
-    """The verb, if it is one of these. Raises `NotAllowedError` on a wrong link."""
+    """Return the operation if it carries its own proof. Raises `NotAllowedError` on the wrong kind of connection."""
     if verb not in PROVEN:
         return None
     known = Proven(verb)
@@ -65,7 +66,7 @@ def proven(verb: str, over: str | None) -> Proven | None:
 
 
 def route(verb: str, link: str | None) -> routes.Route:
-    """The row of a verb that came over a child's link. Raises `NotFoundError`, `NotAllowedError`."""
+    """Return the route of an operation that arrived from a child. Raises `NotFoundError` or `NotAllowedError`."""
     try:
         route = routes.BY_VERB[base.Verb(verb)]
     except ValueError:
@@ -78,7 +79,7 @@ def route(verb: str, link: str | None) -> routes.Route:
 
 
 def area(verb: str) -> str:
-    """The part of the verb before the dot, which scopes of tokens name."""
+    """Return the part of an operation's name before the dot, which token scopes refer to."""
     return verb.partition(".")[0]
 
 
@@ -97,7 +98,7 @@ AT_SITES = frozenset(
 
 
 def check(person: accounts.Person, request: routes.Route, master: str) -> None:
-    """`master` is the name of the master domain. Raises `NotAllowedError`."""
+    """Raise `NotAllowedError` unless the account may make the request. `master` is the name of the master domain."""
     verb, needed = request.verb, least(request)
     if needed is None:
         return

@@ -148,14 +148,17 @@ def was_never_active(ctx: context.RequestContext, revision: int) -> bool:
 
 
 def parent(ctx: context.RequestContext, revision: int) -> int:
-    """The revision that this one replaced: the newest older one with the document that its record names; 0: none is kept."""
+    """Return the revision that this one replaced, or 0 if it is no longer kept.
+
+    That is the newest earlier revision with the document that this revision's record refers to.
+    """
     record = ctx.state.records[revision]
     older = (item for item in ctx.state.records.values() if item.revision < revision)
     return max((item.revision for item in older if item.digest == record.parent), default=0)
 
 
 def _between_steps(ctx: context.RequestContext) -> range:
-    """The revisions that the last change in several steps made on its way."""
+    """Return the intermediate revisions of the most recent migration."""
     latest, records = ctx.state.latest_rollout, ctx.state.records
     head = latest.summaries.migration
     if head is None or latest.migration is not None:

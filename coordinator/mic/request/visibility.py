@@ -1,9 +1,8 @@
-"""The sites that an account can see: those that serve its domain, within the limit of the account if it has one.
+"""Determines the sites that an account can see: those that serve its domain, within the account's own limit.
 
-A site serves the domains that it lists; a domain that no site lists is served by the sites that list its nearest
-parent domain (rule S16). Of other sites these accounts see neither names nor counts, hence no rollout, whose counts
-include all sites, and no parked server. Law: whatever they see is on a site that serves their domain; a hidden item
-is answered as not found.
+A site serves the domains that it lists. A domain that no site lists is served by the sites that list its nearest
+parent domain (rule S16). A restricted account sees neither names nor counts from other sites. It therefore cannot
+see rollouts, whose counts include all sites, or unassigned servers. A hidden item is reported as not found.
 """
 
 from collections.abc import Mapping
@@ -15,7 +14,7 @@ from coordinator.mic.request import context
 
 
 def sites(ctx: context.RequestContext, person: accounts.Person) -> frozenset[names.SiteName] | None:
-    """The sites that this account sees; None for all."""
+    """Return the sites that this account may see, or None for all sites."""
     document = ctx.state.document
     limited = None if person.sites is None else within(document, person.sites)
     if person.domain == ctx.master_domain or person == accounts.NOBODY:

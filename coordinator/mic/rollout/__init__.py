@@ -1,1 +1,1 @@
-"""Rollouts in stages, and revisions that need a confirmation."""
+"""Staged rollouts, and revisions that are reverted unless they are confirmed."""

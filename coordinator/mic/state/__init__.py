@@ -1,1 +1,3 @@
-"""The state of MIC: its keys and records in the store, its lease, and the caches read from them."""
+"""The coordinator's state: its keys and records in the store, its leadership lease, and the caches built from
+them.
+"""

@@ -1,7 +1,8 @@
-"""The first objects of a system, signed by `server init`: generation 1, revision 1; an empty store adopts them
+"""The seed of a new system: generation 1, revision 1, signed by `server init`. An empty store adopts the seed
 exactly once.
 
-Law: `decode(encode(seed)) == seed`; everything adopted was signed by the authority's own key.
+Invariants: `decode(encode(seed)) == seed`, and every adopted object was signed with the certificate authority's
+own key.
 """
 
 import msgspec
@@ -15,7 +16,7 @@ from coordinator.support import format_number, redaction
 from coordinator.trust import authority, signing, tokens
 
 FILE = "identity/seed"
-"""File below the server's directory."""
+"""The seed's path, relative to the server's data directory."""
 GENERATION = 1
 AUTHOR = "init"
 _FORMAT = 1
@@ -43,7 +44,9 @@ class First(msgspec.Struct, frozen=True):
     server_id: names.ServerId
     name: names.ServerName
     key_digest: str = ""
-    """Digest of its public key; without it, only the id is pinned until its first renewal."""
+    """The digest of the server's public key. Without it, only the id is pinned until the first certificate
+    renewal.
+    """
 
 
 def first_objects(
@@ -83,7 +86,7 @@ def first_objects(
 
 
 def coordinator_addresses(expanded: expansion.Expanded) -> tuple[objects.ParentAddress, ...]:
-    """The addresses of the document's MIC instances, for an admission."""
+    """Return the addresses of the document's coordinators, for use in a membership record."""
     result = topology.services(expanded, core_params.MIC)
     return tuple(
         objects.ParentAddress(parent.server, parent.address, parent.port or limits.PORT_MIC)
@@ -103,12 +106,12 @@ def content(seed: Seed, cluster: names.ClusterId) -> mirror.Content:
 
 
 def encode(seed: Seed) -> bytes:
-    """One file."""
+    """Encode the seed as the content of a single file."""
     return msgspec.msgpack.encode(_File(_FORMAT, seed))
 
 
 def decode(data: bytes) -> Seed:
-    """Raises `DamagedError`, `NewerError`."""
+    """Decode a seed file. Raises `DamagedError` or `NewerError`."""
     format_number.check(FILE, format_number.of(data), _FORMAT)
     try:
         file = msgspec.msgpack.decode(data, type=_File)

@@ -1,6 +1,6 @@
-"""Stores data larger than one value of the store: compressed, in chunks under one prefix.
+"""Stores data that exceeds the store's value size limit as compressed chunks under one prefix.
 
-Law: `joined(split(prefix, data)) == data`; missing, foreign or too large chunks raise `DamagedError`.
+Invariant: `joined(split(prefix, data)) == data`. Missing, unrelated or oversized chunks raise `DamagedError`.
 """
 
 from collections.abc import Iterable
@@ -13,7 +13,7 @@ _LEVEL = 1  # an apply waits for the compression
 
 
 def split(prefix: bytes, data: bytes) -> tuple[commands.Put, ...]:
-    """Writes of all chunks; at least one."""
+    """Return the operations that write the chunks. There is always at least one."""
     packed = zstd.compress(data, level=_LEVEL)
     starts = range(0, len(packed), limits.CHUNK_BYTES)
     return tuple(
@@ -23,7 +23,7 @@ def split(prefix: bytes, data: bytes) -> tuple[commands.Put, ...]:
 
 
 def joined(items: Iterable[port.KeyValue]) -> bytes | None:
-    """The data of the chunks of one prefix, in order; None where there are none. Raises `DamagedError`."""
+    """Reassemble the ordered chunks of one prefix, or return None if there are none. Raises `DamagedError`."""
     packed = b"".join(item.value for item in items)
     if not packed:
         return None
@@ -39,5 +39,5 @@ def joined(items: Iterable[port.KeyValue]) -> bytes | None:
 
 
 async def read(store: port.Store, prefix: bytes) -> bytes | None:
-    """The data stored under the prefix; None where there is none."""
+    """Return the data that is stored under the prefix, or None if there is none."""
     return joined((await store.scan(prefix)).items)

@@ -1,11 +1,14 @@
-"""Leadership of MIC: the term, the lease, and the only function through which MIC writes to the store.
+"""Manages the coordinator's leadership: its term, its lease, and the only function that writes to the store.
 
-Acquiring leadership raises the term in one transaction; EVERY later transaction is conditional on the term (I7), so
-that a deposed MIC changes nothing and learns that it is deposed. The lease keeps the other MICs standby: it is
-renewed every second, and used only within two thirds of its time to live by the local monotonic clock, so that its
-holder stops before another MIC can acquire it. With one member no other process can open the store, so a late renewal
-is harmless. Law: `commit` returns only what is in the store for ever; an unknown result is `UnknownOutcomeError`,
-after which this leadership writes nothing more and the next MIC reads the store anew.
+Acquiring leadership increments the term in one transaction. Every later transaction is conditional on that term
+(invariant I7), so a deposed coordinator changes nothing and learns that it was deposed.
+
+The lease keeps the other coordinators on standby. It is renewed every second and trusted for only two thirds of
+its time to live, by the local monotonic clock, so its holder stops before another coordinator can acquire it.
+With a single member, no other process can open the store, so a late renewal is harmless.
+
+`commit` returns only once the change is durable. If the outcome is unknown, it raises `UnknownOutcomeError`. This
+leader then stops writing, and the next leader reloads the store.
 """
 
 import math
@@ -28,21 +31,22 @@ NONCE_BYTES = 8
 
 
 class DeposedError(errors.NoCoordinatorError):
-    """Another MIC has become active, or may have."""
+    """Another coordinator has become the leader, or may have."""
 
 
 class MovedError(DeposedError):
-    """The store moves to other members, one of which becomes active."""
+    """The store is moving to other members, one of which will become the leader."""
 
 
 class HeldError(errors.ConflictError):
-    """Another MIC is active."""
+    """Another coordinator is the leader."""
 
 
 async def holder(store: port.Store, server: names.ServerId) -> names.ServerId | None:
-    """The other server that is active; None where leadership is free. Raises `NoQuorumError`.
+    """Return the other server that holds the leadership, or None if it is free. Raises `NoQuorumError`.
 
-    A lease of this server counts as free: its former holder had this server's store open, which only one process can.
+    This server's own lease counts as free: its holder had this server's store open, which only one process can do
+    at a time.
     """
     item = await store.get(keys.LEASE)
     if item is None:
@@ -52,7 +56,9 @@ async def holder(store: port.Store, server: names.ServerId) -> names.ServerId | 
 
 
 async def name_of(store: port.Store, server: names.ServerId) -> str:
-    """The name of a server, for messages; its id where the store has no admission of it. Raises `NoQuorumError`."""
+    """Return a server's name for messages, or its id if the store has no membership record for it. Raises
+    `NoQuorumError`.
+    """
     item = await store.get(keys.admission(server))
     if item is None:
         return server
@@ -71,7 +77,7 @@ class Means(msgspec.Struct, frozen=True):
 
 
 class Office:
-    """One term of one MIC; created by `take`."""
+    """One leadership term of one coordinator, created by `take`."""
 
     def __init__(self, store: port.Store, clock: effects.Clock, entry: records.Term, session: int) -> None:
         self.term = entry.term
@@ -87,14 +93,14 @@ class Office:
         self._until = 0.0
         self._alone = True
         self._waiting = anyio.CancelScope()
-        """Around the present wait for the store."""
+        """The cancel scope of the current wait for the store."""
 
     @classmethod
     async def take(cls, store: port.Store, means: Means) -> "Office":
-        """Raise the term and acquire the lease.
+        """Increment the term and acquire the lease.
 
-        Raises `HeldError` where another MIC is active, `ConflictError` where others keep raising the term, and what
-        the store raises.
+        Raises `HeldError` if another coordinator is the leader, `ConflictError` if others keep incrementing the
+        term, or any error of the store.
         """
         for _ in range(TRIES):
             other = await holder(store, means.server)
@@ -133,7 +139,7 @@ class Office:
         return math.inf if self._alone else max(0.0, self._until - self._clock.monotonic())
 
     async def renew(self) -> None:
-        """Raises `DeposedError` where the lease has expired, and what the store raises."""
+        """Renew the lease. Raises `DeposedError` if it has expired, or any error of the store."""
         begun = self._clock.monotonic()
         try:
             await self._store.keep_alive(self._lease)
@@ -142,7 +148,7 @@ class Office:
         self._until = begun + ACTS_S
 
     async def _lease_anew(self) -> None:
-        """With a single member, acquire a lease again that expired while this process was suspended: no other MIC can
+        """Reacquire a lease that expired while this process was suspended. With a single member, nobody else can
         have held it.
         """
         if not self._alone:
@@ -153,13 +159,14 @@ class Office:
         self._lease = lease
 
     async def release(self) -> None:
-        """Let another MIC acquire leadership at once. Raises what the store raises."""
+        """Release the lease so that another coordinator can take over immediately. Raises any error of the store."""
         self.over = True
         await self._store.revoke(self._lease)
 
     def end(self) -> None:
-        """Write nothing more. A commit that still waits for the store ends with an unknown outcome: its caller
-        must not wait for a store that does not answer, and neither must the end of this MIC.
+        """Stop writing. A commit that is still waiting for the store fails with an unknown outcome.
+
+        This keeps an unresponsive store from blocking the commit's caller or the coordinator's shutdown.
         """
         self.over = True
         self._waiting.cancel()
@@ -169,10 +176,10 @@ class Office:
     async def commit(
         self, operations: Sequence[commands.Operation], compare: Sequence[commands.Compare] = ()
     ) -> int:
-        """Write if the term is unchanged and `compare` holds; returns the store's revision after it.
+        """Write if the term is unchanged and `compare` holds, and return the store's new revision.
 
-        Raises `DeposedError`, `ConflictError` (a condition failed, nothing was done), `UnknownOutcomeError`, and what
-        the store raises where nothing was done.
+        Raises `DeposedError`, `ConflictError` if a condition failed, or `UnknownOutcomeError`. Any other error of
+        the store means that nothing was written.
         """
         async with self._turn:
             if not self.left_s:
@@ -190,9 +197,11 @@ class Office:
             return result.revision
 
     async def _outcome(self, txn: commands.Txn) -> port.TxnResult:
-        """Repeated under the same request id until the result is known; it is applied only once.
+        """Retry the transaction under the same request id until its result is known. The store applies it only
+        once.
 
-        After a first unknown result, no error means that nothing was done: it concerns the repetition alone.
+        After one unknown result, a later error does not prove that nothing was written, because it only concerns
+        the retry.
         """
         doubtful = False
         for tried in range(TRIES):
@@ -216,7 +225,7 @@ class Office:
         )
 
     async def _why(self) -> None:
-        """The error for a failed condition: the term's, or the caller's."""
+        """Raise the error for a failed condition, which is either the term's or the caller's."""
         item = await self._store.get(keys.TERM)
         if item is None or item.value != self._value:
             self.over = True

@@ -1,8 +1,8 @@
-"""The servers that MIC asks for acks, and the admissions that follow from a document. Pure.
+"""Derives from a document the servers that must acknowledge it, and their membership records (admissions). Pure.
 
-A server that the document names and that is not enrolled yet is included under a placeholder id, and shown as
-`unknown` until it joins. One that older documents placed and the active one does not is `leaving` until it has acked
-`released`; only then is it parked, so an admission that says placed means that roles may still run there.
+A server that the document lists but that has not joined yet gets a placeholder id and is shown as `unknown`. A
+server that the active document no longer places is `leaving` until it acknowledges `released`, and only then
+becomes unassigned. A membership record that says "placed" therefore means that roles may still run on the server.
 """
 
 from collections.abc import Mapping
@@ -21,12 +21,12 @@ NOT_ENROLLED = "not enrolled"
 
 
 def placeholder(server: names.ServerName) -> names.ServerId:
-    """The id of a server that has none yet."""
+    """Return the placeholder id of a server that has not joined yet."""
     return names.ServerId(_PLACEHOLDER + server)
 
 
 def unnamed(server: names.ServerId) -> names.ServerName:
-    """The name of a server that joined without one; no document can contain it."""
+    """Return a name for a server that joined without one. No document can contain such a name."""
     return names.ServerName(_UNNAMED + server)
 
 
@@ -39,7 +39,7 @@ def enrolled(server: names.ServerId) -> bool:
 
 
 def by_name(content: mirror.Content) -> Mapping[names.ServerName, objects.Admission]:
-    """Every admission that is not expelled; names are unique among them."""
+    """Return the membership records that are not expelled, by their unique names."""
     live = [admission.content for admission in content.admissions.values()]
     return {
         admission.name: admission
@@ -62,7 +62,7 @@ def asked(content: mirror.Content, expanded: expansion.Expanded) -> dict[names.S
 
 
 class LastAsked:
-    """`asked`, computed anew only where admissions or places are others: most revisions change neither."""
+    """Caches `asked` until the membership records or placements change, which most revisions do not do."""
 
     def __init__(self) -> None:
         self._admissions: object = None
@@ -80,8 +80,9 @@ class LastAsked:
 
 
 def seated(content: mirror.Content, expanded: expansion.Expanded) -> tuple[objects.Admission, ...]:
-    """Admissions that this document changes, with new numbers: placed servers, and parked ones for which MIC's
-    addresses change.
+    """Return the renumbered membership records that this document changes.
+
+    These belong to placed servers, and to unassigned servers for which the coordinator's addresses change.
     """
     places = topology.places(expanded.document)
     parents = bootstrap.coordinator_addresses(expanded)
@@ -99,7 +100,7 @@ def seated(content: mirror.Content, expanded: expansion.Expanded) -> tuple[objec
 
 
 def parked(content: mirror.Content, server: names.ServerId) -> tuple[objects.Admission, ...]:
-    """The admission of a server on which nothing runs any more."""
+    """Return the membership record that makes a server unassigned once nothing runs on it."""
     held = content.admissions[server].content
     state, nowhere = objects.AdmissionState.PARKED, names.SiteName("")
     return numbered(content, (msgspec.structs.replace(held, state=state, site=nowhere),))
@@ -108,7 +109,9 @@ def parked(content: mirror.Content, server: names.ServerId) -> tuple[objects.Adm
 def readmitted(
     content: mirror.Content, expanded: expansion.Expanded, shown: objects.Admission
 ) -> objects.Admission:
-    """What follows an admission that only its server still has: a higher number, and the place in this document."""
+    """Replace a membership record that only its server still has. The new record has a higher number and this
+    document's placement.
+    """
     place = topology.place(expanded.document, shown.name)
     if place is not None:
         shown = msgspec.structs.replace(shown, state=objects.AdmissionState.PLACED, site=place.site)
@@ -122,7 +125,7 @@ def readmitted(
 def numbered(
     content: mirror.Content, admissions: tuple[objects.Admission, ...]
 ) -> tuple[objects.Admission, ...]:
-    """The admissions with the next numbers of their common counter."""
+    """Assign the next numbers of the shared counter to these membership records."""
     last = content.numbers.admission
     generation = max(last.generation, content.version.generation, 1)
     first = last.seq + 1 if last.generation == generation else 1

@@ -1,8 +1,9 @@
-"""The move of the store to other members, as the store itself records it while it is under way.
+"""The record that the store keeps while it is being moved to other members.
 
-The record is written before the new members begin to copy, and decided in the transaction that issues the revision with
-`mic` on them. From then on every MIC that finds it ends the old group; nothing is issued in between. Once all new members
-have everything, and the former ones have dropped it, the record goes.
+The record is written before the new members start copying. It is marked as decided in the transaction that issues
+the revision which places `mic` on them. From then on, any coordinator that finds the record shuts down the old
+group, and nothing is issued until the new group runs. The record is deleted once all new members have the data
+and the former members have deleted theirs.
 """
 
 from typing import Protocol
@@ -15,19 +16,23 @@ from coordinator.store import membership
 
 class Move(msgspec.Struct, frozen=True, array_like=True):
     members: tuple[str, ...]
-    """Ids in the next group; each has its server and address. With the store in etcd they name servers alone."""
+    """The member ids of the new group, each containing a server and an address. With etcd as the store, they
+    contain only the server.
+    """
     former: tuple[names.ServerId, ...]
-    """Servers that drop what they have: they run MIC in the old group and not in the next, or have copied for another move."""
+    """The servers that must delete their data, because they leave the group or have copied the store for another
+    move.
+    """
     decided: bool = False
     external: bool = False
-    """The store is in etcd, and only the office moves."""
+    """Whether the store is in etcd, in which case only the leadership moves."""
 
     @property
     def seats(self) -> tuple[membership.Seat, ...]:
         return membership.seats(self.members)
 
     def begun(self, members: tuple[str, ...]) -> bool:
-        """Whether the group with these members is the next one."""
+        """Return whether these members form the new group."""
         return set(members) == set(self.members)
 
 
@@ -35,16 +40,16 @@ MOVE = msgspec.msgpack.Decoder(Move)
 
 
 class Progress(Protocol):
-    """What a copying server has said last."""
+    """The most recent progress report of a server that is copying the store."""
 
     @property
     def behind(self) -> int:
-        """Entries that it lacks; below 0 before it has the whole state."""
+        """Return the number of missing entries, or a negative number until the server has the full snapshot."""
         ...
 
     @property
     def whole(self) -> bool:
-        """Everything is on its disk."""
+        """Return whether all data is on the server's disk."""
         ...
 
     @property
@@ -52,12 +57,12 @@ class Progress(Protocol):
 
 
 class Copies(Protocol):
-    """The copies that this MIC gives."""
+    """The copies of the store that this coordinator is serving."""
 
     def taking(self, server: names.ServerId) -> Progress | None:
-        """None where that server is silent."""
+        """Return a server's progress, or None if it has not reported recently."""
         ...
 
     async def answer_knocks(self, address: str) -> None:
-        """Let the new members try whether they reach the place of this server's member. Raises `UnreachableError`."""
+        """Accept the new members' connectivity checks at this member's address. Raises `UnreachableError`."""
         ...

@@ -1,4 +1,6 @@
-"""The answers of servers about the prepared revision, with their time; kept in the memory of one MIC only."""
+"""The servers' responses about the prepared revision, with their time. They are kept only in this coordinator's
+memory.
+"""
 
 import anyio
 import msgspec
@@ -8,7 +10,7 @@ from coordinator.apitypes import prepare
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """The answer of a ServerShell, in the shape that it sends."""
+    """A server agent's response, as it was sent."""
 
     revision: int = 0
     digest: str = ""
@@ -23,11 +25,11 @@ class Looks:
     def __init__(self) -> None:
         self.digest = ""
         self.servers: dict[names.ServerId, Answer | str] = {}
-        """By server, its answer or the reason why there is none."""
+        """Each server's response, or the reason why there is none."""
         self.relays: dict[names.LinkId, Answer | str] = {}
-        """The same for the linked ICs."""
+        """Each connected site relay's response, or the reason why there is none."""
         self.time = float("-inf")
-        """Monotonic second of the last request."""
+        """The monotonic time of the last request, in seconds."""
         self.turn = anyio.Lock()
 
     def of(self, digest: str) -> None:

@@ -1,6 +1,6 @@
-"""The records that MIC keeps in its store beside the signed objects.
+"""The records that the coordinator keeps in its store in addition to the signed objects.
 
-New fields come last and have a default: stores keep these records for years.
+Stores keep these records for years, so new fields must be added last and have a default.
 """
 
 from collections.abc import Mapping
@@ -19,20 +19,20 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     version: names.Version
     digest: names.Digest
     started: float
-    """Wall-clock seconds."""
+    """Unix time."""
     roles: int
     sites: int
     asked: int
     author: str
     request: str = ""
-    """The request's id, by which a repetition is detected."""
+    """The request's id, which is used to detect retries."""
     state: str = convergence.RolloutState.RUNNING
     ready: int = 0
     reachable: int = 0
     converged_ms: float | None = None
     """Time from its activation to the last ack; None while an ack is missing."""
     request_digest: str = ""
-    """Digest of the whole request; another request with the same id is refused."""
+    """The digest of the whole request. A different request with the same id is rejected."""
     overtaken: str = ""
     """Its state when the next rollout superseded it."""
 
@@ -48,9 +48,9 @@ class Draft(msgspec.Struct, frozen=True, array_like=True):
     message: str
     saved: float
     request: str = ""
-    """The request's id, by which a repetition is detected."""
+    """The request's id, which is used to detect retries."""
     request_digest: str = ""
-    """Digest of the whole request; another request with the same id is refused."""
+    """The digest of the whole request. A different request with the same id is rejected."""
 
 
 class Preparation(msgspec.Struct, frozen=True, array_like=True):
@@ -59,7 +59,7 @@ class Preparation(msgspec.Struct, frozen=True, array_like=True):
     request: str
     author: str
     request_digest: str
-    """Digest of verb and whole request."""
+    """The digest of the operation and the whole request."""
     version: names.Version
     digest: str
     base: names.Version
@@ -73,26 +73,26 @@ class Hold(msgspec.Struct, frozen=True, array_like=True):
     """`maintenance` or `freeze`."""
     server: str
     site: str
-    """Both are empty for a freeze of everything."""
+    """The site and the server are both empty for a system-wide freeze."""
     until: float
-    """Wall-clock seconds."""
+    """Unix time."""
     since: float
     author: str
     message: str = ""
 
     @property
     def subject(self) -> tuple[str, str, str]:
-        """There is one hold of each."""
+        """Return what the hold applies to. Each subject has at most one hold."""
         return self.kind, self.server, self.site
 
 
 class Holder(msgspec.Struct, frozen=True, array_like=True):
-    """The active one of a set of instances."""
+    """The active instance of a standby group."""
 
     server: names.ServerName
     role: names.RoleName
     next_server: str = ""
-    """The instance that takes over once this one has stopped; empty where none does."""
+    """The instance that takes over once this one has stopped, if any."""
     next_role: str = ""
 
     @property
@@ -127,20 +127,22 @@ class Staged(msgspec.Struct, frozen=True, array_like=True):
     author: str
     message: str
     started: float
-    """Wall-clock seconds."""
+    """Unix time."""
     state: str
     """`running`, `paused`, `stopped`, `aborted` or `done`."""
     stage: int = 0
     reason: str = ""
     asks: bool = False
-    """It pauses before the last stage, which lets out the rest."""
+    """Whether the rollout pauses before the last stage, which covers the remaining servers."""
     restarts: Mapping[names.ServerId, tuple[str, ...]] = {}
     """The kinds of roles that restart on each server."""
     request: str = ""
-    """The request's id, by which a repetition is detected."""
+    """The request's id, which is used to detect retries."""
     request_digest: str = ""
     rollout: names.RolloutId = names.RolloutId("")
-    """The id that its rollout gets once it is active everywhere: the caller knows its place in the trace before."""
+    """The id that the rollout gets once the revision is active everywhere. It is chosen early so that the caller
+    can trace it.
+    """
 
 
 class Trial(msgspec.Struct, frozen=True, array_like=True):
@@ -148,10 +150,10 @@ class Trial(msgspec.Struct, frozen=True, array_like=True):
 
     version: names.Version
     previous: names.Version
-    """Comes back without a confirmation."""
+    """The version that is restored if the revision is not confirmed."""
     seconds: float
     until: float
-    """Wall-clock seconds."""
+    """Unix time."""
     author: str
     state: str = "waiting"
     """`waiting`, `confirmed` or `reverted`."""
@@ -201,7 +203,7 @@ class SiteSeen(msgspec.Struct, frozen=True, array_like=True):
 
     servers: Mapping[names.ServerId, convergence.Seen]
     left_out: int = 0
-    """The number of further servers, for which one value has no space."""
+    """The number of servers that did not fit into the stored value."""
 
 
 class AuditEntry(msgspec.Struct, frozen=True, array_like=True):
@@ -222,14 +224,16 @@ class AuditEntry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Event(msgspec.Struct, frozen=True, array_like=True):
-    """One thing that has happened, as `tiercast events --since` shows it."""
+    """One entry of the event log, as `tiercast events --since` shows it."""
 
     wall: float
-    """Seconds since 1970."""
+    """Unix time."""
     kind: str
-    """`revision`, `rollout`, `server`, `stages`, `hold` (maintenance or a freeze), or `site` where many servers changed at once."""
+    """`revision`, `rollout`, `server`, `stages`, `hold` (maintenance or a freeze), or `site` if many servers
+    changed together.
+    """
     version: names.Version
-    """Active at that moment."""
+    """The version that was active at the time."""
     site: str = ""
     server: str = ""
     before: str = ""
@@ -249,7 +253,7 @@ class Trace(msgspec.Struct, frozen=True, array_like=True):
     cause: str = ""
     """The `traceparent` of the request that caused it."""
     plan_ms: float = 0.0
-    """From the request to the commit; negative where MIC went on by itself."""
+    """The time from the request to the commit. Negative if the coordinator made the change automatically."""
     view: bytes = b""
     """`apitypes.traces.TraceView` as JSON, once the rollout has ended."""
 

@@ -1,7 +1,7 @@
-"""What MIC adds up of the servers' own metrics: restarts of programs by reason, and the certificate that ends first.
+"""Aggregates the servers' own metrics: program restarts by reason, and the earliest certificate expiry. Pure.
 
-Pure. A server is asked again when its ack has changed, and once an hour. Laws: a total never falls; restarts from before
-the first answer of a server are not counted; the reasons are few, whatever a server says.
+A server is polled when its ack changes, and once an hour. Totals never decrease, and restarts from before a
+server's first response are not counted. The set of reasons stays small, whatever a server reports.
 """
 
 from collections import Counter
@@ -20,20 +20,20 @@ RETRY_S = 10.0  # of a server that did not answer
 
 class _Known(msgspec.Struct, frozen=True):
     epoch: names.Epoch | None
-    """Of its ack when it answered; None: it never did."""
+    """The epoch of the server's ack at its last response, or None if it has never responded."""
     tried: float
     counts: measurements.Counts | None
 
 
 class Totals:
-    """Since this MIC is in office."""
+    """The totals since this coordinator became the leader."""
 
     def __init__(self) -> None:
         self.restarts: Counter[str] = Counter(dict.fromkeys((*measurements.RESTARTS, OTHER), 0))
         self._known: dict[names.ServerId, _Known] = {}
 
     def due(self, facts: Mapping[names.ServerId, convergence.Facts], now: float) -> list[names.ServerId]:
-        """Linked servers to ask now, the one that was not asked for the longest time first."""
+        """Return the connected servers to poll now, starting with the one that has waited longest."""
         found = []
         for server, one in facts.items():
             if one.links and one.ack is not None:
@@ -44,14 +44,14 @@ class Totals:
         return [server for _, server in sorted(found)]
 
     def missed(self, server: names.ServerId, now: float) -> None:
-        """It did not answer."""
+        """Record that a server did not respond."""
         known = self._known.get(server, _Known(None, now, None))
         self._known[server] = _Known(None, now, known.counts)
 
     def take(
         self, server: names.ServerId, epoch: names.Epoch, counts: measurements.Counts, now: float
     ) -> None:
-        """Its answer; `epoch` is that of its ack before it was asked."""
+        """Record a server's response. `epoch` is the epoch of its ack before it was polled."""
         known = self._known.get(server)
         self._known[server] = _Known(epoch, now, counts)
         if known is None or known.counts is None:
@@ -63,7 +63,7 @@ class Totals:
                 self.restarts[reason if reason in measurements.RESTARTS else OTHER] += max(0, more)
 
     def certificate_until(self, servers: Iterable[names.ServerId]) -> float:
-        """When the first certificate of these servers expires; 0 where none is known."""
+        """Return when the first certificate of these servers expires, or 0 if that is unknown."""
         known = (self._known.get(server) for server in servers)
         ends = (one.counts.certificate_until for one in known if one is not None and one.counts is not None)
         return min((end for end in ends if end), default=0.0)

@@ -1,6 +1,7 @@
-"""The content of the store in memory: read completely when MIC becomes active, and updated with every commit.
+"""The in-memory copy of the store, which is loaded when the coordinator becomes the leader and updated with every
+commit.
 
-Law: after a commit, the state in memory equals what reading the store anew would give.
+Invariant: after a commit, the state in memory equals the result of reloading the store.
 """
 
 from collections.abc import Mapping, Sequence
@@ -38,14 +39,14 @@ class State(msgspec.Struct, frozen=True):
     rollouts: Mapping[names.RolloutId, state_records.Rollout]
     drafts: Mapping[str, state_records.Draft]
     seen: Mapping[str, state_records.SiteSeen]
-    """By key of the site."""
+    """The last known state of each site, by the site's store key."""
     audit_next: int
     prepared: Prepared | None = None
     preparations: tuple[state_records.Preparation, ...] = ()
     """The last preparations and withdrawals with a request id, newest last."""
     latest_rollout: rollout_store.Latest = rollout_store.Latest()
     holds: tuple[state_records.Hold, ...] = ()
-    """Maintenance and freezes, also those that have just ended."""
+    """The maintenance periods and freezes, including those that have just expired."""
 
     @property
     def version(self) -> names.Version:
@@ -69,9 +70,9 @@ NOBODY = expansion.Expanded(
 
 
 async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
-    """Read everything; None where nothing was ever issued from this store.
+    """Load the whole state, or return None if nothing was ever issued from this store.
 
-    Raises `SignatureError` and `DamagedError` where MIC cannot have written the content.
+    Raises `SignatureError` or `DamagedError` if the content is not what a coordinator would have written.
     """
     target, trust = await store.get(keys.TARGET), await store.get(keys.TRUST)
     if target is None:
@@ -123,8 +124,8 @@ async def _prepared(store: port.Store, content: mirror.Content, keyring: signing
 
 
 def unloaded(content: mirror.Content, data: bytes | None) -> State:
-    """A state with nothing but a configuration from another source: served while the store needs recovery, never
-    written.
+    """Return a state that holds only a configuration from another source. It is served during recovery and never
+    stored.
     """
     expanded = NOBODY if data is None else expansion.expand(model.decode(data))
     record = content.record
@@ -133,7 +134,7 @@ def unloaded(content: mirror.Content, data: bytes | None) -> State:
 
 
 async def body(store: port.Store, digest: names.Digest) -> bytes | None:
-    """A document's bytes. Raises `DamagedError` where they do not match the digest."""
+    """Return a document's bytes. Raises `DamagedError` if they do not match the digest."""
     data = await chunks.read(store, keys.body(digest))
     if data is not None and model.digest(data) != digest:
         raise errors.DamagedError(f"the stored document {digest} does not match its digest")

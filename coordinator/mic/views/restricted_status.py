@@ -13,7 +13,7 @@ from coordinator.mic.views import status as views_status
 async def status(
     ctx: context.RequestContext, caller: context.Caller, request: base.Status
 ) -> base.StatusView:
-    """Raises `NotFoundError`."""
+    """Respond with only what the caller may see. Raises `NotFoundError` for an unknown or hidden site or server."""
     seen = visibility.sites(ctx, caller.person)
     if seen is None:
         return await views_status.status(ctx, caller, request)
@@ -35,7 +35,7 @@ async def status(
 async def describe(
     ctx: context.RequestContext, caller: context.Caller, request: base.Describe
 ) -> base.Described:
-    """Raises `NotFoundError`."""
+    """Respond with only what the caller may see. Raises `NotFoundError` for an unknown or hidden site or server."""
     seen = visibility.sites(ctx, caller.person)
     name = names.ServerName(request.server)
     if seen is not None and topology.places(ctx.state.document).get(name) not in seen:

@@ -379,12 +379,12 @@ async def describe(
     name = names.ServerName(request.server)
     shown, server = _find(ctx, name)
     code, data = await ctx.ask(server, "status") if membership.enrolled(server) else ("unreachable", b"")
-    shell_status, reason = _ShellStatus(), code and f"it could not be asked: {code}"
+    shell_status, reason = _ShellStatus(), code and f"the status request to the server failed: {code}"
     if not code:
         try:
             shell_status = msgspec.json.decode(data, type=_ShellStatus)
         except (msgspec.DecodeError, UnicodeDecodeError):
-            reason = "its answer cannot be read"
+            reason = "the server's response cannot be read"
     nodes = shell_status.nodes and await _with_programs(ctx, server, shell_status.nodes)
     return base.Described(
         server=shown,

@@ -1,4 +1,6 @@
-"""`tiercast diff`: the differences between two documents, each the active one, a revision, a draft or files."""
+"""`tiercast diff`: compares two documents, each of which is the active document, a revision, a draft or local
+files.
+"""
 
 import pathlib
 import shlex

@@ -1,4 +1,6 @@
-"""`tiercast plan --offline`: the difference between two documents, and the steps between them, without a system."""
+"""`tiercast plan --offline`: shows the differences and migration steps between two documents without a running
+system.
+"""
 
 import datetime as dt
 from collections.abc import Sequence
