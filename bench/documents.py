@@ -84,9 +84,9 @@ def _sizes(text: str) -> list[int]:
     try:
         result = [int(word) for word in text.split(",")]
     except ValueError:
-        raise errors.UsageError(f"not numbers of servers (got {text[:40]!r})") from None
+        raise errors.UsageError(f"{text[:40]!r} is not a comma-separated list of server counts") from None
     if not all(0 < size <= 10_000 for size in result):
-        raise errors.UsageError(f"out of bounds (got {text[:40]}, have 1..10000)")
+        raise errors.UsageError(f"each server count in {text[:40]!r} must be between 1 and 10000")
     return result
 
 

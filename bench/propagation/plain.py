@@ -102,5 +102,5 @@ async def _introduced(connected: socket.socket, own: names.ServerId) -> peers.Pe
 
 def _loopback(address: str) -> str:
     result = cast("ipaddress.IPv4Address", ipaddress.ip_address(address))
-    assert result.is_loopback, f"plain links stay on this machine (got {address})"
+    assert result.is_loopback, f"plain connections must use a loopback address, not {address}"
     return address

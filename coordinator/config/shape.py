@@ -133,7 +133,7 @@ def _by_example(fault: Fault, kind: Any, value: object) -> Fault:  # noqa: ANN40
     forms = (_FORMS.get(meta.pattern or "") for meta in metas if meta.pattern)
     form = next(forms, None) or (_examples(kind) and f"written as {_examples(kind)}")
     return (
-        msgspec.structs.replace(fault, message=f"must be {form} (got {notation.shown(value)})")
+        msgspec.structs.replace(fault, message=f"must be {form}, but found {notation.shown(value)}")
         if form
         else fault
     )
@@ -172,7 +172,7 @@ def _literal(value: object, known: Collection[str], path: findings.Path) -> Iter
     if value not in known:
         near = findings.nearest(value, known) if isinstance(value, str) else ""
         hint = f"did you mean {near!r}?" if near else ""
-        message = f"must be one of {', '.join(known)} (got {notation.shown(value)})"
+        message = f"must be one of {', '.join(known)}, but found {notation.shown(value)}"
         yield Fault(path, message, hint, meant=near or msgspec.UNSET)
 
 
@@ -243,12 +243,12 @@ def steps(dotted: str) -> findings.Path:
 
 def _sentence(message: str, value: object) -> str:
     """Translate a message of msgspec. The message of a struct's own check stays as it is."""
-    got = f"(got {notation.shown(value)})"
+    found = f"found {notation.shown(value)}"
     if _PATTERN in message:
-        return f"{_OF_A_FORM}; see the documentation of this parameter {got}"
+        return f"{_OF_A_FORM} ({found}); see the documentation of this parameter"
     for start, sentence in _OTHER_MESSAGES.items():
         if message.startswith(start):
-            return f"{sentence} {got}"
+            return f"{sentence} ({found})"
     match = _EXPECTED.match(message)
     if match is None:
         return message[:1].lower() + message[1:]
@@ -258,7 +258,7 @@ def _sentence(message: str, value: object) -> str:
     bound = match["bound"].replace(" of length", " with a length of")
     for sign, words in _BOUNDS.items():
         bound = bound.replace(sign, words if "length" in bound else f"of {words}")
-    return f"must be {wanted}{bound} {got}"
+    return f"must be {wanted}{bound}, but {found}"
 
 
 def _meant(message: str, value: Any, path: findings.Path) -> tuple[object, str]:  # noqa: ANN401

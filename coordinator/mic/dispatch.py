@@ -32,8 +32,8 @@ def _verb(route: routes.Route) -> Verb:
     async def done(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> msgspec.Struct:
         try:
             request = msgspec.json.decode(body, type=route.request)
-        except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-            raise errors.UsageError(f"invalid request: {redaction.reason(wrong)}") from wrong
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise errors.UsageError(f"invalid request: {redaction.reason(error)}") from error
         if not all(-MOST <= number < MOST for number in _numbers(request)):
             raise errors.UsageError(
                 "a number in the request is too large", hint=f"numbers must not exceed {MOST - 1}"

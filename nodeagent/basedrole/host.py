@@ -65,7 +65,7 @@ class Host:
         self._view = view
         wanted = tuple(map(_plain, roles))
         awaiting = start_gate.awaiting(self.releases, self._secrets, wanted)
-        self._awaiting, self._lacking = tuple(one for one in wanted if one.name in awaiting), awaiting
+        self._awaiting, self._lacking = tuple(item for item in wanted if item.name in awaiting), awaiting
         self._put(events.Configured(view, wanted, given_up, awaiting))
 
     def retry(self) -> None:
@@ -145,7 +145,7 @@ class Host:
         awaiting = start_gate.awaiting(self.releases, self._secrets, self._awaiting)
         if awaiting != self._lacking:
             self._lacking = awaiting
-            self._awaiting = tuple(one for one in self._awaiting if one.name in awaiting)
+            self._awaiting = tuple(item for item in self._awaiting if item.name in awaiting)
             self._inbox.append(events.Awaiting(awaiting))
         self._inbox.append(events.Tick())
 

@@ -18,7 +18,7 @@ from coordinator import effects, errors, limits, names
 from coordinator.host import disk, settings, staging
 from coordinator.propagation import mirror
 from coordinator.propagation.protocol import join_messages, objects
-from coordinator.support import redaction, wording
+from coordinator.support import backoff, redaction, wording
 from coordinator.trust import authority, certificates, join_lines, signing
 from nodeagent.main import join_client, leave_system, run_server
 
@@ -162,7 +162,8 @@ def _granted(
     """Try each address in turn until one grants the join or the timeout expires. Raises the same errors as
     `join`.
     """
-    end, pause_s, passing = means.clock.monotonic() + wanted.timeout_s, PAUSE_MIN_S, ""
+    end, passing = means.clock.monotonic() + wanted.timeout_s, ""
+    pauses_s = backoff.delays_s(PAUSE_MIN_S, PAUSE_MAX_S)
     while True:
         fatal: errors.TiercastError | None = None
         for place in wanted.places:
@@ -178,12 +179,12 @@ def _granted(
                 return place, cluster, grant
         if fatal is not None:
             raise fatal
+        pause_s = next(pauses_s)
         wait_s = means.random.uniform(pause_s / 2, pause_s)
         if means.clock.monotonic() + wait_s > end:
             hint = "run the command again with the same join token; if the address has changed, pass any server of the system with --at"
             raise errors.NoCoordinatorError(f"{passing} (waited {wanted.timeout_s:g} s)", hint=hint)
         means.sleep(wait_s)
-        pause_s = min(PAUSE_MAX_S, pause_s * 2)
 
 
 def _request_on_machine(

@@ -17,7 +17,7 @@ from coordinator.hop import credentials, driver
 from coordinator.host import disk, logs, settings
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages
-from coordinator.support import redaction
+from coordinator.support import backoff, redaction
 from coordinator.trust import authority, certificate_renewal, certificates, signing
 from nodeagent.servershell import core, status
 
@@ -60,7 +60,6 @@ class Renewing:
         )  # an earlier process began the renewal
         self._new_key = False
         self._due_at: float | None = None
-        self._pause_s = AGAIN_MIN_S
         self._settled_until = 0.0
         self._says_from = 0.0
         self._asked_for = b""
@@ -132,20 +131,19 @@ class Renewing:
         try:
             await self._renewed(own)
         except (errors.TiercastError, OSError) as problem:
-            self._failures += (
-                1  # a single one is ignored: a report of a new key closes the links of the old one
-            )
+            self._failures += 1
+            # One failure is expected, because reporting a new key closes the connections of the old key.
             if self._failures > 1 and redaction.reason(problem) != self._last_warning:
                 self._last_warning = redaction.reason(problem)
                 _LOG.warning("could not renew the server's certificate yet", reason=self._last_warning)
-            self._pause_s = min(2 * self._pause_s, AGAIN_MAX_S)
-            pause = self._ground.random.uniform(AGAIN_MIN_S, self._pause_s)
+            longest_s = backoff.delay_s(self._failures, AGAIN_MIN_S, AGAIN_MAX_S)
+            pause = self._ground.random.uniform(AGAIN_MIN_S, longest_s)
             self._due_at = self._ground.clock.monotonic() + pause
             with anyio.move_on_after(min(pause, LOOK_S)):
                 await self._wake.wait()
             return
         self._wanted, self._due_at, self._last_warning = False, None, ""
-        self._pause_s, self._failures = AGAIN_MIN_S, 0
+        self._failures = 0
         self._settled_until = self._ground.clock.monotonic() + SETTLED_S
 
     async def _renewed(self, own: credentials.Credentials) -> None:

@@ -82,6 +82,6 @@ class Listeners:
     def _report(self, address: str, problem: Exception, *, former: bool) -> None:
         facts = {"address": address, "port": limits.PORT_SHELL, "reason": redaction.reason(problem)}
         if former:
-            _LOG.info("no former address", **facts)
+            _LOG.info("cannot listen on a former address", **facts)
         else:
             _LOG.warning("cannot listen", **facts)

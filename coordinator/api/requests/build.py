@@ -26,12 +26,12 @@ _ETAG = re.compile(r'(?:W/)?"(\d{1,15})\.(\d{1,15})"', re.ASCII)
 
 def request(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
     """Path, query and body as one request."""
-    made = _SPECIAL.get(route.request, _plain)(route, given)
+    decoded = _SPECIAL.get(route.request, _plain)(route, given)
     for name, field in _fields(route.request).items():
-        value = getattr(made, name)
+        value = getattr(decoded, name)
         if isinstance(value, base.Source) and (field.required or value != base.Source()):
             _exactly_one(value)
-    return _repeatable(given, _compared(given, made))
+    return _repeatable(given, _compared(given, decoded))
 
 
 @functools.cache

@@ -126,16 +126,18 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     before = world.live[0][1] if live else expansion.expand(_nothing(target))
     difference, lost = _lost(diff.between(before, expanded, catalogue), older or {})
     fates = _fates(world)
-    told = (*fates, *_fates_of_abandoned(world, abandoned))
+    offline_outcomes = (*fates, *_fates_of_abandoned(world, abandoned))
     if live and target == live[0].document:
-        return Plan("unchanged", difference, absent=told)
+        return Plan("unchanged", difference, absent=offline_outcomes)
     unreadable = tuple(change_rules.unreadable(expanded, catalogue, older or {}))
     result = _obstacles(world, catalogue, members) + _stranded(fates) + unreadable
     refusals, warnings = _judged(result, target.overrides, today)
     warnings += lost
     warnings += tuple(Warned("standby", text) for text in standby_changes.warnings(before, expanded))
-    gone = removal_guard.removals(before.document, target, difference)
-    return Plan("refused" if refusals else "direct", difference, refusals, warnings, told, gone)
+    removals = removal_guard.removals(before.document, target, difference)
+    return Plan(
+        "refused" if refusals else "direct", difference, refusals, warnings, offline_outcomes, removals
+    )
 
 
 def _lost(
@@ -150,11 +152,13 @@ def _lost(
         roles.append(msgspec.structs.replace(change, keeps="") if forgets else change)
     if not lost:
         return difference, ()
-    told = (
-        f"{server} runs an older version, which deletes the data of {', '.join(gone)}; upgrade {server} first to keep the data"
-        for server, gone in lost.items()
+    texts = (
+        f"{server} runs an older version, which deletes the data of {', '.join(role_names)}; upgrade {server} first to keep the data"
+        for server, role_names in lost.items()
     )
-    return msgspec.structs.replace(difference, roles=tuple(roles)), tuple(Warned("data", one) for one in told)
+    return msgspec.structs.replace(difference, roles=tuple(roles)), tuple(
+        Warned("data", text) for text in texts
+    )
 
 
 def _nothing(target: model.Document) -> model.Document:
@@ -241,8 +245,8 @@ def _fates(world: _World) -> tuple[AbsentServer, ...]:
     request = set(topology.places(world.target.document))
     request.update(*(topology.places(expanded.document) for _, expanded in world.live[:1]))
     request.update(*(live.servers for live, _ in world.live))
-    gone = sorted(world.absent & request)
-    if not gone:
+    offline = sorted(world.absent & request)
+    if not offline:
         return ()
     answering = _answering(world)
     known = [
@@ -250,7 +254,7 @@ def _fates(world: _World) -> tuple[AbsentServer, ...]:
         for live, expanded in world.live
     ]
     fates: list[AbsentServer] = []
-    for name in gone:
+    for name in offline:
         waits = name in world.unenrolled
         fates.append(AbsentServer(name, "not enrolled yet") if waits else _fate(name, known, answering))
     return tuple(fates)
@@ -295,8 +299,8 @@ def _fate(
     """Return the outcome according to the document that the server holds, or else according to the active
     document.
     """
-    held = [item for item in known if name in item[0].servers] or list(known[:1])
-    for _, sites, addresses in held:
+    documents = [item for item in known if name in item[0].servers] or list(known[:1])
+    for _, sites, addresses in documents:
         if name in sites:
             tried = addresses.of(name, sites[name])
             if tried and not tried & answering:
@@ -339,14 +343,14 @@ def _stranded(fates: tuple[AbsentServer, ...]) -> tuple[change_rules.Obstacle, .
     lost = [fate.name for fate in fates if fate.outcome == "would be stranded"]
     if not lost:
         return ()
-    shown = wording.listing(lost)
+    listed = wording.listing(lost)
     return (
         change_rules.Obstacle(
             "D9",
             "stranded",
-            f"{shown} would be stranded: offline now, and unable to reconnect because every known address would be gone",
+            f"{listed} would be stranded: offline now, and unable to reconnect because every known address would be gone",
             (
-                f"bring {shown} back online, and wait for the active revision to arrive there",
+                f"bring {listed} back online, and wait for the active revision to arrive there",
                 "or keep a server, a site relay or the coordinator at one of the known addresses until then",
                 f"or accept that the server will not reconnect automatically: tiercast apply --strand {lost[0]}",
             ),

@@ -234,7 +234,7 @@ def _placed(known: Sequence[merge.Part], finding: findings.Finding, *, key: bool
     written = part.written(finding.path)
     if written:
         read = notation.shown(scalars.resolve(written))
-        message = message.replace(f"(got {read})", f"(got {written})")
+        message = re.sub(rf"\bfound {re.escape(read)}(?![\w.])", lambda _: f"found {written}", message)
         hint = hint.replace(f'"{read}"', f'"{written}"')
     return findings.Finding(
         finding.rule, finding.severity, finding.path, message, hint, place.file, place.line, place.column

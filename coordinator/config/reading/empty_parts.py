@@ -39,8 +39,8 @@ def _filled(value: Any, kind: Any) -> Any:  # noqa: ANN401 any data, any type
         kinds = dict.fromkeys(value, below)
     else:
         kinds = fields
-    made = {key: _filled(item, kinds[key]) for key, item in value.items() if key in kinds}
-    return {**value, **made} if any(made[key] is not value[key] for key in made) else value
+    filled = {key: _filled(item, kinds[key]) for key, item in value.items() if key in kinds}
+    return {**value, **filled} if any(filled[key] is not value[key] for key in filled) else value
 
 
 def _without_notes(kind: Any, value: object) -> Any:  # noqa: ANN401

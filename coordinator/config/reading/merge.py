@@ -141,14 +141,14 @@ def joined(parts: Sequence[Part], collector: findings.Findings, lost: document_s
         if part in whole[1:]:
             continue
         for key, item in part.value.items():
-            held = value.get(key)
+            existing = value.get(key)
             if key not in value:
                 value[key] = dict(item) if isinstance(item, dict) else item
-            elif isinstance(item, dict) and isinstance(held, dict):
-                twice = [(key, name) for name in item if name in held]
-                value[key].update((name, entry) for name, entry in item.items() if name not in held)
+            elif isinstance(item, dict) and isinstance(existing, dict):
+                twice = [(key, name) for name in item if name in existing]
+                value[key].update((name, entry) for name, entry in item.items() if name not in existing)
                 _tell_of(twice, parts, part, collector, lost)
-            elif key != "schema" or item != held:
+            elif key != "schema" or item != existing:
                 _tell_of([(key,)], parts, part, collector, lost)
     return value
 

@@ -8,6 +8,7 @@ from coordinator.host import durations
 from coordinator.mic.config import plan
 from coordinator.mic.request import context
 from coordinator.mic.state import join_tokens
+from coordinator.support import wording
 
 NAMED = 10
 
@@ -36,8 +37,8 @@ async def _join_lines(ctx: context.RequestContext, goal: model.Document) -> list
                 f"join token {line.id} for {line.server or 'any server'} (valid for {left}): "
                 f"use --at {now[revision]} on that machine"
             )
-    more = len(result) - NAMED
-    return [*result[:NAMED], f"{more} more join tokens: tiercast token list"] if more > 0 else result
+    more = wording.and_more(len(result) - NAMED, "join token")
+    return [*result[:NAMED], f"{more}; see `tiercast token list`"] if more else result
 
 
 async def _join_address(ctx: context.RequestContext, revision: int, goal: model.Document) -> str:

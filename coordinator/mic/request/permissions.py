@@ -118,9 +118,9 @@ def check(person: accounts.Person, request: routes.Route, master: str) -> None:
             hint="ask an administrator of the master domain",
         )
     if not request.any_scope and not scopes.reach(person.scopes, area(verb), writes=request.mutates):
-        held = ", ".join(map(str, person.scopes))
+        granted = ", ".join(map(str, person.scopes))
         wanted = scopes.Scope(area(verb), writes=request.mutates)
         raise errors.NotAllowedError(
-            f"this requires the scope {wanted}, but the token only has {held}",
+            f"this requires the scope {wanted}, but the token only has {granted}",
             hint="use another token, or create one with that scope",
         )

@@ -25,8 +25,10 @@ def find(ctx: context.RequestContext, word: str) -> state_records.Rollout:
     entry = known.get(ctx.state.rollout if word == ACTIVE else names.RolloutId(word))
     revision = _REVISION.fullmatch(word)
     if entry is None and revision is not None:
-        of_revision = (one for one in known.values() if one.version.revision == int(revision[1]))
-        entry = max(of_revision, key=lambda one: one.started, default=None)
+        of_revision = (
+            candidate for candidate in known.values() if candidate.version.revision == int(revision[1])
+        )
+        entry = max(of_revision, key=lambda candidate: candidate.started, default=None)
     if entry is None:
         raise errors.NotFoundError(
             f"there is no rollout {word[:64]}, or it is no longer kept",
@@ -164,7 +166,10 @@ def _between_steps(ctx: context.RequestContext) -> range:
     if head is None or latest.migration is not None:
         return range(0)
     goal, base = head.before if head.back else head.goal, head.base.revision
-    last = max((one for one, record in records.items() if one > base and record.digest == goal), default=0)
+    last = max(
+        (revision for revision, record in records.items() if revision > base and record.digest == goal),
+        default=0,
+    )
     return range(base + 1, last)
 
 

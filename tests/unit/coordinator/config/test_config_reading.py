@@ -114,9 +114,9 @@ def test_all_faults_of_a_text_are_told_at_once() -> None:
 
 
 SHAPES: list[tuple[str, str, str, tuple[str, str, str]]] = [
-    ("order: 1", "order: one", "S00", ("order: one", "one", "must be a whole number (got 'one')")),
+    ("order: 1", "order: one", "S00", ("order: one", "one", "must be a whole number, but found 'one'")),
     ("type: mic", "tipe: mic", "S00", ("tipe: mic", "tipe", "unknown key 'tipe'")),
-    ("lan: 10.1.0.11", "lan: 10", "S00", ("lan: 10", "10", "must be text (got 10)")),
+    ("lan: 10.1.0.11", "lan: 10", "S00", ("lan: 10", "10", "must be text, but found 10")),
     (
         "type: communication",
         "type: comunication",
@@ -334,7 +334,7 @@ def test_what_only_the_struct_itself_can_judge_and_forms_of_text_are_told_too() 
                 raise ValueError("low is above high")
 
     assert [one.message for one in shape.faults({"delay": "x"}, Own)] == [
-        "does not have the required format; see the documentation of this parameter (got 'x')"
+        "does not have the required format (found 'x'); see the documentation of this parameter"
     ]
     assert [(one.path, one.message) for one in shape.faults({"a": {"low": 10}}, dict[str, Own])] == [
         (("a",), "low is above high")

@@ -61,21 +61,21 @@ def test_the_text_is_valid() -> None:
 
 
 MISTAKES = [  # what stands there, what is written instead, where the finding is, what it says, what its hint says
-    ('"0644"', "0644", "0644", "must be text (got 0644)", 'write it in quotes: "0644"'),
-    ('"0644"', "1.10", "1.10", "must be text (got 1.10)", 'write it in quotes: "1.10"'),
-    ('"0644"', "+4930123456", "+4930", "must be text (got +4930123456)", 'in quotes: "+4930123456"'),
-    ('"0644"', "0x1F", "0x1F", "must be text (got 0x1F)", 'write it in quotes: "0x1F"'),
-    ('"0644"', "TRUE", "TRUE", "must be text (got TRUE)", 'write it in quotes: "TRUE"'),
+    ('"0644"', "0644", "0644", "must be text, but found 0644", 'write it in quotes: "0644"'),
+    ('"0644"', "1.10", "1.10", "must be text, but found 1.10", 'write it in quotes: "1.10"'),
+    ('"0644"', "+4930123456", "+4930", "must be text, but found +4930123456", 'in quotes: "+4930123456"'),
+    ('"0644"', "0x1F", "0x1F", "must be text, but found 0x1F", 'write it in quotes: "0x1F"'),
+    ('"0644"', "TRUE", "TRUE", "must be text, but found TRUE", 'write it in quotes: "TRUE"'),
     ('"0644"', "123456789012345678901234", "1234", "does not fit into 64 bits", '"123456789012345678901234"'),
     ('"0644"', "1e999", "1e999", "too large", 'write it in quotes: "1e999"'),
-    ('"100"', "100", "100]", "command[1]: must be text (got 100)", 'write it in quotes: "100"'),
+    ('"100"', "100", "100]", "command[1]: must be text, but found 100", 'write it in quotes: "100"'),
     ('[sleep, "100"]', "sleep 100", "sleep 100", "must be a list", 'write it as a list: [sleep, "100"]'),
     ('[sleep, "100"]', "sleep 1 && id", "sleep 1", "must be a list", 'list: [sh, -c, "sleep 1 && id"]'),
     ("[acme]", "acme", "acme", "must be a list", "write it as a list: [acme]"),
     ("tcp: 8080", 'tcp: "8080"', '"8080"', "must be a whole number", "write it without quotes: 8080"),
-    ("tcp: 8080", "tcp: 8080.0", "8080.0", "must be a whole number (got 8080.0)", "write it as 8080"),
-    ("enabled: true", "enabled: yes", "yes", "must be true or false (got 'yes')", "write it as true"),
-    ("timeout: 5s", "timeout: 5", "5}", "must be text (got 5)", "for example 500ms"),
+    ("tcp: 8080", "tcp: 8080.0", "8080.0", "must be a whole number, but found 8080.0", "write it as 8080"),
+    ("enabled: true", "enabled: yes", "yes", "must be true or false, but found 'yes'", "write it as true"),
+    ("timeout: 5s", "timeout: 5", "5}", "must be text, but found 5", "for example 500ms"),
     ("timeout: 5s", 'timeout: "5"', '"5"', "must be a duration such as 500ms", ""),
     ("signal: SIGTERM", "signal: TERM", "stop:", "unknown signal 'TERM'", "did you mean 'SIGTERM'?"),
     ("reload: SIGHUP", "reload: hup", "hup", "unknown signal 'hup'", "did you mean 'SIGHUP'?"),
@@ -131,15 +131,15 @@ MISTAKES = [  # what stands there, what is written instead, where the finding is
     ("schema: ", "schema:\u00a0", ":", "syntax", "U+00A0, which looks like a space"),
     ("schema: ", "```yaml\nschema: ", "```", "a Markdown code fence", "remove it"),
     ("schema: ", "// ours\nschema: ", "//", "this kind of comment", "start the comment with #"),
-    (TEXT[TEXT.index("structure:") :], "structure: []\n", "structure", "must be a map (got a list)", ""),
+    (TEXT[TEXT.index("structure:") :], "structure: []\n", "structure", "must be a map, but found a list", ""),
     (
         TEXT[TEXT.index("structure:") :],
         "structure:\n",
         "\n",
-        "must be a map (got nothing)",
+        "must be a map, but found nothing",
         "an empty map as {}",
     ),
-    ("  icn1: {type: ic}", "  icn1: ic", "ic\n", "must be a map (got 'ic')", ""),
+    ("  icn1: {type: ic}", "  icn1: ic", "ic\n", "must be a map, but found 'ic'", ""),
     ("type: master_communication", "type: communication", "sites", "has no master site", "on one site"),
     ("type: master_communication", "type: 7", "7", "must be one of", ""),
     ("icc1: {type: ic}", "icc1: {type: ic, type: ic}", "type: ic}", "a second time", "remove or rename"),
@@ -159,8 +159,8 @@ MISTAKES = [  # what stands there, what is written instead, where the finding is
         "arguments in `command`",
     ),
     ("  web1: {", "  web1: {command: [id], ", "command", "unknown key", "role type under `params`"),
-    ('"100"', "{address}", "{address}", "must be text (got a map)", 'write it in quotes: "{address}"'),
-    ('{MODE: "0644"}', "[MODE=0644]", "environment", "(got a list)", 'write it as {MODE: "0644"}'),
+    ('"100"', "{address}", "{address}", "must be text, but found a map", 'write it in quotes: "{address}"'),
+    ('{MODE: "0644"}', "[MODE=0644]", "environment", "but found a list", 'write it as {MODE: "0644"}'),
     ("    interfaces: {lan: 10.2", "    interfaces: 10.2.0.11 #", "10.2", "must be a map", "{lan: "),
     ("{type: communication}", "{}", "north", "the key 'type' is missing", "type must be one of master, comm"),
     ("schema: tiercast/1\n", "", "general", "the key 'schema' is missing", "write schema: tiercast/2"),
@@ -227,7 +227,7 @@ def test_a_key_without_a_value_is_an_empty_map_or_list(there: str, instead: str,
 
 
 WRITE = re.compile(r"(?:quotes|list): (.*)|did you mean '(.*)'|write it as (\w+)$")
-GOT = re.compile(r"(?:got|key|type|named|signal) '?([^')]*)'?")
+GOT = re.compile(r"(?:found|key|type|named|signal) '?([^')]*)'?")
 
 
 def followed(found: findings.Finding, mistake: str) -> str:
