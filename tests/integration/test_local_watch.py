@@ -108,7 +108,7 @@ async def test_a_line_that_cannot_be_used_is_answered_with_what_to_write(
 ) -> None:
     async with serving(tmp_path) as server:
         program = await asking(server.path, asked)
-        assert "one line asks" in (await program.line())["error"]
+        assert "must be one line of JSON" in (await program.line())["error"]
         await program.stream.aclose()
 
 

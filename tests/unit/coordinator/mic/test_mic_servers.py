@@ -370,7 +370,7 @@ def test_a_server_describes_itself_over_its_link_and_says_why_it_cannot() -> Non
         served, tree = await world.open()
         asked = base.Describe("c1")
         _, away = await world.ask(served, Verb.DESCRIBE, asked)
-        assert (away["nodes"], away["reason"]) == ([], "it could not be asked: unreachable")
+        assert (away["nodes"], away["reason"]) == ([], "the status request to the server failed: unreachable")
         node = base.NodeView("ws1@10.1.0.11", "running", 7, 0, ())
         said = {"accepted": "r1", "parent": "mic1", "boot": 3, "nodes": [msgspec.to_builtins(node)]}
         tree.connect(mic_world.FIRST)
