@@ -7,8 +7,9 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import compatibility as apitypes
-from coordinator.config import topology
+from coordinator.config import model, topology
 from coordinator.host import compatibility
+from coordinator.mic.config import kept_source
 from coordinator.mic.request import context
 from coordinator.mic.state import holds, keys
 from coordinator.propagation import signed_revision
@@ -64,12 +65,17 @@ def _change(ctx: context.RequestContext, caller: context.Caller | None, *, enabl
 async def switch(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes.SetCompatibility
 ) -> apitypes.CompatibilitySet:
-    """Turn the mode on or off for the whole system. Raises `RefusedError` if that would restart roles during a freeze."""
+    """Turn the mode on or off for the whole system.
+
+    Raises `RefusedError` if that would restart roles during a freeze, or change the meaning of a `tiercast/2` document.
+    """
     async with ctx.write_lock:
         ctx.may_change()
         current = ctx.state
         assert current.content.target is not None
         changed = current.content.target.content.compatible != request.enabled
+        if changed and request.enabled:
+            await _check_schema(ctx)
         nodes = (
             node for server in current.expanded.by_server for node in topology.nodes(current.expanded, server)
         )
@@ -80,6 +86,19 @@ async def switch(
     return apitypes.CompatibilitySet(
         request.enabled, changed, tuple(sorted({role.name for role in affected}))
     )
+
+
+async def _check_schema(ctx: context.RequestContext) -> None:
+    """Reject the mode if the system runs a `tiercast/2` document, or is about to run one."""
+    prepared = ctx.state.prepared
+    upcoming = [*await kept_source.of_migration(ctx)]
+    if prepared is not None:
+        upcoming.append(await kept_source.of_revision(ctx, prepared.record.revision))
+    if await kept_source.last_source_revision(ctx) or any(map(kept_source.is_source, upcoming)):
+        raise errors.RefusedError(
+            f"the compatibility mode cannot be turned on, because the system uses a {model.SOURCE_SCHEMA} document",
+            hint=f"to give only a script the behaviour of 0.1.0, set {compatibility.VARIABLE}={compatibility.MODE} for that script",
+        )
 
 
 def _check_freezes(ctx: context.RequestContext, sites: set[str]) -> None:

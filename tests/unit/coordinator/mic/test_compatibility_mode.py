@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from coordinator.apitypes import base, compatibility
+from coordinator.config import model
 from coordinator.config.changes import removal_guard
 from coordinator.mic.state import keys
 from coordinator.propagation import signed_revision
@@ -94,3 +95,19 @@ async def test_a_rollback_may_remove_a_site_unless_a_lower_number_is_stated():
     for allowed, code in ((0, "refused"), (removal_guard.NO_SITE, "")):
         request = base.Rollback(to=2, allow_removals=allowed)
         assert (await world.ask(served, base.Verb.ROLLBACK, request))[0] == code
+
+
+def as_source(document):
+    plain = msgspec.json.decode(model.canonical(document)) | {"schema": model.SOURCE_SCHEMA}
+    return base.Source(files=(base.File("system.json", msgspec.json.encode(plain).decode()),))
+
+
+@pytest.mark.parametrize("verb", [base.Verb.APPLY, base.Verb.PREPARE])
+async def test_the_mode_cannot_be_turned_on_for_a_source_document(verb):
+    world = World()
+    served = await lead(world)
+    assert (await world.ask(served, verb, base.Apply(source=as_source(builders.document()))))[0] == ""
+    for dry_run in (True, False):
+        request = compatibility.SetCompatibility(enabled=True, dry_run=dry_run)
+        assert (await world.ask(served, base.Verb.COMPATIBILITY, request))[0] == "refused"
+    assert await mode(world, served) == ""
