@@ -44,19 +44,23 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Texts:
     return ()
 
 
-async def current(ctx: context.RequestContext) -> Texts:
-    """Return the files that the next change should start from. During a migration, that is the source it is heading for."""
+async def of_migration(ctx: context.RequestContext) -> tuple[Texts, Texts]:
+    """Return the files of the document that the migration in progress is leaving, and of the one it is heading for."""
     latest = ctx.state.latest_rollout
     record = latest.in_progress
-    if record is not None and record.migration is not None and latest.documents is not None:
-        texts = latest.documents.texts
-        if record.migration.back:
-            base = ctx.state.records.get(record.base.revision)
-            is_intact = base is not None and base.digest == record.migration.before
-            texts = await of_revision(ctx, record.base.revision) if is_intact else ()
-        if is_source(texts):
-            return texts
-    return await of_revision(ctx, ctx.state.version.revision)
+    if record is None or record.migration is None or latest.documents is None:
+        return (), ()
+    goal, base = latest.documents.texts, latest.documents.base_texts
+    start = ctx.state.records.get(record.base.revision)
+    if not base and start is not None and start.digest == record.migration.before:
+        base = await of_revision(ctx, record.base.revision)
+    return (goal, base) if record.migration.back else (base, goal)
+
+
+async def current(ctx: context.RequestContext) -> Texts:
+    """Return the files that the next change should start from. During a migration, that is the source it is heading for."""
+    _origin, destination = await of_migration(ctx)
+    return destination if is_source(destination) else await of_revision(ctx, ctx.state.version.revision)
 
 
 async def last_source_revision(ctx: context.RequestContext) -> int:

@@ -4,17 +4,23 @@ An ordinary change is applied to the active document, to the goal, and to the do
 survives however the migration ends.
 """
 
+import contextlib
 import functools
 
 import msgspec
 
 from coordinator import errors
-from coordinator.config import equivalence, validation
+from coordinator.apitypes import base
+from coordinator.config import equivalence, model, validation
+from coordinator.config.changes import text_merge
 from coordinator.config.migration import merge
 from coordinator.mic.config import document_source, kept_source, plan, revision_traces
 from coordinator.mic.request import context
 from coordinator.mic.state import leadership, migrations, rollout_record, rollout_store
 from coordinator.support import wording
+
+_NO_SOURCE_AT_END = "this source lacks the change that the migration is making, so the result of the migration will have no source"
+_NO_SOURCE_AFTER_ABORT = "this edit cannot be separated from the lines that the migration changes, so an abort of the migration would leave no source"
 
 
 class OverlapError(errors.ConflictError):
@@ -38,33 +44,78 @@ async def merged(
     found = await plan.beside(requested, functools.partial(validation.validate, result.active, ctx.catalogue))
     if error := next((finding for finding in found if finding.severity == "error"), None):
         raise OverlapError(f"its current step would be invalid with this change: {error.message}")
-    after = _updated(documents, migration, result)
-    is_source = kept_source.is_source(requested.texts)
-    if after.goal == requested.document or (
-        is_source
-        and await plan.beside(
-            requested, functools.partial(equivalence.same_system, after.goal, requested.document)
-        )
-    ):
-        after = msgspec.structs.replace(after, texts=requested.texts)
-    elif is_source:
+    origin_texts, destination_texts, warning = await _sources(ctx, requested, (origin, destination), result)
+    if warning:
         requested = document_source.with_warning(
-            requested,
-            "this source lacks the change that the migration is making, so the result of the migration will have no source",
-            "apply your complete source again when the migration has finished",
+            requested, warning, "apply your complete source again when the migration has ended"
         )
+    after = _updated(migration, result, origin_texts, destination_texts)
     if result.active == requested.document:
         return after, requested
     return after, msgspec.structs.replace(
-        document_source.of_document(result.active), warnings=requested.warnings
+        document_source.of_document(result.active, after.texts_of(result.active)), warnings=requested.warnings
     )
 
 
+async def _sources(
+    ctx: context.RequestContext,
+    requested: document_source.Prepared,
+    ends: tuple[model.Document, model.Document],
+    result: merge.Merged,
+) -> tuple[kept_source.Texts, kept_source.Texts, str]:
+    """Return the files of the migration's origin and destination after a change, and a warning if a source is lost."""
+    old_origin, old_destination = await kept_source.of_migration(ctx)
+    origin = old_origin if result.base == ends[0] else ()
+    if not await _describes(requested, result.goal):
+        destination = old_destination if result.goal == ends[1] else ()
+        is_lost = kept_source.is_source(requested.texts) and not kept_source.is_source(destination)
+        return origin, destination, _NO_SOURCE_AT_END if is_lost else ""
+    if origin or not kept_source.is_source(old_origin):
+        return origin, requested.texts, ""
+    candidate = await plan.beside(
+        requested, functools.partial(_merged_files, old_destination, old_origin, requested.texts)
+    )
+    with contextlib.suppress(document_source.InvalidError):
+        if candidate:
+            ready = await document_source.prepared(ctx, base.Source(files=candidate))
+            if await _describes(ready, result.base):
+                return ready.texts, requested.texts, ""
+    return (), requested.texts, _NO_SOURCE_AFTER_ABORT
+
+
+async def _describes(ready: document_source.Prepared, document: model.Document) -> bool:
+    """Return whether the files of `ready` can stand for the document."""
+    return document == ready.document or (
+        kept_source.is_source(ready.texts)
+        and await plan.beside(ready, functools.partial(equivalence.same_system, document, ready.document))
+    )
+
+
+def _merged_files(*versions: kept_source.Texts) -> tuple[base.File, ...]:
+    """Merge two edits of the first set of files. Returns nothing if the edits conflict or the sets differ in size.
+
+    Files are paired in the order of their names, because the names depend on the working directory of the command.
+    """
+    if len({len(files) for files in versions}) != 1:
+        return ()
+    result = []
+    ordered = (sorted(files, key=lambda file: file.name) for files in versions)
+    for common, one, other in zip(*ordered, strict=True):
+        if (text := text_merge.merged(common.text, one.text, other.text)) is None:
+            return ()
+        result.append(base.File(other.name, text))
+    return tuple(result)
+
+
 def _updated(
-    documents: migrations.Documents, migration: rollout_record.Migration, result: merge.Merged
+    migration: rollout_record.Migration,
+    result: merge.Merged,
+    origin_texts: kept_source.Texts,
+    destination_texts: kept_source.Texts,
 ) -> migrations.Documents:
-    goal, base = (result.base, result.goal) if migration.back else (result.goal, result.base)
-    return migrations.Documents(goal, base, documents.texts if goal == documents.goal else ())
+    if migration.back:
+        return migrations.Documents(result.base, result.goal, origin_texts, destination_texts)
+    return migrations.Documents(result.goal, result.base, destination_texts, origin_texts)
 
 
 async def adopt_older_changes(ctx: context.RequestContext, office: leadership.Office) -> None:
@@ -87,16 +138,16 @@ async def adopt_older_changes(ctx: context.RequestContext, office: leadership.Of
     if overlap:
         reason = f"revision {active}, from a coordinator of an older version, also changes {wording.listing(overlap)}"
         record = rollout_record.with_state(record, rollout_record.State.PAUSED, reason)
-    documents = _updated(documents, migration, result)
+    documents = _updated(migration, result, documents.texts_of(result.base), documents.texts_of(result.goal))
     after = before.with_record(documents.named_in(record), documents)
     await office.commit(rollout_store.writes(before, after))
     ctx.state = msgspec.structs.replace(ctx.state, latest_rollout=after)
 
 
-async def _last_known(ctx: context.RequestContext, base: int) -> int:
+async def _last_known(ctx: context.RequestContext, start: int) -> int:
     """Return the newest revision that a coordinator with migrations issued. Version 0.1.0 stores no traces."""
     for revision in sorted(ctx.state.records, reverse=True):
         is_issued = revision <= ctx.state.version.revision
-        if is_issued and (revision <= base or await revision_traces.of_revision(ctx, revision) is not None):
+        if is_issued and (revision <= start or await revision_traces.of_revision(ctx, revision) is not None):
             return revision
-    return base
+    return start

@@ -41,9 +41,7 @@ async def begin_migration_step(
     migration = record.migration
     assert migration is not None
     assert step.plan is not None
-    document = document_source.of_document(
-        step.document, documents.texts if step.document == documents.goal else ()
-    )
+    document = document_source.of_document(step.document, documents.texts_of(step.document))
     number, direction = (
         migration.done + 1,
         f" back to revision {record.base.revision}" if migration.back else "",

@@ -68,6 +68,11 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
         return self.plan.verdict == "unchanged" and not stores_source
 
     @property
+    def stores_only_source(self) -> bool:
+        """Whether the new revision would differ from the active one only in its source."""
+        return self.plan.verdict == "unchanged" and not self.is_unchanged
+
+    @property
     def repeats_running(self) -> bool:
         """Whether the staged rollout in progress already rolls out this document, so the caller only joins the wait."""
         running = self.running

@@ -28,6 +28,7 @@ from coordinator.support import trace_context, wording
 
 MIGRATION_ID_BYTES = 3
 WARNINGS = 40  # listed in one response; the rest are counted
+SOURCE_ONLY = "unchanged: the new source compiles to the active document"
 
 Resolver = Callable[[context.RequestContext, document_source.Prepared], Awaitable[document_source.Prepared]]
 RESOLVERS: tuple[Resolver, ...] = (pinning.resolve,)
@@ -150,9 +151,9 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         base=state.version,
         base_digest=state.content.digest,
         digest=proposal.document.digest,
-        text=content.text,
+        text=SOURCE_ONLY if proposal.stores_only_source else content.text,
         plan=content.data,
-        findings=proposal.requested.warnings,
+        findings=proposal.document.warnings,
         left_out=content.left_out,
     )
     if way is not None and proposal.migration_steps:
@@ -321,7 +322,7 @@ async def _start(txn: transaction.Transaction, proposal: request.Proposal) -> ba
         page = await planning.beside(document, functools.partial(rendering.plan_page, proposal.plan))
     return msgspec.structs.replace(
         response,
-        plan_text=_joined(page.text, lines),
+        plan_text=SOURCE_ONLY if proposal.stores_only_source else _joined(page.text, lines),
         left_out=page.left_out,
         warnings=(*_warnings(txn, proposal), *response.warnings),
     )
@@ -394,7 +395,7 @@ async def _abort_migration(
         raise guards.conflict(record, f", and revision {change.source.revision} is older than its start")
     assert txn.caller is not None
     txn.detail = f"migration {record.id}: cancel"
-    txn.save(await engine.revert(txn, record, f"abort by {txn.caller.name}", engine.ABORTED))
+    txn.save(await engine.revert(txn, record, f"aborted by {txn.caller.name}", engine.ABORTED))
     state, warning = txn.state, f"{guards.describe(record)} is returning to revision {start}"
     return base.Applied(
         state.version, state.content.digest, state.rollout, False, warnings=(warning,), migration=record.id

@@ -22,6 +22,14 @@ class Documents(msgspec.Struct, frozen=True):
     base: model.Document
     texts: tuple[records.Text, ...] = ()
     """The uploaded files of the goal, with their comments."""
+    base_texts: tuple[records.Text, ...] = ()
+    """The source of `base` once another change has been merged into it. Until then, its revision has the source."""
+
+    def texts_of(self, document: model.Document) -> tuple[records.Text, ...]:
+        """Return the files of either end of the migration. A document in between has none."""
+        if document == self.goal:
+            return self.texts
+        return self.base_texts if document == self.base else ()
 
     def ends(self, migration: rollout_record.Migration) -> tuple[model.Document, model.Document]:
         """Return the document that the migration is leaving and the one that it is heading for."""
@@ -35,12 +43,17 @@ class Documents(msgspec.Struct, frozen=True):
 
 async def load(store: port.Store, migration: rollout_record.Migration) -> Documents:
     """Read the documents of a migration in progress. Raises `DamagedError`."""
-    texts = await chunks.read(store, keys.migration_document(_TEXT, migration.goal))
     return Documents(
         await _document(store, migration.goal),
         await _document(store, migration.before),
-        () if texts is None else records.TEXTS.decode(texts),
+        await _texts(store, migration.goal),
+        await _texts(store, migration.before),
     )
+
+
+async def _texts(store: port.Store, wanted: names.Digest) -> tuple[records.Text, ...]:
+    data = await chunks.read(store, keys.migration_document(_TEXT, wanted))
+    return () if data is None else records.TEXTS.decode(data)
 
 
 async def _document(store: port.Store, wanted: names.Digest) -> model.Document:
@@ -68,6 +81,7 @@ def _by_prefix(documents: Documents | None) -> Mapping[bytes, bytes]:
         return {}
     goal, base = model.canonical(documents.goal), model.canonical(documents.base)
     values = {keys.migration_document(_BODY, model.digest(body)): body for body in (goal, base)}
-    if documents.texts:
-        values[keys.migration_document(_TEXT, model.digest(goal))] = msgspec.msgpack.encode(documents.texts)
+    for body, texts in ((base, documents.base_texts), (goal, documents.texts)):
+        if texts:
+            values[keys.migration_document(_TEXT, model.digest(body))] = msgspec.msgpack.encode(texts)
     return values

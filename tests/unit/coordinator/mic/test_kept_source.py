@@ -6,6 +6,7 @@ import pytest
 from coordinator import names
 from coordinator.apitypes import base, migration, views
 from coordinator.config import model
+from coordinator.mic.state import migrations
 from tests.support import builders, mic_world
 
 pytestmark = pytest.mark.anyio
@@ -73,7 +74,10 @@ async def test_an_equivalent_source_is_unchanged_and_is_stored_once(options):
     system = await System().begin()
     planned, digest = await system.plan(source()), system.state.content.digest
     assert (planned["verdict"], planned["findings"][0]["rule"]) == ("unchanged", "S01")
-    assert not (await system.apply(source(), **options))["unchanged"]
+    applied = await system.apply(source(), **options)
+    assert not applied["unchanged"]
+    assert planned["text"].startswith(applied["plan_text"])
+    assert "new source" in applied["plan_text"]
     assert (await system.text(), system.state.content.digest) == (source(), digest)
     assert (await system.apply(source()))["unchanged"]
 
@@ -105,9 +109,8 @@ async def test_a_migration_keeps_its_source_and_a_change_made_to_it():
     assert system.state.document.servers[names.ServerName("n1")].former
     assert await system.text() == source("10.2.0.99")
     of_the_step = source("10.2.0.99", greeting="hi", former={"lan": ["10.2.0.11"]})
-    assert any(
-        warning.startswith("S01") for warning in (await system.apply(of_the_step, dry_run=True))["warnings"]
-    )
+    (finding,) = (await system.plan(of_the_step))["findings"]
+    assert f"S01: {finding['message']}" in (await system.apply(of_the_step, dry_run=True))["warnings"]
     await system.apply(source("10.2.0.99", greeting="hi"))
     await system.settle()
     assert system.state.latest_rollout.in_progress is None
@@ -124,3 +127,35 @@ async def test_a_cancelled_migration_returns_to_the_earlier_source():
     await system.settle()
     assert system.state.latest_rollout.in_progress is None
     assert await system.text() == source()
+
+
+async def migrating():
+    system = await System().begin()
+    await system.apply(source())
+    await system.settle()
+    await system.apply(source("10.2.0.99"), steps=-1)
+    return system
+
+
+async def test_a_cancelled_migration_keeps_the_changes_that_were_merged_into_its_source():
+    system = await migrating()
+    for greeting in ("hi", "hello"):
+        await system.apply(source("10.2.0.99", greeting=greeting))
+    latest = system.state.latest_rollout
+    assert await migrations.load(system.world.store, latest.migration) == latest.documents
+    await system.ask(base.Verb.MIGRATE, migration.Act(act="cancel"))
+    assert await system.text() == source(greeting="hello")
+    await system.settle()
+    assert system.state.latest_rollout.in_progress is None
+    assert await system.text() == source(greeting="hello")
+
+
+async def test_an_edit_that_cannot_be_merged_into_the_earlier_source_is_announced():
+    system = await migrating()
+    on_one_line = source("10.2.0.99", greeting="hi").replace("\n", "")
+    (finding,) = (await system.plan(on_one_line))["findings"]
+    assert "an abort" in finding["message"]
+    await system.apply(on_one_line)
+    await system.ask(base.Verb.MIGRATE, migration.Act(act="cancel"))
+    await system.settle()
+    assert model.SOURCE_SCHEMA not in await system.text()
