@@ -118,7 +118,7 @@ def test_an_old_store_is_brought_up_to_what_the_field_runs_and_nothing_restarts(
     shown = pair.run("store", "recover", "--yes", "--dir", pair.dir("c1"))
     assert "server n1" in shown.out
     assert "adopt     r3 of server n1, as g2.r3" in shown.out
-    assert "none: every other server answered" in shown.out
+    assert "none: every queried server responded" in shown.out
     pair.run("store", "check", "--dir", pair.dir("c1"))
     held = ledger.Ledger(disk.DirectoryDisk(root / "ledger")).load().objects
     target = objects.decode_target(signing.opened(held[mirror.TARGET_KEY]).payload)

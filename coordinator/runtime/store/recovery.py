@@ -18,7 +18,7 @@ import anyio
 import msgspec
 
 from coordinator import effects, errors, names
-from coordinator.config import expansion, model, topology
+from coordinator.config import expansion, model, networks, topology
 from coordinator.hop import ledger
 from coordinator.host import disk, lock
 from coordinator.mic.state import bootstrap, chunks, keys, records
@@ -30,6 +30,7 @@ from coordinator.store import commands, membership, mvcc
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import journal, snapshot
+from coordinator.support import wording
 from coordinator.trust import authority, sealing, signing
 
 ROLLOUT_BYTES = 3
@@ -63,6 +64,8 @@ class Found(msgspec.Struct, frozen=True):
     reason: str
     """Why the local store cannot be read, or an empty string."""
     end: log.Position
+    private: tuple[names.ServerName, ...] = ()
+    """The servers that were not queried, because they are on a private site."""
 
     @property
     def version(self) -> names.Version:
@@ -121,8 +124,18 @@ def look(
     revoked = {server for source in sources for server in source.content.trust.content.revoked}
     held = [admission for source in sources for admission in source.content.admissions.values()]
     admissions = _newest([*held, *(item.admission for item in answers)])
+    private = tuple(sorted(networks.private_servers(model.decode(best.body or b"")).keys() - named))
     return Found(
-        best, trust, tuple(sorted(revoked)), admissions, tuple(sources), tuple(silent), state, reason, end
+        best,
+        trust,
+        tuple(sorted(revoked)),
+        admissions,
+        tuple(sources),
+        tuple(silent),
+        state,
+        reason,
+        end,
+        private,
     )
 
 
@@ -155,16 +168,21 @@ def _newest(admissions: Iterable[mirror.SignedAdmission]) -> dict[names.ServerId
 
 
 def _places(best: Source | None, here: server_state.Home) -> list[fleet_query.Place]:
-    """Return the other servers in the newest document found so far. A newer document may list different ones."""
+    """Return the other servers in the newest document found so far. A newer document may list different ones.
+
+    Private sites are left out, because their addresses belong to other machines on this server's network.
+    """
     if best is None:
         return []
     document = model.decode(best.body or b"")
     own = here.content.admissions.get(here.identity.server_id)
-    others = [
-        server for server in sorted(topology.places(document)) if own is None or server != own.content.name
-    ]
+    sites = topology.places(document)
+    own_name = None if own is None else own.content.name
+    own_site = None if own_name is None else sites.get(own_name)
     return [
-        fleet_query.Place(server, expansion.control_address(document.servers[server])) for server in others
+        fleet_query.Place(server, expansion.control_address(document.servers[server]))
+        for server, site in sorted(sites.items())
+        if server != own_name and networks.reaches(document, own_site, site)
     ]
 
 
@@ -399,7 +417,9 @@ def summary(result: Found) -> Iterator[str]:
         yield f"store     cannot be read: {result.reason}"
     for source in sorted(result.sources, key=lambda item: item.version, reverse=True):
         yield f"found     {source.version} {source.content.digest[:12]}  {source.name}"
-    yield f"offline   {', '.join(result.silent) or 'none: every other server answered'}"
+    yield f"offline   {', '.join(result.silent) or 'none: every queried server responded'}"
+    if result.private:
+        yield f"private   {wording.listing(result.private)}: not queried, because a private site cannot be reached from here"
     yield f"adopt     {result.best.version} of {result.best.name}, as {result.version}"
     if result.state.revision == 0:
         yield (

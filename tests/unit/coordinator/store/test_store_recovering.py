@@ -1,16 +1,19 @@
 """What recovery adopts of what was found: the highest, under a new generation, with every revocation."""
 
+import types
+
 import msgspec
 import pytest
 
 from coordinator import errors, names
+from coordinator.config import model, networks
 from coordinator.mic.state import bootstrap, keys
 from coordinator.propagation import mirror
 from coordinator.runtime.store import fleet_query, recovery
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import log
 from coordinator.trust import authority, certificates, sealing, signing
-from tests.support import mic_world
+from tests.support import builders, mic_world
 
 A, B = names.ServerId("id-a"), names.ServerId("id-b")
 
@@ -117,3 +120,17 @@ def test_keys_from_before_a_rotation_sign_only_where_the_store_has_the_new_ones(
         else:
             with pytest.raises(errors.IdentityError):
                 recovery._signer(world.disk, here, told)
+
+
+@pytest.mark.parametrize(("labels", "queried"), [({}, True), ({networks.LABEL: networks.PRIVATE}, False)])
+def test_the_servers_of_a_private_site_are_not_queried(labels, queried):
+    document = builders.bent(lambda plain: plain["sites"]["north"].update(labels=labels))
+    best = msgspec.structs.replace(found(mic_world.World(), ()).best, body=model.canonical(document))
+    here = types.SimpleNamespace(content=best.content, identity=types.SimpleNamespace(server_id=A))
+    servers = {place.server for place in recovery._places(best, here)}
+    assert ("c1" in servers, "n1" in servers) == (True, queried)
+
+
+def test_the_summary_names_the_servers_that_were_not_queried():
+    result = msgspec.structs.replace(found(mic_world.World(), ()), private=("n1", "n2"))
+    assert any(line.startswith("private   n1, n2") for line in recovery.summary(result))
