@@ -502,7 +502,9 @@ class Convergence:
                     else "has not accepted the revision yet"
                 )
             case _:
-                return f"{ack.level.word}, not {'released' if facts.sync is Sync.LEAVING else 'ready'} yet"
+                return (
+                    f"its roles {'have not stopped' if facts.sync is Sync.LEAVING else 'are not ready'} yet"
+                )
 
 
 def _remarks(ack: messages.AckState) -> bool:

@@ -18,6 +18,7 @@ _TRANSITIONS: dict[str, tuple[set[State], State | None]] = {
     "skip": ({State.RUNNING}, None),
 }
 """For each action, the states in which it is possible and the state that it leads to."""
+_PAST_TENSE = {"pause": "paused", "resume": "resumed", "retry": "retried", "abort": "aborted"}
 
 
 async def steer(
@@ -78,7 +79,7 @@ async def _act(
     if result is None:
         await _skip(ctx, caller, record)
         return
-    txn, reason = transaction.Transaction(ctx, caller), f"{action} by {caller.name}"
+    txn, reason = transaction.Transaction(ctx, caller), f"{_PAST_TENSE[action]} by {caller.name}"
     txn.detail = f"{guards.describe(record)}: {action}"
     if result is State.ABORTED:
         record = await engine.revert(txn, record, reason, engine.ABORTED)

@@ -49,7 +49,7 @@ async def test_a_revision_that_is_still_active_goes_on_waiting_for_its_confirmat
         ("the same", "done", ""),
         ("withdraw", "aborted", rollout_store.ENDED_BY_OLDER),
         ("prepare", "aborted", rollout_store.ENDED_BY_OLDER),
-        ("nothing", "paused", "pause by admin"),
+        ("nothing", "paused", "paused by admin"),
     ],
 )
 async def test_a_rollout_in_stages_ends(act: str, state: str, reason: str) -> None:
