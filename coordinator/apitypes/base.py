@@ -373,6 +373,8 @@ class RoleView(msgspec.Struct, frozen=True):
     detail: str
     program: ProgramView | None = None
     """Where a program of its own runs, or has run."""
+    refused: bool = False
+    """The server has rejected the role's parameters. `health` reports that as `failed`."""
 
 
 class NodeView(msgspec.Struct, frozen=True):

@@ -16,6 +16,7 @@ class RoleStatus(msgspec.Struct, frozen=True):
     revision: str
     code: str
     detail: str
+    refused: bool = False
 
 
 class NodeStatus(msgspec.Struct, frozen=True):
@@ -90,13 +91,17 @@ def of_node(item: node.Node) -> NodeStatus:
     for known in planned:
         ack = values.get(known.name)
         health = _HEALTH.get(item.process.state, "progressing")
+        refused = False
         if ack is not None and item.process.state is machine.State.RUNNING:
-            health = role_states.of(ack).health.value
+            state = role_states.of(ack)
+            health, refused = state.health.value, state is role_states.State.REFUSED
         elif item.silent or item.given_up or item.trouble:  # as the server's acknowledgement reports it
             health = role_states.State.FAILED.value
         level = "none" if ack is None else ack.level.word
         code, detail = ("", item.trouble) if ack is None else (ack.code, ack.detail)
-        roles.append(RoleStatus(known.name, known.type, health, level, revision, code, detail))
+        roles.append(
+            RoleStatus(known.name, known.type, health, level, revision, code, detail, refused=refused)
+        )
     pid = 0 if item.process.process is None else item.process.process.pid
     return NodeStatus(
         names.NodeName(item.name),

@@ -90,7 +90,10 @@ def _last_known(view: base.Described) -> Iterator[str]:
     else:
         yield f"The server is offline. This is its last known state, from {durations.written(server.since_s)} ago."
     if view.last_roles:
-        rows = [(role.role, role.health, role.type, role.revision, role.detail) for role in view.last_roles]
+        rows = [
+            (role.role, role_text.state_of(role), role.type, role.revision, role.detail)
+            for role in view.last_roles
+        ]
         yield from printing.table(("ROLE", "LAST STATE", "TYPE", "REVISION", "DETAIL"), rows)
 
 
@@ -112,7 +115,7 @@ def _roles(console: session.Session, nodes: Sequence[base.NodeView]) -> Iterator
 def _role_row(role: base.RoleView, now: float) -> tuple[str, ...]:
     return (
         role.role,
-        role.health,
+        role_text.state_of(role),
         role.type,
         role.level,
         role.revision,

@@ -328,6 +328,11 @@ def _bracketed(host: str) -> str:
 def _reason(error: Exception) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return error.verify_message
+    if isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError)):
+        return "the server closed the connection"
+    if isinstance(error, ssl.SSLError):
+        cause = (getattr(error, "reason", None) or "").replace("_", " ").lower()
+        return f"the TLS connection failed ({cause})" if cause else "the TLS connection failed"
     if isinstance(error, TimeoutError):
         return "timed out"
     if isinstance(error, http.client.HTTPException) and not isinstance(error, OSError):

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from coordinator.apitypes import programs
+from coordinator.apitypes import base, programs
 from coordinator.cli import session
 from coordinator.cli.output import printing
 from coordinator.host import durations
@@ -23,7 +23,7 @@ WHY = {
 def described(console: session.Session, view: programs.RoleDescribed) -> Iterator[str]:
     """Yield the lines that describe a role, with control characters removed."""
     state = view.state
-    health = "disabled" if not view.enabled else "unknown" if state is None else state.health
+    health = "disabled" if not view.enabled else "unknown" if state is None else state_of(state)
     said = view.reason if state is None else ": ".join(part for part in (state.code, state.detail) if part)
     yield f"{session.clean(view.role)}  {console.coloured(health)}" + (
         f"  {session.clean(said)}" if said else ""
@@ -48,6 +48,11 @@ def described(console: session.Session, view: programs.RoleDescribed) -> Iterato
     for one in view.exits[:SHOWN]:
         yield f"  {printing.moment(one.at)}  {session.clean(ending(one))}"
         yield from (f"      {session.clean(line)}" for line in one.said)
+
+
+def state_of(role: base.RoleView) -> str:
+    """Return the state of a role, with the same word for rejected parameters as `tiercast roles`."""
+    return "refused" if role.refused else role.health
 
 
 def restarts(view: programs.RoleDescribed) -> str:

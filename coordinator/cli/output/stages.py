@@ -29,7 +29,15 @@ def progress(view: stages.StagesView) -> str:
     """Return the progress line for a user who is waiting."""
     stage = view.stages[view.stage - 1]
     line = f"stage {view.stage} of {len(view.stages)} ({stage.stage}): {stage.ready}/{stage.servers} servers ready"
-    return "; ".join(filter(None, (line, view.reason, wording.listing(_downloads(view), 1, separator="; "))))
+    return "; ".join(
+        filter(None, (line, _reason(view), wording.listing(_downloads(view), 1, separator="; ")))
+    )
+
+
+def _reason(view: stages.StagesView) -> str:
+    """Return the reason, unless it names servers that have become ready since the coordinator's last decision."""
+    is_outdated = view.waiting_for == "servers" and all(stage.ready == stage.running for stage in view.stages)
+    return "" if is_outdated else view.reason
 
 
 def _downloads(view: stages.StagesView) -> list[str]:
@@ -53,8 +61,8 @@ def lines(console: session.Session, view: stages.StagesView) -> list[str]:
 
 
 def _details(view: stages.StagesView) -> Iterator[str]:
-    if view.reason:
-        yield view.reason
+    if reason := _reason(view):
+        yield reason
     yield from _downloads(view)
     if view.state not in IN_PROGRESS or view.outcome:
         return

@@ -33,9 +33,16 @@ def _view(role: expansion.PlacedRole, ack: messages.AckState) -> base.RoleView:
     revision = str(ack.version)
     problem = next((reported for reported in ack.roles if reported.role == role.name), None)
     if problem is not None:
-        health = role_states.of(problem).health.value
+        state = role_states.of(problem)
         return base.RoleView(
-            role.name, role.type, health, problem.level.word, revision, problem.code, problem.detail
+            role.name,
+            role.type,
+            state.health.value,
+            problem.level.word,
+            revision,
+            problem.code,
+            problem.detail,
+            refused=state is role_states.State.REFUSED,
         )
     # An ack that was restored from the store reports a problem without naming the roles.
     unnamed_problem = bool(ack.code) and not ack.roles

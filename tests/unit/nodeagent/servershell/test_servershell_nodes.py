@@ -222,3 +222,4 @@ def test_a_role_is_shown_in_its_own_word(
     cluster.hear(shell, 1, messages.Ack(ack))
     (one,) = [each for each in shell.status(3.0).nodes if each.node == cluster.NODE]
     assert one.roles[0].health == shown
+    assert one.roles[0].refused is (outcome is messages.Outcome.REFUSED)
