@@ -8,6 +8,7 @@ from bench import signals
 from coordinator.host import command_group
 
 COMMANDS = {
+    "artifacts": "bench.artifacts.command:artifacts",
     "compare": "bench.compare:compare",
     "convergence": "bench.convergence:convergence",
     "documents": "bench.documents:documents",
