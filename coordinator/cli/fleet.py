@@ -42,6 +42,7 @@ class Target(msgspec.Struct, frozen=True):
     server: str
     site: str
     state: str
+    type: str = ""
 
 
 def selectors(command: Callable[..., int]) -> Callable[..., int]:
@@ -106,7 +107,7 @@ def targets(
                 is_pattern(word) and not _is_candidate(row, role_type)
             ):
                 continue
-            target = Target(row.role, row.server, row.site, row.state)
+            target = Target(row.role, row.server, row.site, row.state, row.type)
             # A role with `standby_on` has a row for each instance. Prefer the one that the API addresses by default.
             if (
                 matched.setdefault(row.role, target) != target

@@ -127,6 +127,14 @@ def test_a_technician_reads_logs_restarts_a_role_and_runs_a_job(fleet):
     assert fleet.jobs()["s2"]["last_run"]["trigger"] == "local"
 
 
+def test_an_operator_of_one_site_sees_and_runs_only_its_jobs(fleet):
+    fleet.run("admin add local --role operator --site b1 --no-password")
+    token = json.loads(fleet.run("admin token create local -o json").out)["token"]
+    ran = fleet.world.run("run", "check*", TIERCAST_TOKEN=token)
+    assert (ran.code, "check-s1" in ran.out, "s2" in ran.out + ran.talk) == (0, True, False)
+    assert fleet.world.run("history", TIERCAST_TOKEN=token).code == 9
+
+
 def test_a_queued_run_happens_once_with_the_newest_revision_when_the_branch_returns(fleet):
     fleet.world.cut_power(["s2"])
     town.until(lambda: not fleet.jobs()["s2"]["online"], "s2 is offline")

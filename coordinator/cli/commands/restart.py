@@ -13,7 +13,7 @@ from coordinator.apitypes import programs
 from coordinator.cli import completion, exits, fleet, options, rollout_wait, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
-from coordinator.config import selection
+from coordinator.config import references, selection
 from coordinator.host import durations
 from coordinator.support import wording
 
@@ -43,7 +43,7 @@ def restart(
 
     The next role is restarted when the previous one is ready, and the command stops if a role fails. Roles on offline
     servers are skipped and listed; the exit code is then 7, or 8 if no server could be reached. A pattern such as 'web*'
-    never matches Tiercast's own roles (mic, ic, dc, ws). Ctrl-C stops after the current role.
+    never matches jobs or Tiercast's own roles (mic, ic, dc, ws). Ctrl-C stops after the current role.
     """
     if not roles and selector == selection.Selector():
         raise errors.UsageError(
@@ -56,7 +56,7 @@ def restart(
     if len(named) == len(words) and selector == selection.Selector() and not dry_run:
         selected = reachable = named
     else:
-        selected = fleet.targets(client, words, selector)
+        selected = _without_unnamed_jobs(fleet.targets(client, words, selector), words)
         reachable = offline.reachable(client, selected, selector)
     if dry_run:
         console.say_coloured(_order_table(console, reachable, at_once))
@@ -65,6 +65,16 @@ def restart(
     code = Rolling(console, client, timeout, offline).run(reachable, at_once)
     partial = offline.finish(console, len(selected))
     return code or partial
+
+
+def _without_unnamed_jobs(targets: Sequence[fleet.Target], words: Sequence[str]) -> list[fleet.Target]:
+    """Leave out the jobs that only a pattern has matched, because a restart would interrupt their runs."""
+    kept = [target for target in targets if target.type != references.JOB or target.role in words]
+    if not kept:
+        raise errors.NotFoundError(
+            "only jobs were selected, and a pattern never restarts a job", hint="to run them, use `tiercast run`"
+        )
+    return kept
 
 
 def _named(client: api_client.Client, role: str) -> fleet.Target:

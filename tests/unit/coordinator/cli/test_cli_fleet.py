@@ -153,3 +153,9 @@ def test_an_offline_server_is_described_by_the_revision_that_it_last_reported(dr
     text = driven.run("describe", "n1").out
     assert "shop-n" in text
     assert " ago" in text
+
+
+def test_a_pattern_never_restarts_a_job(driven):
+    assert driven.run("restart", "df*").exit == 1
+    assert "df-c1" not in driven.run("restart", "--on", "c1", "--dry-run").out
+    assert "df-c1" in driven.run("restart", "df-c1", "--dry-run").out
