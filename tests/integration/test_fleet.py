@@ -102,6 +102,7 @@ def fleet():
 
 
 def test_run_prints_each_result_and_a_failure_shows_everywhere_but_in_the_rollout(fleet):
+    assert fleet.run("logs check-s1").out == ""
     (fleet.state("s2") / "broken").touch()
     runs = json.loads(fleet.run("run check* --site b1,b2 --at-once 1 -o json", code=5).out)["runs"]
     assert [(run["server"], run["exit_code"], run["output"]) for run in runs] == [

@@ -72,7 +72,8 @@ def _without_unnamed_jobs(targets: Sequence[fleet.Target], words: Sequence[str])
     kept = [target for target in targets if target.type != references.JOB or target.role in words]
     if not kept:
         raise errors.NotFoundError(
-            "only jobs were selected, and a pattern never restarts a job", hint="to run them, use `tiercast run`"
+            "only jobs were selected, and a pattern never restarts a job",
+            hint="to run them, use `tiercast run`",
         )
     return kept
 

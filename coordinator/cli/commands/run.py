@@ -191,6 +191,8 @@ class Runs:
             encoded = msgspec.json.encode(jobs.RunsView(tuple(self.views.values())))
             self._console.say(printing.structured("json", encoded) or "")
         counts = collections.Counter(view.state for view in self.views.values())
+        if counts.keys() == {NOT_STARTED}:
+            return
         self._console.message(
             ", ".join(f"{count} {state.replace('-', ' ')}" for state, count in counts.items())
         )

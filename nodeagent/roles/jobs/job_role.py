@@ -52,6 +52,7 @@ class JobRole:
         self._planner = planner.Planner(self._folder.record())
         await process_tree.ProcessTree(context, params.stop).clean_up()
         await startup.install(self._program)
+        await anyio.Path(context.log_path).touch(0o600)  # so that `logs` works before the first run
         self._plan(self._schedule(params, context.view()))
         await self._save()
         pipe = self._resources.enter_context(self._folder.listening())
