@@ -58,6 +58,7 @@ class ApiServer:
         self._world, self._port = world, ports.free()
         key, tokens = world.root / "accounts.pem", world.root / "tokens.csv"
         key.write_bytes(certificates.new_key())
+        key.with_suffix(".pub").write_bytes(certificates.public_pem(key.read_bytes()))
         tokens.write_text(f"{TOKEN},admin,1,system:masters\n")
         self._argv = [
             str(shutil.which("kube-apiserver")),
@@ -72,14 +73,15 @@ class ApiServer:
             f"--token-auth-file={tokens}",
             "--service-cluster-ip-range=10.96.0.0/24",
             "--service-account-issuer=https://kubernetes.example",
-            f"--service-account-key-file={key}",
+            f"--service-account-key-file={key.with_suffix('.pub')}",
             f"--service-account-signing-key-file={key}",
             "--v=4",
         ]
 
     def start(self) -> None:
         self._world.launch("kube-apiserver", self._argv)
-        town.until(self._ready, "kube-apiserver is ready", within_s=180)
+        log = self._world.log("kube-apiserver")
+        town.until(self._ready, lambda: f"kube-apiserver is ready: {log.read_text()[-1500:]}", within_s=120)
 
     @contextlib.contextmanager
     def request(self, method, path, body=None):
