@@ -137,12 +137,11 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
     ready = await _compared_with_source(ctx, ready, is_revision=bool(source.revision))
     if not ctx.compatible:
         return ready
+    if not source.revision and kept_source.is_source(ready.texts):  # a stored revision always remains valid
+        message = f"a {model.SOURCE_SCHEMA} document cannot be used while the compatibility mode is on"
+        hint = "review the switch with `tiercast compat off --dry-run`, and then run `tiercast compat off`"
+        raise InvalidError(message, faults([findings.Finding("S01", "error", ("schema",), message, hint)]))
     warnings = await anyio.to_thread.run_sync(_compatibility_warnings, ready.document)
-    if warnings and not source.revision and kept_source.is_source(ready.texts):
-        raise InvalidError(
-            "the document uses placeholders that are not filled in while the compatibility mode is on",
-            faults([msgspec.structs.replace(warning, severity="error") for warning in warnings]),
-        )
     return msgspec.structs.replace(ready, warnings=(*ready.warnings, *faults(warnings)))
 
 

@@ -111,3 +111,13 @@ async def test_the_mode_cannot_be_turned_on_for_a_source_document(verb):
         request = compatibility.SetCompatibility(enabled=True, dry_run=dry_run)
         assert (await world.ask(served, base.Verb.COMPATIBILITY, request))[0] == "refused"
     assert await mode(world, served) == ""
+
+
+async def test_a_source_document_is_rejected_until_the_mode_is_turned_off():
+    world = World()
+    served = await lead(world)
+    source = as_source(builders.document())
+    for enabled, code in ((True, "invalid"), (False, "")):
+        await world.ask(served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=enabled))
+        assert (await world.ask(served, base.Verb.PLAN, base.Plan(source=source)))[0] == code
+        assert (await world.ask(served, base.Verb.APPLY, base.Apply(source=source)))[0] == code
