@@ -12,6 +12,7 @@ from bench.peers import crowd, etcd_clients, nats_clients
 from bench.store import etcd
 
 PAUSE_S = 0.05  # between two changes, so that each is measured alone
+IDLE_S = 5.0  # one interval of the periodic confirmations
 _KEY = b"flag"
 
 Put = Callable[[bytes], Awaitable[object]]
@@ -59,17 +60,32 @@ def figures(case: str, values: Mapping[str, float], used: load.Used) -> list[mea
 async def measure(
     case: str, put: Put, arrivals: Arrivals, pids: Mapping[str, Sequence[int]], changes: int
 ) -> list[measures.Measure]:
-    """Return the median time to the last watcher, and the CPU time per change of each group of processes."""
+    """Return the median time to the last watcher, and the CPU time per change of each group of processes.
+
+    The CPU time excludes what the processes use while idle, because a slow run would otherwise look more expensive.
+    """
     await arrivals.time(put)
-    used = load.Used(list({pid for group in pids.values() for pid in group}))
-    before, times = {name: cpu_s(group) for name, group in pids.items()}, []
-    for _ in range(changes):
-        times.append(await arrivals.time(put))
-        await asyncio.sleep(PAUSE_S)
+    used, times = load.Used(list({pid for group in pids.values() for pid in group})), []
+
+    async def change() -> None:
+        for _ in range(changes):
+            times.append(await arrivals.time(put))
+            await asyncio.sleep(PAUSE_S)
+
+    busy, busy_s = await _usage(pids, change())
+    idle, idle_s = await _usage(pids, asyncio.sleep(IDLE_S))
     costs = {
-        f"{name}_cpu_ms_per_change": (cpu_s(pids[name]) - before[name]) * 1000 / changes for name in pids
+        f"{name}_cpu_ms_per_change": max(0.0, busy[name] - idle[name] * busy_s / idle_s) * 1000 / changes
+        for name in pids
     }
     return figures(case, {"last_watcher_ms": statistics.median(times) * 1000, **costs}, used)
+
+
+async def _usage(pids: Mapping[str, Sequence[int]], work: Awaitable[None]) -> tuple[dict[str, float], float]:
+    """Return the CPU seconds that each group used during the work, and its duration."""
+    before, began = {name: cpu_s(group) for name, group in pids.items()}, time.monotonic()
+    await work
+    return {name: cpu_s(group) - before[name] for name, group in pids.items()}, time.monotonic() - began
 
 
 class _EtcdWatcher(etcd_clients.Watching):

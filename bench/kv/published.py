@@ -139,9 +139,9 @@ class _Tree:
     async def servers(self, count: int, changes: int) -> list[measures.Measure]:
         async with _watching([functools.partial(self._server, number) for number in range(count)]):
             case = f"one key to {count} servers on {len(self._relays)} sites"
-            return [*await self._measure(case, KEY, count, changes), *await self._burst(count)]
+            return [*await self._measure(case, KEY, count, changes), *await self._burst(f"{count} servers")]
 
-    async def _burst(self, servers: int) -> list[measures.Measure]:
+    async def _burst(self, watchers: str) -> list[measures.Measure]:
         """Measure the age of the values that arrive, and the memory, in each half of a burst of changes."""
         lags: list[float] = []
         self._on_value = lambda value: lags.append(time.monotonic() - float(value))
@@ -155,11 +155,17 @@ class _Tree:
 
         for half, name in enumerate(("first", "second"), 1):
             await asyncio.gather(*(write(began + half * BURST_S / 2) for _ in range(2 * CONNECTING)))
-            values[f"{name}_half_max_lag_ms"] = max(lags) * 1000
+            values[f"{name}_half_max_lag_ms"] = max(lags, default=BURST_S / 2) * 1000
             values[f"{name}_half_rss_bytes"] = load.rss_bytes(pids)
             lags.clear()
         values["changes_per_s"] = next(numbers) / (time.monotonic() - began)
-        return fan_out.figures(f"tiercast, {BURST_PER_S} changes a second to {servers} servers", values, used)
+        return fan_out.figures(f"tiercast, {BURST_PER_S} changes a second to {watchers}", values, used)
+
+    async def burst(self) -> list[measures.Measure]:
+        """Measure a burst with one watcher on each real server, so that this process has time to write."""
+        count = len(self._relays)
+        async with _watching([functools.partial(self._program, number, KEY) for number in range(count)]):
+            return await self._burst(f"{count} local watchers")
 
     async def programs(self, count: int, changes: int) -> list[measures.Measure]:
         async with _watching([functools.partial(self._program, number, KEY) for number in range(count)]):
@@ -187,7 +193,7 @@ async def measure(servers: int, sites: int, changes: int) -> list[measures.Measu
         await asyncio.to_thread(_begin, world, relays)
         async with systems.Http.made(world) as http:
             tree = _Tree(world, relays, http)
-            results = await tree.servers(servers, changes)
+            results = [*await tree.servers(servers, changes), *await tree.burst()]
             for watchers in (servers, min(10 * servers, sites * limits.LOCAL_WATCHERS)):
                 results += await tree.programs(watchers, changes)
             for keys in (100, min(100 * servers, limits.PUBLISHED_KEYS)):

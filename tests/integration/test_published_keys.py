@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 import tiercast
-from bench.demo import addresses
+from bench.demo import addresses, cluster
 from coordinator.cli import exits
 from tests.integration import town
 from tests.support import loaded_commands
@@ -130,7 +130,6 @@ def system():
         for name in BRANCH:
             system.run("server", "enroll", name, "-o", str(world.root / f"{name}.identity"))
             world.start(name, world.root / f"{name}.identity")
-        system.run("admin", "add", "root", "--role", "administrator", "--no-password")
         for account in ("app", "unlisted"):
             system.run("admin", "add", account, "--role", "operator", "--no-password")
             system.run(
@@ -222,8 +221,13 @@ def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_rebo
     world, client = system.world, system.client
     watch = system.local("north-b").watch("flags/", prefix=True)
     world.launch("consumer", system.etcdctl("watch", "flags/x"))
+    world.launch(
+        "command", [cluster.command(), "kv", "watch", "flags/x", "--dir", str(world.directory("north-c"))]
+    )
+    logs = world.log("consumer"), world.log("command")
     town.until(
-        lambda: client.put("flags/x", "on") and "PUT" in world.log("consumer").read_text(), "etcdctl watches"
+        lambda: client.put("flags/x", "on") and all("flags/x" in log.read_text() for log in logs),
+        "both watch",
     )
     assert not client.wait_published("flags/x", client.delete("flags/missing"), timeout=10).waiting
     before = next(watch)
@@ -249,6 +253,6 @@ def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_rebo
         ("put", "/kv/flags/x"),
         ("delete", "/kv/flags/y"),
     ]
-    log = world.log("consumer")
-    town.until(lambda: "PUT\nflags/x\noff\n" in log.read_text(), log.read_text, 30)
+    town.until(lambda: "PUT\nflags/x\noff\n" in logs[0].read_text(), logs[0].read_text, 30)
+    town.until(lambda: logs[1].read_text().endswith("/kv/flags/x  off\n"), logs[1].read_text, 30)
     world.end_beside()
