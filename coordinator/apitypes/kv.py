@@ -216,7 +216,7 @@ class AwaitDelivery(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     every reachable server has, or after `wait_s` seconds.
     """
 
-    key: str
+    key: str = ""
     revision: int = 0
     """The current revision if 0."""
     wait_s: float = 0.0

@@ -252,7 +252,7 @@ _JSON: dict[str, Any] = {
     "store socket answer": control_socket.Answer,
     "view socket keys": kv.LocalKeys,
     "view socket key changes": kv.LocalChanges,
-    "view socket error": local_socket._Refusal,
+    "view socket error, as read": local_socket._Refusal,
     "view socket request": view_socket.Asked,
     "exits of a program": exits.History,
     "progress of a worker process": ready_marks.Progress,
