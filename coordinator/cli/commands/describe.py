@@ -36,7 +36,10 @@ def describe(name: str, form: str) -> int:
     elif is_server:
         console.say_coloured(list(_server_lines(console, answer.as_(base.Described))))
     else:
-        console.say_coloured(list(role_text.described(console, answer.as_(programs.RoleDescribed))))
+        role = answer.as_(programs.RoleDescribed)
+        console.say_coloured(list(role_text.described(console, role)))
+        if role.state is None and role.enabled and role.server:
+            console.message(f"hint: for the last known state, run `tiercast describe {role.server}`")
     return exits.Exit.OK
 
 
@@ -67,7 +70,8 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
         "version": server.program,
     }
     if not view.reason:
-        facts["revision"] += f", accepted {view.accepted or '-'}"
+        if view.accepted and view.accepted != server.revision:
+            facts["revision"] += f", accepted {view.accepted}"
         facts |= {"parent": view.parent or "-", "boot": str(view.boot)}
     yield f"{session.clean(server.server)}  {console.coloured(server.sync)}  {session.clean(server.reason)}"
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items() if value)

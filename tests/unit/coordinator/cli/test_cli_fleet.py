@@ -155,6 +155,10 @@ def test_an_offline_server_is_described_by_the_revision_that_it_last_reported(dr
     assert " ago" in text
 
 
+def test_a_role_on_an_offline_server_points_to_its_last_known_state(driven):
+    assert "`tiercast describe n1`" in driven.run("describe", "shop-n").talk
+
+
 def test_a_pattern_never_restarts_a_job(driven):
     assert driven.run("restart", "df*").exit == 1
     assert "df-c1" not in driven.run("restart", "--on", "c1", "--dry-run").out
