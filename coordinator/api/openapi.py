@@ -19,7 +19,7 @@ _ABOUT_QUERY = {
     "by_site": "Include the counts of each site for the active rollout.",
     "full": "List every item in the text instead of shortening long lists.",
     "after": "Continue after this position: the `next` value of the previous page, or the id of an event.",
-    "server": "Return only results for this server.",
+    "server": "Return only results for this server. In the history, `*` adds a summary to every revision.",
     "type": "Return only roles of this type.",
     "wait": "The maximum time to wait, such as 20s.",
     "site": "Return only results for this site.",
@@ -35,6 +35,7 @@ _ABOUT_QUERY = {
     "domain": "Return only results for this domain.",
     "person": "Return only results for this account.",
     "oldest_first": "Return the entries after `after`, oldest first. By default, the entries before `before` are returned, newest first.",
+    "with_params": "Include the role's parameters.",
     "since": "Return only entries from this time on, as Unix time in seconds.",
     "who": "Return only entries of this account, as it is named in the audit log.",
     "verb": "Return only entries of this operation, such as cfg.apply.",
@@ -49,7 +50,7 @@ _SPAN = {"type": "string", "pattern": r"^\d{1,9}(\.\d{1,6})?(ms|s|m|h|d)$", "exa
 _QUERY: dict[str, dict[str, Any]] = {
     "dry_run": _FLAG, "not_converged": _FLAG, "details": _FLAG, "by_site": _FLAG, "full": _FLAG,
     "if_revision": _NUMBER, "index": _NUMBER, "before": _NUMBER, "limit": _NUMBER, "wait": _SPAN,
-    "oldest_first": _FLAG, "since": _NUMBER,
+    "oldest_first": _FLAG, "with_params": _FLAG, "any_kind": _FLAG, "since": _NUMBER,
 }  # fmt: skip
 _HEADERS: dict[str, dict[str, Any]] = {
     "Idempotency-Key": {

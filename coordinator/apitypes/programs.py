@@ -4,6 +4,7 @@ Same rules as `coordinator.apitypes.base`.
 """
 
 from collections.abc import Mapping
+from typing import Any
 
 import msgspec
 
@@ -38,6 +39,8 @@ class History(msgspec.Struct, frozen=True):
 
 class DescribeRole(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     role: str
+    with_params: bool = False
+    """Include the role's parameters, if the caller may read the document."""
 
 
 class Instance(msgspec.Struct, frozen=True):
@@ -82,6 +85,8 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     """The fencing number of the active instance."""
     voters: tuple[str, ...] = ()
     """The servers that vote on the active instance. The coordinator also votes if their number is even."""
+    params: Mapping[str, Any] | msgspec.UnsetType = msgspec.UNSET
+    """Only on request: the parameters in the active revision, with the values of secret-looking names hidden."""
 
 
 class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

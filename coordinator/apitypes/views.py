@@ -101,6 +101,9 @@ class RoleRow(msgspec.Struct, frozen=True):
     reason: str = ""
     artifacts: tuple[str, ...] = ()
     """The names of the artifacts that the role really runs."""
+    template: str = ""
+    revision: str = ""
+    """The revision that the role's server last acknowledged."""
 
 
 class RolesView(msgspec.Struct, frozen=True):

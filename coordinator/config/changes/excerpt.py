@@ -4,15 +4,18 @@ Pure. Laws: a value that fits is returned unchanged, byte for byte; items that n
 precedence.
 """
 
-from collections.abc import Mapping, Sequence
+import itertools
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 import msgspec
 
 from coordinator import limits
-from coordinator.config.changes import diff, rendering, text_changes, transition
+from coordinator.config.changes import diff, group_summary, rendering, text_changes, transition
 
 TEXTS_SHARE = 16  # part of the room that changed texts may take, so that roles are listed beside them
+GROUPS_SHARE = 16  # the same for the summaries of groups
+GROUPS = 200  # more rows than anyone reviews in a table
 
 _Item = TypeVar("_Item")
 
@@ -24,6 +27,8 @@ class _Plan(transition.Plan, frozen=True, kw_only=True):
 
 class _Difference(diff.Difference, frozen=True, kw_only=True):
     texts: tuple[text_changes.TextChange, ...]
+    groups: tuple[group_summary.Summary, ...]
+    """The first groups of identical changes. They count all of their items, including those that are not listed."""
 
 
 class _Short(_Difference, frozen=True, kw_only=True):
@@ -73,12 +78,13 @@ def of_difference(difference: diff.Difference, room_bytes: int) -> msgspec.Raw:
 
 def _difference(difference: diff.Difference, cut: "_Cut") -> _Difference:
     fields = _fields(difference)
+    groups = cut.groups(group_summary.summaries(difference))
     for name in ("sites", "servers", "settings", "templates", "idle"):
         fields[name] = cut.first(name, getattr(difference, name))
     texts = cut.texts(text_changes.found(difference))
     for name in ("nodes", "roles"):
         fields[name] = cut.first(name, getattr(difference, name))
-    return _Difference(**fields, texts=texts)
+    return _Difference(**fields, texts=texts, groups=groups)
 
 
 def _fields(some: msgspec.Struct) -> dict[str, Any]:
@@ -100,6 +106,13 @@ class _Cut:
                 self.left_out[kind] = len(items) - index
                 return tuple(items[:index])
         return tuple(items)
+
+    def groups(self, summaries: Iterable[group_summary.Summary]) -> tuple[group_summary.Summary, ...]:
+        """Return the first summaries that fit into their share of the room."""
+        share = _Cut(self._room // GROUPS_SHARE)
+        fitting = share.first("groups", list(itertools.islice(summaries, GROUPS)))
+        self._room -= sum(len(msgspec.json.encode(item)) for item in fitting)
+        return fitting
 
     def texts(self, changes: Sequence[text_changes.Shared]) -> tuple[text_changes.TextChange, ...]:
         """As many as fit into their share of the room."""

@@ -101,16 +101,23 @@ async def validate(
 async def history(
     ctx: context.RequestContext, _caller: context.Caller, request: base.History
 ) -> base.HistoryView:
-    """Revisions, newest first, by page."""
+    """List the revisions, newest first. With `server` set to `*`, each has a summary of all that it changed."""
     await long_poll.until_above(ctx, request.index, request.wait_s)
     limit = min(max(request.limit, 1), PAGE)
     result = sorted((n for n in ctx.state.records if not request.before or n < request.before), reverse=True)
-    if request.server:
+    if request.server not in {"", "*"}:
         return await _history_of(ctx, request.server, result, limit)
     page = result[:limit]
     following = page[-1] if len(result) > limit else 0
-    shown = tuple(_revision(ctx, ctx.state.records[n]) for n in page)
-    return base.HistoryView(shown, following, rollout.back(ctx), long_poll.index(ctx))
+    revisions = [_revision(ctx, ctx.state.records[n]) for n in page]
+    if request.server:
+        revisions = [await _with_summary(ctx, revision) for revision in revisions]
+    return base.HistoryView(tuple(revisions), following, rollout.back(ctx), long_poll.index(ctx))
+
+
+async def _with_summary(ctx: context.RequestContext, revision: base.RevisionView) -> base.RevisionView:
+    changes = await revision_changes.of_revision(ctx, revision.version.revision)
+    return msgspec.structs.replace(revision, changed="" if changes is None else changes.line)
 
 
 async def _history_of(

@@ -8,10 +8,11 @@ from coordinator import errors
 from coordinator.apitypes import base, programs
 from coordinator.config import expansion, standby
 from coordinator.mic.programs import places
-from coordinator.mic.request import context
+from coordinator.mic.request import context, visibility
 from coordinator.mic.state import failover
 from coordinator.mic.views import histories
 from coordinator.propagation.failover import records
+from coordinator.support import redaction
 
 
 class _Status(msgspec.Struct, frozen=True):
@@ -32,7 +33,18 @@ async def describe(
         node, state, reason = await _state(ctx, place)
         known = await histories.asked(ctx, place.server_id, place.role)
         history = known.get(place.role, history)
-    return _described(ctx, found, (node, state, reason), history)
+    described = _described(ctx, found, (node, state, reason), history)
+    if asked.with_params and visibility.sites(ctx, caller.person) is None:
+        return msgspec.structs.replace(described, params=_without_secrets(found.running_params))
+    return described
+
+
+def _without_secrets(params: expansion.Params) -> expansion.Params:
+    """Hide values such as `DB_PASSWORD`, as a plan does, so that they do not appear on a shared screen."""
+    visible = {name: "[hidden]" if redaction.names_secret(name) else value for name, value in params.items()}
+    return {
+        name: _without_secrets(value) if isinstance(value, dict) else value for name, value in visible.items()
+    }
 
 
 async def _state(ctx: context.RequestContext, place: places.Place) -> tuple[str, base.RoleView | None, str]:

@@ -193,11 +193,23 @@ def _role_key(row: views.RoleRow) -> _Key:
 
 
 def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[views.RoleRow]:
-    troubles = _troubles(place)
+    troubles, documented = _troubles(place), ctx.state.expanded.document.roles
+    revision = "" if place.facts is None or place.facts.ack is None else str(place.facts.ack.version)
     for role, kind, node in placement_index.on(ctx, place.server).roles:
         if wanted in {"", kind} and (place.only is None or role in place.only):
             state, reason = _state(place, troubles.get(role))
-            yield views.RoleRow(role, kind, node, place.server, place.site, state, reason)
+            template = documented[role].like or ""
+            yield views.RoleRow(
+                role,
+                kind,
+                node,
+                place.server,
+                place.site,
+                state,
+                reason,
+                template=template,
+                revision=revision,
+            )
 
 
 async def nodes(ctx: context.RequestContext, caller: context.Caller, request: views.Nodes) -> views.NodesView:

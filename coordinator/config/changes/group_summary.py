@@ -1,0 +1,99 @@
+"""Describes the groups of a difference as data, which the web UI displays as a table.
+
+The groups are those of the text plan. Values are included only if they are short, equal for the whole group, and not
+secret; `text_changes` provides the long ones.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Literal
+
+import msgspec
+
+from coordinator.config.changes import diff, groups, text_changes
+from coordinator.support import redaction
+
+EXAMPLES = 5  # names of one group
+VALUES = 8  # changed values of one group
+
+Kind = Literal["site", "server", "setting", "template", "inactive role", "role"]
+
+
+class Value(msgspec.Struct, frozen=True):
+    """A changed value as JSON text. `old` and `new` are None if the value is not displayed."""
+
+    path: str
+    old: str | None = None
+    new: str | None = None
+
+
+class Summary(msgspec.Struct, frozen=True):
+    """Items of one kind that change in the same way."""
+
+    kind: Kind
+    name: str
+    action: str
+    count: int
+    examples: tuple[str, ...]
+    changes: tuple[Value, ...]
+    sites: int = 0
+    note: str = ""
+
+
+def summaries(difference: diff.Difference) -> Iterator[Summary]:
+    """Yield one summary for each group, in the order of the text plan."""
+    yield from _items("site", difference.sites)
+    yield from _items("server", difference.servers)
+    for change in difference.settings:
+        yield Summary("setting", change.path.partition(".")[0], "changed", 1, (), (_value(change),))
+    yield from _items("template", difference.unused_templates)
+    yield from _items("inactive role", difference.idle)
+    yield from map(_roles, groups.of_roles(difference.roles))
+
+
+def _items(kind: Kind, items: Sequence[diff.ItemChange]) -> Iterator[Summary]:
+    for group in groups.of_items(items):
+        first = group[0]
+        values = tuple(
+            _value(change) if all(change in item.changes for item in group) else Value(change.path)
+            for change in first.changes[:VALUES]
+        )
+        name = first.name if len(group) == 1 else f"{kind}s"
+        examples = tuple(item.name for item in group[:EXAMPLES])
+        yield Summary(kind, name, first.action, len(group), examples, values, note=_more(first.changes))
+
+
+def _roles(group: groups.Group) -> Summary:
+    first = group.changes[0]
+    site = groups.spot(first).site
+    values = tuple(
+        _value(change)
+        if all(change in other.changes for other in group.changes)
+        else Value(groups.general_path(change, site))
+        for change in first.changes[:VALUES]
+    )
+    notes = (
+        _more(first.changes),
+        "" if group.same_values else "The values differ between the roles.",
+        "The data stays on the old server." if first.keeps else "",
+    )
+    return Summary(
+        kind="role",
+        name=first.role if len(group.changes) == 1 else group.name,
+        action=first.action,
+        count=len(group.changes),
+        examples=tuple(f"{item.role} on {groups.spot(item).server}" for item in group.changes[:EXAMPLES]),
+        changes=values,
+        sites=group.sites,
+        note=" ".join(filter(None, notes)),
+    )
+
+
+def _more(changes: Sequence[diff.Change]) -> str:
+    return f"{len(changes)} values change in total." if len(changes) > VALUES else ""
+
+
+def _value(change: diff.Change) -> Value:
+    old, new = text_changes.inline(change.old), text_changes.inline(change.new)
+    if old is None or new is None or redaction.names_secret(change.path.rpartition(".")[2]):
+        return Value(change.path)
+    return Value(change.path, old, new)
