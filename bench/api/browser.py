@@ -96,7 +96,7 @@ async def _measured(servers: int, sites: int, changes: int, runs: int) -> dict[s
                 await page.get_by_role("heading", name="History").wait_for()
                 begun = time.perf_counter()
                 await page.goto(f"{place}#/servers")
-                await page.get_by_role("treeitem").first.wait_for()
+                await page.locator("tbody tr").first.wait_for()
                 first.append((time.perf_counter() - begun) * 1000)
                 await page.get_by_text(f"{servers:,} servers", exact=True).wait_for()
                 whole.append((time.perf_counter() - begun) * 1000)

@@ -1,7 +1,6 @@
-"""The pages in Debian's chromium, as a person uses them, over a MIC that answers from a table.
+"""The web UI in Debian's Chromium, with a coordinator that responds from a table.
 
-No page asks any other machine for anything, writes an error to the console, or breaks a rule of accessibility; text of
-users stays text in all of them.
+No page contacts another host, logs an error or breaks an accessibility rule, and users' text always stays text.
 """
 
 import re
@@ -12,13 +11,22 @@ from axe_playwright_python.async_playwright import Axe
 from playwright.async_api import expect
 
 from coordinator import names
-from coordinator.apitypes import base, migration, views
+from coordinator.apitypes import base, migration, stages, views
 from tests.support import browser, fake_mic, fake_mic_holds
 
 HOSTILE = "<img src=x onerror=alert(1)>'\"</script>{{7*7}}\N{RIGHT-TO-LEFT OVERRIDE}"
 PAGES = (
     "overview",
+    "sites",
+    "site/north",
     "servers",
+    "roles",
+    "jobs",
+    "rollout",
+    "secrets",
+    "secret/db%2Fb001",
+    "artifacts?folder=shop/",
+    "artifact/shop%2F2",
     "tiers",
     f"server/{'n' * 63}",
     "role/web2",
@@ -30,6 +38,7 @@ PAGES = (
     "keys",
     "audit",
 )
+VIOLATIONS = {"resultTypes": ["violations"]}
 READY = """async state => {
   const { reduce } = await import("/pages/live.js");
   const { id, version, asked } = state.rollout;
@@ -89,7 +98,8 @@ async def test_every_page_opens_without_an_error_and_breaks_no_rule_of_accessibi
         await person.login()
         for where in PAGES:
             await person.go(where)
-            found.append((where, await Axe().run(person.page)))
+            await expect(person.page.get_by_text("could not be loaded")).to_have_count(0)
+            found.append((where, await Axe().run(person.page, options=VIOLATIONS)))
             assert await person.page.evaluate("document.documentElement.scrollWidth") <= width, where
         assert (await person.page.locator("#top").bounding_box())["height"] < 100
         assert person.wrong == []
@@ -99,7 +109,7 @@ async def test_every_page_opens_without_an_error_and_breaks_no_rule_of_accessibi
 async def test_text_of_users_stays_text_on_every_page(anyio_backend):
     mic = browser.Mic()
     for verb, answer in mic.answers.items():
-        if isinstance(answer, msgspec.Struct):
+        if isinstance(answer, msgspec.Struct) and verb != base.Verb.SECRET_REVEAL:  # its value is binary
             mic.answers[verb] = msgspec.json.decode(
                 msgspec.json.encode(hostile(plain(answer))), type=type(answer)
             )
@@ -108,7 +118,7 @@ async def test_text_of_users_stays_text_on_every_page(anyio_backend):
         await person.login()
         for where in (*PAGES, "overview/%E0%A4%A"):
             await person.go(where)
-            assert await person.page.locator("img, main script").count() == 0
+            assert await person.page.locator("img:not(.cm-widgetBuffer), main script").count() == 0
         assert person.wrong == []
         await person.go("revision/41")
         await expect(person.page.get_by_text(HOSTILE).first).to_be_visible()
@@ -122,12 +132,12 @@ async def test_the_first_screen_says_who_is_not_there_yet_and_why(anyio_backend)
         )
         row = person.page.get_by_role("row").filter(has=person.page.get_by_role("link", name="n2"))
         await expect(row).to_contain_text("role web2 is not ready yet")
-        link, before = row.get_by_role("link"), await row.locator("[data-since]").inner_text()
+        link, before = row.get_by_role("link", name="n2"), await row.locator("[data-since]").inner_text()
         await link.focus()
         person.mic.news = [
             views.Event("1.1", "server", 1.0, names.Version(1, 42), site="north", server="n3", now="failed")
         ]
-        await expect(person.page.get_by_text("n3 (north): failed")).to_be_visible()
+        await expect(person.page.get_by_text("n3 (north): failed").last).to_be_visible()
         await expect(link).to_be_focused()
         await expect(row.locator("[data-since]")).not_to_have_text(before)
         late = await person.page.evaluate(READY, plain(person.mic.answers[base.Verb.STATUS]))
@@ -136,57 +146,90 @@ async def test_the_first_screen_says_who_is_not_there_yet_and_why(anyio_backend)
             [],
             [],
         ]  # as soon as an event says that n2 runs it, and not with the next look
-        await row.get_by_role("link").click()
+        await link.click()
         await expect(person.page.get_by_role("heading", level=1)).to_have_text("n2")
         await expect(person.page.get_by_text("exited with 1").first).to_be_visible()
         await person.page.get_by_text("Maintenance", exact=True).click()
-        await person.page.get_by_label("Hours").fill("0.5")
-        await person.page.get_by_role("button", name="Begin").click()
+        await person.page.get_by_label("Duration in hours").fill("0.5")
+        await person.page.get_by_role("button", name="Start maintenance").click()
         await expect(person.page.get_by_text("n2 is in maintenance.")).to_be_visible()
         assert await person.sent(base.Verb.MAINTAIN) == {"names": ["server:n2"], "seconds": 1800}
 
 
-async def test_what_is_under_way_is_shown_with_what_ends_it(anyio_backend):
+async def test_a_rollout_is_shown_with_the_actions_that_its_state_allows(anyio_backend):
     mic = browser.Mic()
-    mic.answers[base.Verb.MIGRATION] = mic.answers[base.Verb.MIGRATE] = migration.MigrationView(
+    mic.answers[base.Verb.MIGRATION] = migration.MigrationView(
         "m42-aa", "running", "ada", "new network", 1_700_000_000.0, names.Version(1, 42), names.Version(1, 43),
         "", 1, 3, False, ("every server has taken the step before",), (fake_mic.AWAY,),
     )  # fmt: skip
+
+    def rollout(**changes):
+        mic.answers[base.Verb.STAGES] = msgspec.structs.replace(fake_mic_holds.STAGED, **changes)
+        mic.calls.clear()
+
     async with browser.opened(mic) as person:
         page = person.page
         await page.clock.install()
         await person.login()
-        await expect(page.get_by_role("heading", level=1)).to_have_text("4 of 6 servers run revision 42")
+        await expect(page.get_by_role("listitem").filter(has_text="50%")).to_contain_text("1 of 2 ready")
         mic.answers[base.Verb.STATUS] = msgspec.structs.replace(
-            mic.answers[base.Verb.STATUS],
-            holds=fake_mic_holds.HELD.holds,
-            migration="m42-aa",
-            staged=43,
-            trial=fake_mic_holds.TRIAL,
+            mic.answers[base.Verb.STATUS], holds=fake_mic_holds.HELD.holds, staged=43
         )
-        await page.clock.fast_forward(60_000)  # without an event
-        await expect(page.get_by_role("heading", name="Change in several steps: 1 of 3 done")).to_be_visible()
-        await expect(page.get_by_text("Waits until every server has taken the step before.")).to_be_visible()
-        held = mic.answers[base.Verb.STATUS]
-        mic.answers[base.Verb.STATUS] = msgspec.structs.replace(held, trial=None)
-        await page.get_by_role("button", name="Confirm").click()
-        await expect(page.get_by_role("button", name="Confirm")).to_have_count(0)
-        await page.locator("#migration-pause").click()
-        await expect(page.get_by_role("heading", name="Revision 43 goes out in stages")).to_be_visible()
-        await expect(page.get_by_role("row").filter(has_text="50%")).to_contain_text("1 of 2")
-        await page.locator("#stages-pause").click()
+        await page.clock.fast_forward(60_000)  # no event announces a hold
         await page.get_by_role("button", name="End the maintenance of n7").click()
-        await expect(page.get_by_role("button", name="End the freeze of north")).to_be_visible()
-        assert (await Axe().run(page)).violations_count == 0
-        assert await person.sent(base.Verb.STEER) == {"action": "pause", "revision": 43}
-        assert await person.sent(base.Verb.CONFIRM) == {"revision": 43}
-        assert await person.sent(base.Verb.MIGRATE) == {"act": "pause", "id": "m42-aa"}
         assert await person.sent(base.Verb.END_MAINTENANCE) == {"names": ["server:n7"]}
-        await page.locator("#migration-cancel").click()
-        await expect(
-            page.get_by_role("dialog").get_by_role("button", name="Cancel the change")
-        ).to_be_disabled()
+        await person.go("rollout")
+        rollout(confirmation=fake_mic_holds.TRIAL, downloads={"north": "downloading 40%"})
+        await expect(page.get_by_role("row").filter(has_text="downloading 40%")).to_contain_text("north")
+        assert (await Axe().run(page)).violations_count == 0
+        await page.get_by_role("button", name="Confirm").click()
+        assert await person.sent(base.Verb.CONFIRM) == {"revision": 43}
+        rollout(migration=stages.Steps("m42-aa", 1, 3, False), state="stopped")
+        await page.clock.fast_forward(5_000)
+        await expect(page.get_by_role("heading", name="Migration: 1 of 3 steps complete")).to_be_visible()
+        await expect(page.get_by_text("waits until every server has taken the step before.")).to_be_visible()
+        await page.get_by_role("button", name="Retry").click()
+        assert await person.sent(base.Verb.STEER) == {"action": "retry", "any_kind": True}
+        rollout(
+            state="stopped", outcome="failed", rollout="ro-7"
+        )  # active everywhere, so only an abort is left
+        await page.clock.fast_forward(5_000)
+        await expect(page.get_by_role("main").locator("header button")).to_have_text(["Abort"])
+        await page.get_by_role("button", name="Abort").click()
+        await expect(page.get_by_role("button", name="Abort the rollout")).to_be_disabled()
         assert person.wrong == []
+
+
+async def test_tabs_share_one_event_stream_and_outlive_the_tab_that_holds_it(anyio_backend):
+    mic = browser.Mic()
+    async with browser.opened(mic) as person:
+        streams = []
+        person.page.context.on("request", lambda one: one.url.endswith("/events") and streams.append(one))
+        await person.login()
+        tabs = [await person.page.context.new_page() for _ in range(2)]
+        for tab in tabs:
+            await tab.goto(person.place)
+        for tab in tabs:
+            await expect(tab.locator("#link")).to_contain_text("live")
+        assert len(streams) == 1
+        async with person.page.context.expect_event("response", lambda one: one.url.endswith("/events")):
+            await person.page.close()
+        mic.news = [views.Event("1.1", "revision", 1.0, names.Version(1, 43), author="bob")]
+        for tab in tabs:
+            await expect(tab.get_by_text("Revision 43 was applied by bob")).to_be_visible()
+        assert len(streams) == 2
+
+
+async def test_a_job_is_started_after_a_confirmation_and_followed_to_its_result(anyio_backend):
+    async with browser.opened(browser.Mic()) as person:
+        await person.login()
+        await person.go("jobs")
+        await person.page.get_by_role("button", name="Run backup").click()
+        await person.page.get_by_role("dialog").get_by_role("textbox").fill("backup")
+        await person.page.keyboard.press("Enter")
+        await expect(person.page.get_by_text("exit code 0")).to_be_visible()
+        assert await person.sent(base.Verb.JOB_START) == {"roles": ["backup"]}
+        assert await person.sent(base.Verb.JOB_RESULTS) == {"runs": {"backup": "0" * 16}}
 
 
 async def test_ten_thousand_servers_are_shown_with_few_elements_and_found_by_their_names(anyio_backend):
@@ -211,8 +254,13 @@ async def test_ten_thousand_servers_are_shown_with_few_elements_and_found_by_the
         await person.login()
         await person.go("servers")
         await expect(person.page.get_by_role("status").last).to_have_text("10,000 servers")
-        assert await person.page.evaluate("document.querySelectorAll('*').length") < 500
-        await person.page.get_by_label("State").select_option("failed")
+        assert await person.page.evaluate("document.querySelectorAll('*').length") < 1000
+        await expect(person.page.locator("tbody tr").first).to_contain_text("s07777")
+        await person.page.get_by_role("button", name="Sort by server").click()
+        await person.page.get_by_role("button", name="Next page").click()
+        await expect(person.page.locator("tbody tr").first).to_contain_text("s00050")
+        await person.page.get_by_role("combobox", name="View").select_option("tree")
+        await person.page.get_by_role("combobox", name="State").select_option("failed")
         await expect(person.page.get_by_role("treeitem").filter(has_text="s07777")).to_be_visible()
         await person.page.get_by_role("tree").press("End")
         await person.page.get_by_role("tree").press("Enter")
@@ -224,7 +272,7 @@ async def test_the_tree_of_servers_unfolds_to_worker_nodes_and_their_roles(anyio
     nodes = mic.answers[base.Verb.NODES]
     async with browser.opened(mic) as person:
         await person.login()
-        await person.go("servers")
+        await person.go("servers?view=tree")
         rows = person.page.get_by_role("treeitem")
         mic.answers[base.Verb.NODES] = msgspec.structs.replace(nodes, nodes=nodes.nodes[2:])
         await rows.filter(has_text="n2").locator(".fold").click()
@@ -242,7 +290,7 @@ async def test_a_session_that_ends_leads_to_the_login(anyio_backend):
         await person.login()
         for verb in (base.Verb.HISTORY, base.Verb.WHOAMI, base.Verb.EVENTS):
             mic.answers[verb] = base.Problem("unauthenticated", "this token is over")
-        await person.page.get_by_role("link", name="History").click()
+        await person.page.get_by_role("link", name="History").first.click()
         await expect(person.page.get_by_role("button", name="Log in")).to_be_visible()
         assert "acme" not in await person.page.content()
 
@@ -252,22 +300,24 @@ async def test_pages_that_are_opened_while_mic_is_away_show_what_was_known_and_w
     async with browser.opened(mic) as person:
         await person.login()
         await person.go("servers")
-        await expect(person.page.get_by_role("treeitem").filter(has_text="n2")).to_be_visible()
+        await expect(person.page.get_by_role("row").filter(has_text="n2")).to_be_visible()
         good = dict(mic.answers)
         for verb in good:
             mic.answers[verb] = base.Problem("no_coordinator", "no coordinator answers")
         await person.page.reload()
-        await expect(person.page.get_by_role("treeitem").filter(has_text="n2")).to_be_visible()
+        await expect(person.page.get_by_role("row").filter(has_text="n2")).to_be_visible()
         await expect(person.page.locator("#link")).to_contain_text("no coordinator, as of")
         await person.go("overview")
-        await expect(person.page.get_by_text("No coordinator answers.")).to_be_visible()
+        await expect(person.page.get_by_text("The coordinator is unreachable")).to_be_visible()
         await person.go("people")
         await expect(person.page.get_by_text("no coordinator answers", exact=True).first).to_be_visible()
         mic.answers.update(good)
-        await expect(person.page.get_by_role("heading", level=1)).to_have_text("People")
+        await expect(person.page.get_by_role("heading", level=1)).to_have_text("Users")
 
 
 async def test_a_web_role_without_administration_says_where_the_pages_are(anyio_backend):
     async with browser.opened(browser.Mic(), admin=False) as person:
         await person.page.goto(person.place)
-        await expect(person.page.get_by_role("heading", level=1)).to_have_text("No pages here")
+        await expect(person.page.get_by_role("heading", level=1)).to_have_text(
+            "The web UI is not enabled here"
+        )

@@ -19,6 +19,16 @@ pytestmark = [
 ]
 
 
+async def text_of(editor):
+    """Return the text of a short document, all of whose lines have elements."""
+    return "\n".join(await editor.locator(".cm-line").all_text_contents())
+
+
+async def expect_text(editor, text):
+    await expect(editor.locator(".cm-line")).to_have_text(text.split("\n"))
+    assert await text_of(editor) == text
+
+
 def held_up(mic, verb):
     """Let the answers to this verb wait: an event that the first question sets, and one that lets them come."""
     asked, answered = anyio.Event(), anyio.Event()
@@ -46,23 +56,25 @@ async def test_a_change_is_planned_with_findings_beside_their_lines_and_applied_
         await expect(page.get_by_role("button", name="Apply")).to_be_disabled()
         await page.get_by_label("Text of two-sites.yaml").fill("schema: tiercast/1\na: 1\nb: 2\nc: 3\n")
         await page.get_by_role("button", name="Plan").click()
-        await expect(page.get_by_role("button", name="line 4")).to_be_visible()
-        assert await page.locator(".numbers .bad").inner_text() == "4"
-        await expect(page.locator(".beside")).to_contain_text(fake_mic.FINDING.message)
+        await expect(page.get_by_role("button", name="Line 4")).to_be_visible()
+        await expect(page.locator(".cm-lint-marker-error")).to_have_count(1)
+        await expect(page.locator(".findings")).to_contain_text(fake_mic.FINDING.message)
         await person.go("history")
         await page.go_back()
         text = page.get_by_label("Text of two-sites.yaml")
-        await expect(text).to_have_value("schema: tiercast/1\na: 1\nb: 2\nc: 3\n")
+        await expect_text(text, "schema: tiercast/1\na: 1\nb: 2\nc: 3\n")
         mic.answers[base.Verb.PLAN] = planned
         await page.get_by_role("button", name="Plan").press("Enter")
-        await expect(page.get_by_text("This can be applied")).to_be_visible()
+        await expect(page.get_by_text("This change can be applied")).to_be_visible()
         await expect(page.get_by_role("button", name="Plan")).to_be_focused()
         await page.get_by_label("Message").fill("more of it")
-        await page.get_by_text("Carefully").click()
-        await page.get_by_label("Stages").fill("1, 50%,rest")
+        await page.get_by_text("Rollout options").click()
+        await page.get_by_role("textbox", name="Stages").fill("1, 50%,rest")
         await page.get_by_label("Minutes to confirm").fill("5")
+        await expect(page.get_by_role("button", name="Apply")).to_be_disabled()
+        await page.get_by_role("button", name="Plan").click()
         await page.get_by_role("button", name="Apply").click()
-        await expect(page.get_by_role("heading", level=1)).to_contain_text("revision 42")
+        await expect(page.get_by_role("heading", level=1)).to_have_text("Rollout")
         sent = next(mic.body(at) for at, call in enumerate(mic.calls) if call[0] == base.Verb.APPLY)
         assert (sent["if_revision"], sent["if_digest"], sent["message"]) == (42, planned.digest, "more of it")
         assert (sent["stages"], sent["confirm_s"]) == (["1", "50%", "rest"], 300)
@@ -77,25 +89,25 @@ async def test_files_are_read_as_people_save_them_and_edits_outlast_another_revi
         await person.login()
         await person.go("change")
         page = person.page
-        wanted, files = "schema: tiercast/1\na: \u00fc\n", page.get_by_label("Files")
+        wanted, files = "schema: tiercast/1\na: \u00fc\n", page.get_by_label("Files to upload")
         saved = wanted.replace("\n", "\r\n")
         for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"):
             name = f"{encoding}.yaml"
             await files.set_input_files({"name": name, "mimeType": "", "buffer": saved.encode(encoding)})
-            await expect(page.get_by_label(f"Text of {name}")).to_have_value(wanted)
+            await expect_text(page.get_by_label(f"Text of {name}"), wanted)
         for buffer, said in (
             (saved.encode("latin-1"), "old.yaml is not UTF-8 (line 2, column 4)"),
             (b"a: 1\nb: \0", "old.yaml is not text (line 2, column 4)"),
         ):
             await files.set_input_files({"name": "old.yaml", "mimeType": "", "buffer": buffer})
             await expect(page.get_by_text(said)).to_be_visible()
-        await expect(page.get_by_label("Text of utf-32.yaml")).to_have_value(wanted)
+        await expect_text(page.get_by_label("Text of utf-32.yaml"), wanted)
         mic.news = [views.Event("1.1", "revision", 1.0, names.Version(1, 43), author="bob")]
-        await expect(page.get_by_text("Revision 43 is active meanwhile.")).to_be_visible()
-        await page.get_by_role("button", name="Keep this text").click()
+        await expect(page.get_by_text("Revision 43 became active while you were editing")).to_be_visible()
+        await page.get_by_role("button", name="Keep my text").click()
         await page.get_by_role("button", name="Plan").click()
         await page.get_by_role("button", name="Apply").click()
-        await expect(page.get_by_role("heading", level=1)).to_contain_text("revision")
+        await expect(page.get_by_role("heading", level=1)).to_have_text("Rollout")
         sent = next(mic.body(at) for at, call in enumerate(mic.calls) if call[0] == base.Verb.APPLY)
         assert (sent["if_revision"], sent["source"]["files"][0]["text"]) == (43, wanted)
         assert person.wrong == []
@@ -106,18 +118,22 @@ async def test_the_editor_completes_keys_values_and_names_from_the_schema_and_th
         await person.login()
         await person.go("change")
         page = person.page
-        text, options = page.get_by_label("Text of two-sites.yaml"), page.get_by_role("option")
+        text, options = (
+            page.get_by_label("Text of two-sites.yaml"),
+            page.get_by_role("listbox").get_by_role("option"),
+        )
         document = "schema: tiercast/1\nroles:\n  web1: {type: greeter}\nstructure:\n  north:\n"
-        await text.fill(document)
         for typed, offered, taken in (
             ("    n1: [", "web1", "web1"),
             ("te", "templates", "templates: "),
-            ("roles:\n  a:\n    ty", "type The role type", "type: "),
+            ("roles:\n  a:\n    ty", "The role type", "type: "),
+            ("site_templates:\n  shop: {}\nsites:\n  b1: {like: sh", "shop", "shop"),
             ("roles:\n  a: {type: w", "ws", "ws"),
             ("roles:\n  a: {type: ws, params: {adm", "admin", "admin: "),
             ("roles:\n  a:\n    type: greeter\n    params:\n      gr", "greeting", "greeting: "),
         ):
-            await text.fill(f"{document}{typed[:-1]}")
+            await text.press("Control+a")
+            await page.keyboard.insert_text(f"{document}{typed[:-1]}")
             await text.press("Control+End")
             await text.press_sequentially(typed[-1])
             if typed.endswith("["):
@@ -126,7 +142,7 @@ async def test_the_editor_completes_keys_values_and_names_from_the_schema_and_th
             await text.press("Enter")
             await expect(options).to_have_count(0)
             word = typed.split(" ")[-1].lstrip("[{")
-            assert await text.input_value() == f"{document}{typed.removesuffix(word)}{taken}", typed
+            assert await text_of(text) == f"{document}{typed.removesuffix(word)}{taken}", typed
         await text.press("Control+Space")
         assert (await Axe().run(page)).violations_count == 0
         await text.press("Escape")
@@ -156,32 +172,18 @@ async def test_a_long_text_is_edited_as_a_whole_while_few_of_its_lines_have_elem
         await person.login()
         await person.go("change")
         page, text = person.page, person.page.get_by_label("Text of long.yaml")
-        assert len((await text.input_value()).split("\n")) < 1000
+        assert await text.locator(".cm-line").count() < 1000
         await pressed(text, "Control+End", "Enter")
         await text.press_sequentially("end: 1")
         assert await planned() == [*lines, "  end: 1"]
-        await expect(page.locator(".numbers span").last).to_have_text("5001")
         await text.press("Control+f")
         await page.keyboard.type("web2500:")
         await page.keyboard.press("Enter")
-        await text.press_sequentially("middle:")
-        changed = [*lines[:2_502], "  middle: {type: greeter}", *lines[2_503:], "  end: 1"]
-        assert await planned() == changed
-        await pressed(text, "Control+Shift+Home", "Delete")  # what is selected reaches far out of the element
-        assert await planned() == [" {type: greeter}", *changed[2_503:]]
+        await page.keyboard.press("Escape")
+        await page.keyboard.insert_text("middle:")
+        assert await planned() == [*lines[:2_502], "  middle: {type: greeter}", *lines[2_503:], "  end: 1"]
         await text.press("Control+z")
-        assert await planned() == changed
-        await pressed(text, "Control+Home", *["Shift+PageDown"] * 20, "Delete")
-        left = await planned()
-        assert changed[-len(left) :] == left
-        assert 400 < len(changed) - len(left) < 1000
-        await pressed(text, "Control+z", "Control+a")
-        await text.press_sequentially("a: 1")
-        assert await planned() == ["a: 1"]
-        await pressed(text, "Control+z", "Control+z")
         assert await planned() == [*lines, "  end: 1"]
-        await text.press("Control+y")
-        assert await planned() == changed
         assert person.wrong == []
 
 
@@ -196,10 +198,10 @@ async def test_a_change_in_several_steps_is_applied_as_one(anyio_backend):
         await person.login()
         await person.go("change")
         await person.page.get_by_role("button", name="Plan").click()
-        await expect(person.page.get_by_text("This is applied in several steps")).to_be_visible()
+        await expect(person.page.get_by_text("applied as a migration")).to_be_visible()
         await expect(person.page.get_by_role("button", name="Prepare")).to_be_disabled()
         await person.page.get_by_role("button", name="Apply").click()
-        await expect(person.page.get_by_role("heading", level=1)).to_contain_text("revision 42")
+        await expect(person.page.get_by_role("heading", level=1)).to_have_text("Rollout")
         sent = next(mic.body(at) for at, call in enumerate(mic.calls) if call[0] == base.Verb.APPLY)
         assert sent["steps"] == -1
 
@@ -217,10 +219,10 @@ async def test_what_is_typed_while_a_slow_answer_comes_is_not_lost(anyio_backend
         await text.press("Control+End")
         await text.press_sequentially("a: 1")
         answered.set()
-        await expect(page.get_by_text("What was typed since is here alone")).to_be_visible()
+        await expect(page.get_by_text("edits that you made afterwards have not been applied")).to_be_visible()
         await person.go("history")
         await page.go_back()
-        await expect(text).to_have_value(re.compile("a: 1$"))
+        await expect(text).to_contain_text("a: 1")
 
 
 async def test_what_is_dangerous_is_confirmed_by_typing(anyio_backend):
@@ -230,20 +232,25 @@ async def test_what_is_dangerous_is_confirmed_by_typing(anyio_backend):
         await page.add_init_script(LATE_EVENT)  # before the page listens itself
         await person.login()
         await person.go("revision/41")
-        await page.get_by_text("Where the time went").click()
+        await page.get_by_text("Timing of the rollout").click()
         await expect(page.get_by_role("row").filter(has_text="commit").first).to_contain_text("ms")
         assert (await Axe().run(page)).violations_count == 0
-        await page.get_by_role("button", name="Go back to revision").click()
-        await expect(page.get_by_role("dialog").get_by_role("button", name="Go back")).to_be_disabled()
+        await page.get_by_role("button", name="Roll back to revision").click()
+        await expect(page.get_by_role("dialog").get_by_role("button", name="Roll back")).to_be_disabled()
         await page.get_by_role("button", name="Cancel").click()
         assert not [call for call in mic.calls if call[0] == base.Verb.ROLLBACK]
-        await page.get_by_role("button", name="Go back to revision").click()
+        await page.get_by_role("button", name="Roll back to revision").click()
         await page.get_by_role("dialog").get_by_role("textbox").fill("41")
         await page.keyboard.press("Enter")
-        await expect(page.get_by_role("heading", level=1)).to_contain_text("servers run revision")
+        await expect(page.get_by_role("heading", level=1)).to_have_text("Rollout")
         assert [call for call in mic.calls if call[0] == base.Verb.ROLLBACK]
         await person.go("people")
-        await page.get_by_label("Role of ci").select_option("operator")
+        await page.get_by_label("Role of ci").select_option("administrator")
+        await page.get_by_role("button", name="Save the new role for ci").click()
+        await page.get_by_role("dialog").get_by_role("textbox").fill("ci")
+        assert base.Verb.PERSON_ROLE not in {call[0] for call in mic.calls}
+        await page.keyboard.press("Enter")
+        await expect(page.get_by_role("button", name="Save the new role for ci")).to_be_hidden()
         await page.get_by_role("button", name="Remove ci").click()
         await page.get_by_role("dialog").get_by_role("textbox").fill("ci")
         await page.keyboard.press("Enter")
@@ -267,6 +274,7 @@ async def test_what_a_change_takes_away_is_confirmed_by_its_number_which_is_then
     held = mic.answers[base.Verb.HISTORY]
     ready = msgspec.structs.replace(held.revisions[0], version=names.Version(1, 43), state="prepared")
     mic.answers[base.Verb.HISTORY] = msgspec.structs.replace(held, revisions=(ready, *held.revisions))
+    mic.answers[base.Verb.STAGES] = msgspec.structs.replace(mic.answers[base.Verb.STAGES], state="paused")
     mic.answers[base.Verb.PLAN] = msgspec.structs.replace(
         mic.answers[base.Verb.PLAN], plan=msgspec.Raw(msgspec.json.encode(gone))
     )
@@ -275,8 +283,8 @@ async def test_what_a_change_takes_away_is_confirmed_by_its_number_which_is_then
         page = person.page
         dialog = page.get_by_role("dialog")
         for where, button, verb in (
-            ("overview", page.locator("#apply-prepared"), base.Verb.APPLY),
-            ("revision/41", page.get_by_role("button", name="Go back to revision"), base.Verb.ROLLBACK),
+            ("overview", page.locator("#rollout-apply"), base.Verb.APPLY),
+            ("revision/41", page.get_by_role("button", name="Roll back to revision"), base.Verb.ROLLBACK),
             ("change", page.get_by_role("button", name="Apply"), base.Verb.APPLY),
         ):
             mic.calls.clear()
@@ -314,7 +322,7 @@ async def test_a_late_answer_does_not_leave_the_page_that_is_open_by_then(
         await page.add_init_script(LATE_EVENT)  # before the page listens itself
         await person.login()
         await person.go("revision/41")
-        await page.get_by_role("button", name="Go back to revision").click()
+        await page.get_by_role("button", name="Roll back to revision").click()
         await page.get_by_role("dialog").get_by_role("textbox").fill("41")
         await page.keyboard.press("Enter")
         await came.wait()

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import shlex
 import signal
 
 import pytest
@@ -34,8 +35,13 @@ def test_a_page_says_that_the_coordinator_is_away_and_goes_on_when_it_is_back():
         page.set_default_timeout(30_000)
         expect.set_options(timeout=30_000)
         page.goto(link)
-        expect(page.get_by_role("heading", level=1)).to_have_text("Everything runs revision 1")
+        expect(page.get_by_role("heading", level=1)).to_have_text("All servers run revision 1")
         assert "login" not in page.url
+        page.get_by_role("link", name="Join").click()
+        page.get_by_label("Name of the server").fill("n3")
+        page.get_by_role("button", name="Create join token").click()
+        _, *join = shlex.split(page.locator("pre").inner_text())
+        assert running.run(*join, "--dir", str(running.root / "n3")).code == 0
         state = page.locator("#link")
         expect(state).to_contain_text("live")
 

@@ -1,12 +1,7 @@
-"""The pages in Debian's chromium over a MIC that answers from a table, for tests and for the picture in the README.
-
-`python -m tests.support.browser docs/overview.png` makes that picture.
-"""
+"""Opens the web UI in Debian's Chromium, by default with a coordinator that responds from a table."""
 
 import contextlib
-import pathlib
 import shutil
-import sys
 
 import anyio
 import msgspec
@@ -69,14 +64,19 @@ class Browser:
         )
         page.on("pageerror", lambda one: self.wrong.append(str(one)))
         page.on("dialog", lambda one: self.wrong.append(f"a dialog: {one.message}"))
-        page.on("request", lambda one: None if one.url.startswith(place) else self.wrong.append(one.url))
+        page.on(
+            "request",
+            lambda one: (
+                None if one.url.removeprefix("blob:").startswith(place) else self.wrong.append(one.url)
+            ),
+        )
 
     async def login(self):
         await self.page.goto(self.place)
         await self.page.get_by_label("Name").fill("ada")
         await self.page.get_by_label("Password").fill("secret words")
         await self.page.get_by_role("button", name="Log in").click()
-        await expect(self.page.get_by_role("navigation")).to_be_visible()
+        await expect(self.page.get_by_role("navigation", name="Main")).to_be_visible()
         self.wrong.clear()  # the browser reports that nobody was logged in
 
     async def sent(self, verb):
@@ -91,7 +91,7 @@ class Browser:
     async def go(self, where):
         await self.page.goto(f"{self.place}/#/{where}")
         await expect(self.page.get_by_role("heading", level=1)).to_be_visible()
-        await expect(self.page.get_by_text("Loading.", exact=True)).to_have_count(0)
+        await expect(self.page.get_by_text("Loading…", exact=True)).to_have_count(0)
 
 
 @contextlib.asynccontextmanager
@@ -100,38 +100,7 @@ async def opened(mic, *, admin=True, **how):
     async with test_utils.TestServer(app) as served, async_playwright() as player:
         browser = await player.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
         try:
-            page = await browser.new_page(**how)
+            page = await (await browser.new_context(**how)).new_page()
             yield Browser(page, str(served.make_url("")).rstrip("/"), mic)
         finally:
             await browser.close()
-
-
-async def _picture(file):
-    mic = Mic()
-    counts = {"central": (40, 0, 0), "north": (31, 1, 0), "south": (22, 0, 0), "harbour": (9, 0, 3)}
-    sites = tuple(
-        base.SiteView(
-            site,
-            "failed" if failed else "pending" if away else "converged",
-            {"converged": good, "failed": failed, "pending": away},
-            (),
-        )
-        for site, (good, failed, away) in counts.items()
-    )
-    late = (
-        base.Blocking("n17", "north", "failed", "role web2: nginx refuses its configuration (line 12)", 94.0),
-    )
-    away = tuple(base.Blocking(f"h{n}", "harbour", "pending", "no link", 11_400.0) for n in (2, 5, 11))
-    rollout = fake_mic.rollout("failed", ready=102, reachable=103, asked=106, blocking=late, absent=away)
-    mic.answers[base.Verb.STATUS] = msgspec.structs.replace(
-        fake_mic.STATUS, sites=sites, rollout=rollout, parked=()
-    )
-    async with opened(mic, viewport={"width": 1100, "height": 560}) as person:
-        await person.login()
-        await person.page.mouse.move(0, 0)
-        await expect(person.page.get_by_role("status").first).to_contain_text("live")
-        await person.page.screenshot(path=file)
-
-
-if __name__ == "__main__":
-    anyio.run(_picture, pathlib.Path(sys.argv[1]))

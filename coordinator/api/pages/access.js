@@ -1,90 +1,91 @@
-// People and programs, their roles, passwords and tokens.
+// The Users page: users and service accounts with their roles, passwords and API tokens.
 
 import { ADMIN, get, send } from "./api.js";
+import { buttons, card, copyable, empty, field, form, heading, select, textInput, tried } from "./components.js";
 import { account, confirmed, entered } from "./confirm.js";
-import { copied, field, form, h, redrawn, show, table, tried } from "./dom.js";
+import { h, redrawn, show } from "./dom.js";
+import { table } from "./table.js";
 import { count, time } from "./words.js";
 
-const ROLES = ["viewer", "operator", "administrator"];
 const DAY_S = 86_400;
+const OWN_DOMAIN = "Leave this empty for your own domain.";
 
-const choice = (chosen, label) => h("select", { "aria-label": label }, ROLES.map((role) => h("option", { selected: role === chosen }, role)));
-const at = (one) => `${ADMIN}/people/${encodeURIComponent(one.domain)}/${encodeURIComponent(one.name)}`;
+const roleSelect = (chosen) => select(["viewer", "operator", "administrator"].map((role) => [role, role]), chosen);
+const pathOf = ({ domain, name }) => `${ADMIN}/people/${encodeURIComponent(domain)}/${encodeURIComponent(name)}`;
+const collapsed = (summary, content) => h("details", {}, h("summary", {}, summary), content);
 
-function adding(draw) {
-  const name = h("input", { required: true, spellcheck: "false", autocomplete: "off" });
-  const domain = h("input", { spellcheck: "false", autocomplete: "off" });
+function accountForm(draw) {
+  const [name, domain, role] = [textInput({ required: true, autocomplete: "username" }), textInput(), roleSelect("viewer")];
   const password = h("input", { type: "password", autocomplete: "new-password" });
-  const role = choice("viewer", "Role");
-  name.autocomplete = "username";
-  return form("Add", [field("Name", name), field("Domain", domain, "Empty: your own."), field("Role", role), field("Password", password, "At least 10 characters. Empty: tokens alone let them in.")], async () => {
-    const done = await send("POST", `${ADMIN}/people`, { name: name.value.trim(), domain: domain.value.trim(), role: role.value, password: password.value });
+  return form("Add account", [field("Name", name), field("Domain", domain, OWN_DOMAIN), field("Role", role),
+    field("Password", password, "Use at least 10 characters. Leave this empty for a service account that only uses tokens.")], async () => {
+    const { detail } = await send("POST", `${ADMIN}/people`, { name: name.value.trim(), domain: domain.value.trim(), role: role.value, password: password.value });
     name.value = password.value = "";
     await draw();
-    return done.detail;
+    return detail;
   });
 }
 
-function issuing(draw) {
-  const name = h("input", { required: true, spellcheck: "false", autocomplete: "off" });
-  const domain = h("input", { spellcheck: "false", autocomplete: "off" });
+function tokenForm(draw) {
+  const [name, domain, scopes] = [textInput({ required: true }), textInput(), textInput({ placeholder: "cfg:r kv:/kv/app/:rw" })];
   const days = h("input", { type: "number", min: 1, max: 366, value: 90, required: true });
-  const scopes = h("input", { spellcheck: "false", autocomplete: "off", placeholder: "cfg:r kv:/kv/app/:rw" });
-  return form("Make a token", [field("For", name, "A person or a program."), field("Domain", domain, "Empty: your own."), field("Days", days), field("Scopes", scopes, "Empty: everything that the account may do.")], async (told) => {
+  return form("Create token", [field("Account", name), field("Domain", domain, OWN_DOMAIN), field("Lifetime in days", days),
+    field("Scopes", scopes, "Leave this empty to allow everything that the account may do.")], async (result) => {
     const body = { name: name.value.trim(), domain: domain.value.trim(), ttl_s: days.valueAsNumber * DAY_S, scopes: scopes.value.split(/[\s,]+/).filter(Boolean) };
-    const made = await send("POST", `${ADMIN}/access/tokens`, body);
-    await draw();
-    show(told, h("p", {}, `The token of ${made.name}. It is shown this once:`), h("pre", { tabindex: 0 }, made.token), copied(made.token));
+    const issued = await send("POST", `${ADMIN}/access/tokens`, body);
+    show(result, h("p", {}, `Copy the token for ${issued.name} now. It is not shown again.`), copyable(issued.token));
+    await draw().catch(() => null); // an error must not replace the only display of the token
   });
 }
 
-function own(who) {
-  const present = h("input", { type: "password", autocomplete: "current-password", required: true });
+function passwordForm(who) {
+  const current = h("input", { type: "password", autocomplete: "current-password", required: true });
   const next = h("input", { type: "password", autocomplete: "new-password", required: true });
-  return form("Change my password", [account(who.name), field("Present password", present), field("New password", next, "At least 10 characters.")], async () => {
-    const done = await send("POST", `${at(who)}/password`, { present: present.value, password: next.value });
-    present.value = next.value = "";
-    return done.detail;
+  return form("Change password", [account(who.name), field("Current password", current), field("New password", next, "Use at least 10 characters.")], async () => {
+    const { detail } = await send("POST", `${pathOf(who)}/password`, { present: current.value, password: next.value });
+    current.value = next.value = "";
+    return detail;
   });
 }
 
 export async function access(main, { who }) {
-  const may = who.role === "administrator";
-  const lists = h("div", {});
-  const told = h("div", { role: "alert" });
+  const isAdministrator = who.role === "administrator";
+  const [accounts, tokens, alert] = [h("div", {}), h("div", {}), h("div", { role: "alert" })];
+  const button = (text, label, act, kind) => h("button", { class: kind, "aria-label": label, onclick: tried(alert, act, draw) }, text);
 
-  const person = (one) => {
-    const role = choice(one.role, `Role of ${one.name}`);
-    const setRole = tried(told, async () => {
-      if (await confirmed(`The role of ${one.name} changes from ${one.role} to ${role.value}, including all tokens of the account.`, "Change role", one.name)) await send("POST", `${at(one)}/role`, { role: role.value });
-    }, draw);
-    const save = h("button", { hidden: true, onclick: setRole, "aria-label": `Save the new role for ${one.name}` }, "Save");
-    role.addEventListener("change", () => { save.hidden = role.value === one.role; });
-    const reset = tried(told, async () => {
-      const password = await entered(one.name, `New password of ${one.name}`, "Set the password");
-      if (password) await send("POST", `${at(one)}/password`, { password });
-    }, draw);
-    const remove = tried(told, async () => {
-      if (await confirmed(`${one.name} and all their tokens end at once.`, "Remove", one.name)) await send("DELETE", at(one));
-    }, draw);
-    const enters = [one.password && "password", one.tokens && count(one.tokens, "token")].filter(Boolean).join(", ");
-    return [one.name, one.domain, may ? h("div", { class: "buttons" }, role, save) : one.role, enters || "nothing yet", one.note, time(one.made),
-      may && h("div", { class: "buttons" }, h("button", { onclick: reset, "aria-label": `Set the password of ${one.name}` }, "Password"),
-        h("button", { class: "danger", onclick: remove, "aria-label": `Remove ${one.name}` }, "Remove"))];
+  // A key press changes a list's value, so the new role takes effect only after Save and a confirmation.
+  const roleEditor = (person) => {
+    const role = roleSelect(person.role);
+    const save = button("Save", `Save the new role for ${person.name}`, async () => {
+      const question = `The role of ${person.name} changes from ${person.role} to ${role.value}. This also applies to all tokens of the account.`;
+      if (await confirmed(question, "Change role", person.name)) await send("POST", `${pathOf(person)}/role`, { role: role.value });
+    }, "main");
+    save.hidden = true;
+    role.setAttribute("aria-label", `Role of ${person.name}`);
+    role.addEventListener("change", () => { save.hidden = role.value === person.role; });
+    return buttons(role, save);
   };
-  const revoke = async (one) => {
-    if (await confirmed(`Everything that ${one.name} has opened with this token ends at once.`, "Revoke", one.id)) await send("DELETE", `${ADMIN}/access/tokens/${encodeURIComponent(one.id)}`);
-  };
+  const accountRow = (person) => [person.name, person.domain, isAdministrator ? roleEditor(person) : person.role,
+    [person.password && "password", person.tokens && count(person.tokens, "token")].filter(Boolean).join(", ") || "none", person.note, time(person.made),
+    isAdministrator && buttons(
+      button("Set password", `Set password of ${person.name}`, async () => {
+        const password = await entered(person.name, `Enter the new password for ${person.name}.`, "Set password");
+        if (password) await send("POST", `${pathOf(person)}/password`, { password });
+      }),
+      button("Remove", `Remove ${person.name}`, async () => {
+        if (await confirmed(`This removes ${person.name} and immediately revokes all tokens of the account.`, "Remove", person.name)) await send("DELETE", pathOf(person));
+      }, "danger"))];
+  const tokenRow = (token) => [h("code", {}, token.id), token.name, token.role, (token.scopes ?? []).join(", "), token.note, token.expires ? time(token.expires) : "never",
+    button("Revoke", `Revoke ${token.id}`, async () => {
+      if (await confirmed(`Every session and program that uses this token of ${token.name} loses access immediately.`, "Revoke", token.id)) await send("DELETE", `${ADMIN}/access/tokens/${encodeURIComponent(token.id)}`);
+    }, "danger")];
+
   async function draw() {
-    const [{ people }, { tokens }] = await Promise.all([get(`${ADMIN}/people`), may ? get(`${ADMIN}/access/tokens`) : { tokens: [] }]);
-    redrawn(lists,
-      table("People and programs", ["Name", "Domain", "Role", "Enters by", "Note", "Since", ""], people.map(person)),
-      may && table("Tokens", ["Id", "Of", "Role", "Scopes", "Note", "Until", ""], tokens.map((one) => [h("code", {}, one.id), one.name, one.role, (one.scopes ?? []).join(", "), one.note,
-        one.expires ? time(one.expires) : "no end",
-        h("button", { "aria-label": `Revoke ${one.id}`, onclick: tried(told, () => revoke(one), draw) }, "Revoke")])));
+    const [{ people }, issued] = await Promise.all([get(`${ADMIN}/people`), isAdministrator ? get(`${ADMIN}/access/tokens`) : { tokens: [] }]);
+    redrawn(accounts, table("Accounts", ["Name", "Domain", "Role", "Credentials", "Note", "Created", ""], people.map(accountRow), empty("There are no accounts yet")));
+    redrawn(tokens, table("API tokens", ["ID", "Account", "Role", "Scopes", "Note", "Expires", ""], issued.tokens.map(tokenRow), empty("There are no API tokens")));
   }
-  show(main, h("h1", {}, "People"), told, lists,
-    may && [h("details", {}, h("summary", {}, "Add a person or a program"), adding(draw)), h("details", {}, h("summary", {}, "Make a token"), issuing(draw))],
-    h("details", {}, h("summary", {}, "My password"), own(who)));
   await draw();
+  show(main, heading("Users"), alert, card("Accounts", accounts, isAdministrator && collapsed("Add a user or service account", accountForm(draw))),
+    isAdministrator && card("API tokens", tokens, collapsed("Create a token", tokenForm(draw))), card("Your account", collapsed("Change your password", passwordForm(who))));
 }

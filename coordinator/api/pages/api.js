@@ -1,5 +1,5 @@
-// Requests to this server, by the session's cookie. A change carries the word that other sites cannot read.
-// In answers a version is [generation, revision].
+// Sends API requests with the session's cookie. Changes also carry a CSRF token.
+// In responses, a version is [generation, revision].
 
 export const ADMIN = "/api/admin/v1";
 export const CFG = `${ADMIN}/cfg`;
@@ -8,7 +8,7 @@ let person = "";
 
 export class Problem extends Error {
   constructor(status, body) {
-    super(body.detail ?? body.title ?? `the server answers ${status}`);
+    super(body.detail ?? body.title ?? `The server responded with status ${status}`);
     this.status = status;
     this.code = body.code ?? "";
     this.detail = this.message;
@@ -36,27 +36,27 @@ async function ask(method, path, { query = {}, body, headers = {}, signal, again
     });
   } catch (lost) {
     if (signal?.aborted) throw lost;
-    throw new Problem(0, { code: "lost", detail: "this server does not answer", hint: "It may be restarting. Try again." });
+    throw new Problem(0, { code: "lost", detail: "The web server does not respond", hint: "It may be restarting. Try again." });
   }
   if (response.ok) return response;
-  const told = await response.json().catch(() => ({}));
+  const problem = await response.json().catch(() => ({}));
   if (response.status === 403 && method !== "GET" && !again && (await renewed())) return ask(method, path, { query, body, headers, signal, again: true });
   if (response.status === 401) document.dispatchEvent(new CustomEvent("logged-out"));
-  throw new Problem(response.status, told);
+  throw new Problem(response.status, problem);
 }
 
 export async function get(path, query = {}, options = {}) {
   return (await ask("GET", path, { query, ...options })).json();
 }
 
-// An answer with its age in seconds: while no MIC answers, this server repeats what it said before.
+// Returns a response and its age in seconds. While the coordinator is unreachable, responses come from a cache.
 export async function aged(path) {
   const response = await ask("GET", path);
   return [await response.json(), Number(response.headers.get("Tiercast-As-Of")?.split(", ")[1] ?? 0)];
 }
 
 export async function send(method, path, body = {}, options = {}) {
-  const response = await ask(method, path, { body: method === "DELETE" ? undefined : body, ...options }); // its path says it all
+  const response = await ask(method, path, { body: method === "DELETE" ? undefined : body, ...options });
   return response.status === 204 ? null : response.json();
 }
 
@@ -67,16 +67,16 @@ export async function session() {
   return found.who;
 }
 
-// Whether the same person has logged in anew meanwhile, in another tab: what this one shows is still theirs.
+// Adopts the new CSRF token if the same user has logged in again in another tab, and returns whether it did.
 async function renewed() {
   const found = await get("/session").catch(() => null);
   if (!found || found.forgery_token === forgeryToken) return false;
-  if (JSON.stringify(found.who) !== person) throw new Problem(403, { code: "not_allowed", detail: `this browser has logged in as ${found.who.name} meanwhile`, hint: "Load this page again." });
+  if (JSON.stringify(found.who) !== person) throw new Problem(403, { code: "not_allowed", detail: `Another tab has logged in as ${found.who.name}`, hint: "Reload this page." });
   forgeryToken = found.forgery_token;
   return true;
 }
 
-// All entries of a list that comes by page; `each` sees every page as it comes.
+// Fetches a paged list, and calls `each` with the entries of every page.
 export async function pages(path, query, key, each) {
   let after = "";
   do {
@@ -86,7 +86,7 @@ export async function pages(path, query, key, each) {
   } while (after);
 }
 
-// Server-sent events through fetch: EventSource gives up for good at a 503. A sign of life is null.
+// Reads server-sent events with fetch, because EventSource gives up permanently after a 503. A heartbeat yields null.
 export async function follow(path, last, signal) {
   const response = await ask("GET", path, { headers: last ? { "Last-Event-ID": last } : {}, signal });
   return events(response.body.pipeThrough(new TextDecoderStream()).getReader());

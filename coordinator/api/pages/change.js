@@ -1,255 +1,197 @@
-// A change: the active document or files of one's own, findings beside their lines, the plan, then prepare or apply.
+// The Change page: edit the active document or upload files, review the plan, and then prepare or apply it.
 
 import { CFG, get, send } from "./api.js";
+import { banner, buttons, card, field, heading, select, textInput, trouble } from "./components.js";
 import { agreed } from "./confirm.js";
-import { difference } from "./difference.js";
-import { busy, field, h, onwards, show, trouble } from "./dom.js";
-import { editor } from "./editor.js";
+import { planDetails } from "./difference.js";
+import { busy, h, show, toRollout } from "./dom.js";
+import { Draft, conflictWarning, forget } from "./draft.js";
+import { loadEditor } from "./editor.js";
 import { live } from "./live.js";
 import { chosen } from "./text.js";
 
-const STEPS = "This is applied in several steps";
-const VERDICTS = { direct: "This can be applied", unchanged: "Nothing would change", refused: "This is refused" };
-const UNKNOWN = new Set(["unknown_outcome", "lost"]);
-const START = { name: "system.yaml", text: "" };
+const VERDICTS = {
+  direct: ["good", "This change can be applied"], migration: ["busy", "This change is applied as a migration in several steps"],
+  source: ["good", "Only the source text changes; no role is affected"], unchanged: ["quiet", "Nothing would change"], refused: ["bad", "This change cannot be applied"],
+};
+const UNKNOWN_OUTCOME = new Set(["unknown_outcome", "lost"]);
 
-let kept = null; // edits that were not applied, with their author: they outlive other pages, and a session that ends
-addEventListener("beforeunload", (event) => { if (kept) event.preventDefault(); });
-export function forget() { kept = null; }
-
-async function latest(revision) {
+async function activeDocument() {
   try {
-    const { files, revision: found } = await get(`${CFG}/revisions/${revision}/document`);
-    return { files, version: found?.version ?? [0, 0] };
+    const { files, revision } = await get(`${CFG}/revisions/active/document`);
+    return { files, version: revision?.version ?? [0, 0] };
   } catch (problem) {
     if (problem.status !== 404) throw problem;
-    return { files: [START], version: [0, 0] };
+    return { files: [{ name: "system.yaml", text: "" }], version: [0, 0] };
   }
 }
 
-const newer = ([generation, revision], [other, before]) => generation > other || (generation === other && revision > before);
-
-// What is wrong; findings that stand beside the text are not said twice.
-function problems(found, beside = []) {
-  const others = (found.findings ?? []).filter((one) => one.file && !beside.includes(one.file));
-  return [trouble(found), others.length > 0 && h("ul", {}, others.map((one) => h("li", {}, `${one.file}: ${one.message}`, one.hint && h("small", {}, ` ${one.hint}`))))];
+function verdictOf({ verdict, steps = [], findings = [] }) {
+  if (verdict === "refused" && steps.length) return "migration";
+  return verdict === "unchanged" && findings.some((finding) => finding.rule === "S01") ? "source" : verdict;
 }
 
-// The files that are edited, and the revision below them.
-class Draft {
-  edits = 0;
-  shown = [];
-  element = h("div", {});
-
-  constructor(who, schema, changed) {
-    Object.assign(this, { who, schema, changed, owner: `${who.domain}/${who.name}` });
-  }
-
-  start({ files, version }) {
-    this.version = version;
-    this.put(files);
-    this.dirty = false;
-    kept = null;
-  }
-
-  resume() {
-    if (kept?.owner !== this.owner) return false;
-    this.version = kept.version;
-    this.put(kept.files());
-    return true;
-  }
-
-  put(files) {
-    this.shown = files.map((file) => editor(file, () => this.edited(), this.schema, this.who.role === "viewer"));
-    show(this.element, this.shown.map((one) => one.element));
-    this.edited();
-  }
-
-  edited() {
-    this.edits += 1;
-    this.dirty = true;
-    kept = { owner: this.owner, version: this.version, files: () => this.files() };
-    this.changed();
-  }
-
-  files() {
-    return this.shown.map((one) => one.file());
-  }
-
-  mark(findings) {
-    for (const one of this.shown) one.mark(findings.filter((finding) => !finding.file || finding.file === one.name));
-  }
+// Displays a problem with those of its findings that no editor displays.
+function problemDetails(problem, editedNames = []) {
+  const others = (problem.findings ?? []).filter(({ file }) => file && !editedNames.includes(file));
+  return [trouble(problem), others.length > 0 && h("ul", {}, others.map(({ file, message, hint }) => h("li", {}, `${file}: ${message}`, hint && h("small", {}, ` ${hint}`))))];
 }
 
-// Says that another revision has become active below the edits, and offers what can be done about it.
-function overtaken(draft, restart) {
-  const place = h("div", { role: "status" });
-  const told = h("div", {});
-  let shown = "";
-  const look = async (now = live.state?.version) => {
-    if (!now || !newer(now, draft.version)) return;
-    if (!draft.dirty) return restart();
-    if (shown === String(now)) return;
-    shown = String(now);
-    const [old, fresh] = [draft.version[1], now[1]];
-    const compare = async () => {
-      const found = await send("POST", `${CFG}/diff`, { old: { revision: old }, new: { revision: fresh } }).catch((problem) => problem);
-      show(told, found.text === undefined ? trouble(found) : difference(found.text));
-    };
-    const keep = () => { draft.version = now; draft.edited(); show(place); show(told); };
-    show(place, h("div", { class: "trouble" }, h("p", {}, `Revision ${fresh} is active meanwhile. This text is revision ${old} with your edits.`),
-      h("div", { class: "buttons" }, h("button", { onclick: compare }, `What ${fresh} changed`), h("button", { onclick: restart }, `Edit ${fresh} instead`),
-        h("button", { onclick: keep }, "Keep this text")), h("p", { class: "quiet" }, `If you keep it, the plan shows what it would take back of revision ${fresh}.`), told));
-  };
-  return { place, look, clear: () => { shown = ""; show(place); show(told); } };
-}
-
-function words() {
-  const message = h("input", { placeholder: "what it is for", maxlength: 1000 });
-  const stages = h("input", { placeholder: "1, 10%, site:west, rest", spellcheck: "false" });
+function rolloutOptions(changed) {
+  const stages = textInput({ placeholder: "1, 10%, site:west, rest" });
+  const by = select([["", "As in the document"], ["server", "Single servers"], ["site", "Whole sites"]]);
+  const window = textInput({ placeholder: "22:00-05:00" });
   const minutes = h("input", { type: "number", min: "0", step: "any" });
-  const element = [field("Message", message), h("details", {}, h("summary", {}, "Carefully"),
-    field("Stages", stages, "One part of the servers after the other; it stops at the first failure. Empty: all at once."),
-    field("Minutes to confirm", minutes, "Without a confirmation on the overview within this time, the revision before comes back."))];
-  const asked = (verb) => {
-    const wanted = stages.value.split(",").map((one) => one.trim()).filter(Boolean);
-    return {
-      message: message.value,
-      ...(verb === "apply" && wanted.length ? { stages: wanted } : {}),
-      ...(verb === "apply" && minutes.valueAsNumber > 0 ? { confirm_s: minutes.valueAsNumber * 60 } : {}),
-    };
+  const [autoRevert, atOnce, replace] = [0, 1, 2].map(() => h("input", { type: "checkbox" }));
+  const toggle = (input, label) => h("label", { class: "field" }, input, ` ${label}`);
+  const element = h("details", { oninput: changed }, h("summary", {}, "Rollout options"), h("div", { class: "fields" },
+    field("Stages", stages, "The rollout stops at the first failure. Leave this empty to use the document's setting."),
+    field("Stage unit", by),
+    field("Maintenance window", window, "In the local time of each site."),
+    field("Minutes to confirm", minutes, "Unless you confirm within this time, the previous revision is restored.")),
+  toggle(autoRevert, "Revert automatically if a server fails"), toggle(atOnce, "Ignore the rollout settings of the document"), toggle(replace, "Replace the rollout in progress"));
+  const values = () => {
+    const list = stages.value.split(",").map((stage) => stage.trim()).filter(Boolean);
+    const all = { stages: list.length > 0 && list, by: by.value, window: window.value.trim(), confirm_s: minutes.valueAsNumber * 60, auto_revert: autoRevert.checked, at_once: atOnce.checked, replace: replace.checked };
+    return Object.fromEntries(Object.entries(all).filter(([, value]) => value));
   };
-  return { element, asked };
+  return { element, values };
 }
 
-// Plan, then prepare or apply what was planned.
-function carrying(draft, who, asked, ahead) {
-  const told = h("section", { "aria-live": "polite" });
-  const prepare = h("button", { disabled: true, onclick: () => carryOut("prepare") }, "Prepare");
-  const apply = h("button", { class: "main", disabled: true, onclick: () => carryOut("apply") }, "Apply");
-  const look = h("button", { onclick: plan }, "Plan");
-  let planned = null;
-  let key = ""; // of a request whose answer was lost: sent again, it is not done twice
+// The plan, with the buttons that carry out exactly what was planned.
+function planning(draft, who, conflict) {
+  const result = h("div", { "aria-live": "polite" }, h("p", { class: "quiet" }, "Click Plan to validate the document and see what would change."));
+  const failure = h("div", { role: "alert" });
+  const message = h("input", { placeholder: "Why are you making this change?", maxlength: 1000 });
+  const prepare = h("button", { disabled: true, onclick: () => submit("prepare"), title: "Distribute and check the revision without running it" }, "Prepare");
+  const apply = h("button", { class: "main", disabled: true, onclick: () => submit("apply") }, "Apply");
+  const planButton = h("button", { onclick: plan }, "Plan");
+  let [planned, inputs] = [null, 0];
+  let idempotencyKey = ""; // kept after a lost response, so that a retry cannot apply the change twice
 
-  const verdict = () => (planned.verdict === "refused" && planned.steps?.length ? STEPS : planned.verdict);
-  const onlySource = () => verdict() === "unchanged" && planned.findings?.some((finding) => finding.rule === "S01");
-  const allowed = () => {
-    const may = Boolean(planned) && who.role === "administrator" && (["direct", STEPS].includes(verdict()) || onlySource());
-    apply.disabled = !may;
-    prepare.disabled = !may || verdict() !== "direct";
+  const enableButtons = () => {
+    const verdict = planned && who.role === "administrator" && verdictOf(planned);
+    apply.disabled = !["direct", "migration", "source"].includes(verdict);
+    prepare.disabled = verdict !== "direct";
   };
-  const stale = () => {
-    if (planned) show(told, h("p", { class: "quiet" }, "The text has changed: plan again."));
-    planned = null;
-    key = "";
-    allowed();
+  const outdated = () => show(result, h("p", { class: "quiet" }, "Your input has changed. Click Plan again."));
+  const invalidate = () => {
+    if (planned) outdated();
+    [planned, idempotencyKey, inputs] = [null, "", inputs + 1];
+    enableButtons();
   };
+  const options = rolloutOptions(invalidate);
 
   async function plan() {
-    const { edits } = draft;
-    show(told, h("p", { class: "quiet" }, "Planning."));
-    const ready = busy(look);
+    const before = inputs;
+    planned = null;
+    enableButtons();
+    show(failure);
+    show(result, h("p", { class: "quiet" }, "Planning…"));
+    const enable = busy(planButton);
     try {
-      const found = await send("POST", `${CFG}/plan`, { source: { files: draft.files() } });
-      if (edits !== draft.edits) return show(told, h("p", { class: "quiet" }, "The text has changed: plan again."));
-      planned = found;
+      const response = await send("POST", `${CFG}/plan`, { source: { files: draft.files() }, ...options.values() });
+      if (before !== inputs) return outdated();
+      planned = response;
       draft.mark(planned.findings);
-      show(told, h("h2", {}, VERDICTS[verdict()] ?? verdict()), difference(planned.text));
-      ahead.look(planned.base);
+      show(result, banner(...(VERDICTS[verdictOf(planned)] ?? ["quiet", planned.verdict])), planDetails(planned));
+      conflict.check(planned.base);
     } catch (problem) {
       draft.mark(problem.findings ?? []);
-      show(told, problems(problem, draft.shown.map((one) => one.name)));
+      show(result, problemDetails(problem, draft.editors.map((editor) => editor.name)));
     } finally {
-      ready(look);
-      told.scrollIntoView({ block: "nearest" });
-      allowed();
+      enable(planButton);
+      result.firstChild.scrollIntoView({ block: "nearest" });
+      enableButtons();
     }
   }
 
-  async function carryOut(verb) {
-    const mine = planned;
-    const fields = verb === "apply" ? await agreed(mine) : {};
-    if (!fields || planned !== mine) return;
-    const body = { source: { files: draft.files() }, ...asked(verb), ...fields, if_revision: draft.version[1], if_digest: mine.digest, if_base_digest: mine.base_digest };
-    key ||= crypto.randomUUID();
-    const ready = busy(apply, prepare);
+  async function submit(verb) {
+    const own = planned;
+    const confirmation = verb === "apply" ? await agreed(own) : {};
+    if (!confirmation || planned !== own) return;
+    const body = {
+      source: { files: draft.files() }, message: message.value, ...(verb === "apply" ? options.values() : {}), ...confirmation,
+      if_revision: draft.version[1], if_digest: own.digest, if_base_digest: own.base_digest,
+    };
+    idempotencyKey ||= crypto.randomUUID();
+    const enable = busy(apply, prepare);
     const { edits } = draft;
-    const leave = onwards(told);
+    const leave = toRollout(result);
     try {
-      await send("POST", `${CFG}/${verb}`, body, { headers: { "Idempotency-Key": key } });
-      if (edits !== draft.edits) return show(told, h("p", {}, "The text was sent as it was planned. What was typed since is here alone."));
+      await send("POST", `${CFG}/${verb}`, body, { headers: { "Idempotency-Key": idempotencyKey } });
+      if (edits !== draft.edits) return show(result, banner("warn", "The planned text was submitted", ["The edits that you made afterwards have not been applied."]));
       forget();
       draft.dirty = false;
-      live.renew(); // no event says that stages or steps have begun
+      live.renew(); // no event announces the start of a staged rollout or a migration
       leave();
     } catch (problem) {
-      if (!UNKNOWN.has(problem.code)) key = "";
-      if (problem.code === "conflict") planned = null; // it must be planned anew
-      show(told, problems(problem));
-      allowed();
-      ready(look);
+      if (!UNKNOWN_OUTCOME.has(problem.code)) idempotencyKey = "";
+      if (problem.code === "conflict") planned = null;
+      show(failure, problemDetails(problem));
+      enableButtons();
+      enable(planButton);
     }
   }
-  return { told, stale, buttons: h("div", { class: "buttons" }, look, prepare, apply) };
+  const note = who.role !== "administrator" && h("span", { class: "quiet" }, "Only administrators can apply a change.");
+  return { invalidate, below: [options.element, buttons(planButton)], element: card("Review and apply", result, failure, field("Message", message), buttons(apply, prepare, note)) };
 }
 
 export async function change(main, { who }) {
-  const viewer = who.role === "viewer";
-  const [active, schema] = await Promise.all([latest("active"), get(`${CFG}/schema`).then((found) => found.schema, () => null)]); // without a schema nothing is completed
-  const intro = h("p", { class: "quiet" });
-  const wrong = h("div", { role: "alert" });
-  let carried = null;
-  const draft = new Draft(who, schema, () => { carried?.stale(); told(); });
-  let reading = false;
+  const readonly = who.role === "viewer";
+  const [active, editor, schema] = await Promise.all([activeDocument(), loadEditor(), get(`${CFG}/schema`).then((response) => response.schema, () => null)]);
+  const [intro, alert] = [h("span", {}), h("div", { role: "alert" })];
+  const draft = new Draft(who, (file, changed) => editor(file, { changed, schema, readonly }), () => { plan.invalidate(); describe(); });
+  let restarting = false;
+
   const restart = async () => {
-    if (reading) return;
-    reading = true;
+    if (restarting) return;
+    restarting = true;
     const { edits } = draft;
     try {
-      const found = await latest("active");
-      if (edits !== draft.edits) return ahead.look(); // what was typed meanwhile stays
-      ahead.clear();
-      draft.start(found);
-      told();
+      const latest = await activeDocument();
+      if (edits !== draft.edits) return conflict.check(); // keep what was typed during the request
+      conflict.clear();
+      draft.start(latest);
+      describe();
     } catch (problem) {
-      show(wrong, trouble(problem));
+      show(alert, trouble(problem));
     } finally {
-      reading = false;
+      restarting = false;
     }
   };
-  const ahead = overtaken(draft, restart);
-  const { element, asked } = words();
-  carried = carrying(draft, who, asked, ahead);
-
-  const told = () => {
+  const conflict = conflictWarning(draft, restart);
+  const plan = planning(draft, who, conflict);
+  const describe = () => {
     const revision = draft.version[1];
-    const what = !revision ? "No revision is active yet. Write the first document, or choose its files." : `This is revision ${revision}${draft.dirty ? " with your edits" : ""}.`;
-    show(intro, what, !viewer && " Ctrl+Space shows what may stand at the cursor; Escape, then Tab, leaves the text. ",
-      draft.dirty && revision > 0 && h("button", { class: "plain", onclick: restart }, "Discard the edits"));
+    show(intro, revision ? `This is revision ${revision}${draft.dirty ? " with your edits" : ""}. ` : "No revision is active yet. Write the first document, or upload its files. ",
+      readonly && "Viewers can read the document but cannot change it.",
+      draft.dirty && revision > 0 && h("button", { class: "plain", onclick: restart }, "Discard edits"));
   };
-  const take = async (files) => {
+  const upload = async (files) => {
     try {
       const read = await chosen(files);
-      show(wrong);
+      show(alert);
       if (read.length) draft.put(read);
     } catch (problem) {
-      show(wrong, trouble(problem));
+      show(alert, trouble(problem));
     }
   };
-  const upload = h("input", { type: "file", multiple: true, accept: ".yaml,.yml,.json", onchange: async () => {
-    await take(upload.files);
-    upload.value = ""; // the same file can be chosen again once it has changed
+  const picker = h("input", { type: "file", multiple: true, hidden: true, "aria-label": "Files to upload", accept: ".yaml,.yml,.json", onchange: async () => {
+    await upload(picker.files);
+    picker.value = ""; // so that the same file can be chosen again
   } });
   if (!draft.resume()) draft.start(active);
-  told();
-  show(main, h("h1", {}, "Change"), intro, ahead.place,
-    !viewer && field("Files", upload, "They take the place of the text below. Several files make one document."), wrong, draft.element,
-    viewer ? h("p", { class: "quiet" }, "Viewers can read this, and plan nothing.") : [element, carried.buttons, carried.told]);
-  if (!viewer) {
+  describe();
+  show(main, heading("Change", { about: intro }), conflict.element, alert,
+    card(["Document", buttons(!readonly && [picker, h("button", { onclick: () => picker.click(), title: "The files replace the text below, and together form one document" }, "Upload files")])], draft.element,
+      !readonly && [h("p", {}, h("small", {}, "Ctrl+Space suggests keys and values, and Ctrl+F searches. To leave the editor, press Escape and then Tab.")), plan.below]),
+    !readonly && plan.element);
+  if (!readonly) {
     main.addEventListener("dragover", (event) => event.preventDefault());
-    main.addEventListener("drop", (event) => { event.preventDefault(); take(event.dataTransfer.files); });
+    main.addEventListener("drop", (event) => { event.preventDefault(); upload(event.dataTransfer.files); });
   }
-  const stop = live.listen((event) => event?.kind !== "server" && ahead.look());
-  ahead.look();
-  return stop;
+  const unlisten = live.listen((event) => event?.kind !== "server" && conflict.check());
+  conflict.check();
+  return () => { unlisten(); draft.close(); };
 }

@@ -1,10 +1,13 @@
-// Completion in a document: which key or value may stand at the cursor, by the schema and by the names of the document.
+// Suggests keys and values at the cursor, from the JSON Schema and from the names that the document defines.
 
 const ENTRY = /^(\s*)((?:- +)*)(?:"([^"]*)"|'([^']*)'|([^\s#"'{}[\],:][^#{}[\],:]*?))\s*:(?=\s|$)\s*(.*)$/;
 const WORD = /[\w.\-/]*$/;
-const NAMES = { // names that a document defines itself, by the place where it uses them; `*` is any key
+const NAMES = { // for each path, the section whose keys are valid there; `*` is any key, and `$` the path's second key
   "structure": ["sites"], "structure.*": ["servers"], "structure.*.*": ["roles"], "roles.*.like": ["templates"],
   "templates.*.like": ["templates"], "sites.*.domains": ["domains"], "general.master_domain": ["domains"],
+  "sites.*.like": ["site_templates"], "sites.*.roles.*.like": ["templates"], "site_templates.*.like": ["site_templates"],
+  "site_templates.*.domains": ["domains"], "site_templates.*.roles.*.like": ["templates"],
+  "site_templates.*.structure": ["site_templates.$.servers"], "site_templates.*.structure.*": ["site_templates.$.roles"],
 };
 
 // The open braces and brackets of one line, as steps of a path: {a: 1, b: [x becomes ["b", null]; `key` waits for its value.
@@ -96,8 +99,8 @@ class Shape {
     return above ? above.value.match(new RegExp(`[{,]\\s*${path.at(-1)}:\\s*["']?([\\w.-]+)`))?.[1] ?? "" : "";
   }
 
-  names(section) {
-    return below(this.lines, [section]).map((one) => one.key);
+  names(section, path) {
+    return below(this.lines, section.split(".").map((key) => (key === "$" ? path[1] : key))).map((one) => one.key);
   }
 
   type(path, tries = 5) { // of a role or template, perhaps by what it is like
@@ -116,7 +119,7 @@ class Shape {
   }
 
   at(path) {
-    let found = this.plain(this.schema);
+    let found = this.plain((this.value(["schema"]) === this.schema.if?.properties.schema.const && this.schema.then) || this.schema);
     path.forEach((key, at) => {
       const kind = found?.allOf && key === "params" ? this.type(path.slice(0, at)) : "";
       const own = kind && found.allOf.find((one) => one.if?.properties?.type?.const === kind)?.then.properties.params;
@@ -127,7 +130,7 @@ class Shape {
   }
 }
 
-// What may stand at the cursor: [{ text, about }], the best first; `text` replaces the word before the cursor.
+// Returns the suggestions as [{ text, about }], the best first; `text` replaces the word before the cursor.
 export function complete(schema, lines, position) {
   const place = cursor(lines, position);
   if (!place) return { word: "", options: [] };
@@ -135,7 +138,7 @@ export function complete(schema, lines, position) {
   const found = shape.at(place.path);
   const options = [];
   const pattern = Object.keys(NAMES).find((one) => fits(one, place.path));
-  if (pattern) for (const section of NAMES[pattern]) for (const name of shape.names(section)) options.push({ text: name, about: "" });
+  if (pattern) for (const section of NAMES[pattern]) for (const name of shape.names(section, place.path)) options.push({ text: name, about: "" });
   if (place.key) {
     const known = Object.entries(found?.properties ?? {});
     const there = new Set(known.length ? below(lines, place.path).map((one) => one.key) : []);

@@ -1,13 +1,80 @@
-// A difference or a plan as text, its lines told apart by their first character and by colour.
+// Displays a plan or a comparison of two revisions: a table of grouped changes, and changed texts side by side.
 
+import { banner, empty, withCode } from "./components.js";
+import { removed } from "./confirm.js";
 import { h } from "./dom.js";
+import { table } from "./table.js";
+import { count, listing, sum } from "./words.js";
 
-export function difference(text) {
-  const tone = (line) => {
-    if (/^\s*(\+|start )/.test(line)) return "added";
-    if (/^\s*(-(?!-)|stop )/.test(line)) return "removed";
-    if (/^(refused|error)/.test(line)) return "wrong";
-    return "";
+const ACTIONS = {
+  start: ["good", "start"], added: ["good", "add"], stop: ["bad", "stop"], removed: ["bad", "remove"],
+  restart: ["warn", "restart"], move: ["warn", "move"], hot: ["busy", "reload in place"], changed: ["busy", "change"],
+};
+const OPEN_TEXTS = 3; // further texts start collapsed
+
+function action(name) {
+  const [tone, label] = ACTIONS[name] ?? ["quiet", name];
+  return h("span", { class: `state ${tone}` }, label);
+}
+
+function values(changes) {
+  return changes.map(({ path, old, new: fresh }) => h("code", { class: "values" }, path, old !== null && fresh !== null && [" ", h("del", {}, old), " → ", h("ins", {}, fresh)]));
+}
+
+// Pairs the removed and the added lines of a unified diff.
+function sideBySide(lines) {
+  const rows = [];
+  let [before, after] = [[], []];
+  const cell = (text, tone) => h("td", { class: text !== undefined && tone }, text);
+  const flush = () => {
+    for (let index = 0; index < Math.max(before.length, after.length); index += 1) rows.push(h("tr", {}, cell(before[index], "removed"), cell(after[index], "added")));
+    [before, after] = [[], []];
   };
-  return h("pre", { class: "difference", tabindex: 0 }, text.split("\n").map((line) => h("span", { class: tone(line) }, `${line}\n`)));
+  for (const line of lines) {
+    if (line[0] === "-") before.push(line);
+    else if (line[0] === "+") after.push(line);
+    else if (line[0] === "\\") (after.length ? after : before).push(line);
+    else {
+      flush();
+      rows.push(h("tr", {}, line[0] === " " ? [cell(line), cell(line)] : h("td", { class: "quiet", colspan: 2 }, line)));
+    }
+  }
+  flush();
+  return h("table", { class: "sides" }, h("thead", {}, h("tr", {}, h("th", { scope: "col" }, "Before"), h("th", { scope: "col" }, "After"))), h("tbody", {}, rows));
+}
+
+function changeTable({ groups, roles, left_out: omitted }) {
+  const ungrouped = roles.length + (omitted?.roles ?? 0) - sum(groups.filter(({ kind }) => kind === "role").map((group) => group.count));
+  return [
+    table("Changes", ["What", "Action", "Affects", "Changes"], groups.map((group) => [
+      group.name, action(group.action),
+      group.kind !== "setting" && [count(group.count, group.kind), group.kind === "role" && ` at ${count(group.sites, "site")}`, h("small", { class: "values" }, listing(group.examples, group.count, 3))],
+      [values(group.changes), group.note && h("small", {}, group.note)],
+    ]), empty("No role, server or site changes")),
+    ungrouped > 0 && h("p", { class: "quiet" }, `The table omits ${count(ungrouped, "more changed role")}.`),
+  ];
+}
+
+// `text` is the coordinator's own rendering. It starts expanded if it says more than the table does.
+export function difference(data, text, expanded = false) {
+  const plain = h("details", { open: expanded || !data?.groups }, h("summary", {}, "Show as text"), h("pre", { tabindex: 0 }, text));
+  if (!data?.groups) return plain;
+  return [changeTable(data), h("p", { class: "quiet" }, `${count(data.unchanged, "role")} unchanged`),
+    data.texts.map(({ what, path, lines }, index) => h("details", { open: index < OPEN_TEXTS }, h("summary", {}, `${path} `, h("small", {}, what)), sideBySide(lines))),
+    data.left_out?.texts > 0 && h("p", { class: "quiet" }, `${count(data.left_out.texts, "more changed text")} cannot be displayed here.`), plain];
+}
+
+export function planDetails({ verdict, plan, text, steps = [], outdated = [] }) {
+  const { refusals = [], warnings = [], absent = [], removals, left_out: omitted } = plan ?? {};
+  const stranded = absent.filter(({ why }) => why);
+  return [
+    !steps.length && refusals.slice(0, 10).map(({ rule, message, steps: remedy }) => banner("bad", [`${rule}: `, withCode(message)], remedy.map(withCode))),
+    warnings.length > 0 && banner("warn", count(warnings.length, "warning"), warnings.slice(0, 10).map(({ rule, message }) => [`${rule}: `, withCode(message)])),
+    removals?.count > 0 && banner("warn", `This change removes ${removed(removals)}`),
+    absent.length > 0 && banner(stranded.length ? "bad" : "quiet", `${count(absent.length, "server")} not connected: ${listing(absent.map(({ name }) => name))}`,
+      stranded.slice(0, 10).map(({ name, why }) => `${name} could not reconnect: ${why}`)),
+    steps.length > 0 && [h("h3", {}, "Steps of the migration"), h("ol", {}, steps.map((step) => h("li", {}, step.text, step.final && h("strong", { class: "warn" }, ` This step cannot be undone: ${step.final}`)))),
+      outdated.map((line) => h("p", { class: "quiet" }, withCode(line)))],
+    difference(plan?.difference && { ...plan.difference, left_out: omitted }, text, verdict === "refused" && !refusals.length),
+  ];
 }

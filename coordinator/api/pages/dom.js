@@ -1,4 +1,4 @@
-// Elements from data. Text is always a text node, so that nothing a user wrote becomes markup.
+// Builds elements and handles their events. Text always becomes a text node, so nothing that a user wrote turns into markup.
 
 import { withoutEscapes } from "./escapes.js";
 
@@ -18,103 +18,74 @@ export function h(name, properties = {}, ...children) {
   return element;
 }
 
-export function show(place, ...children) {
-  place.replaceChildren(...nodes(children));
+export function show(container, ...children) {
+  container.replaceChildren(...nodes(children));
 }
 
-// Draws a place anew; what had the focus there has it afterwards, or the list around it where it has gone.
-export function redrawn(place, ...children) {
-  const held = place.contains(document.activeElement) ? document.activeElement : null;
-  const href = held?.getAttribute("href");
-  const label = held?.getAttribute("aria-label");
-  const same = held?.id ? `#${CSS.escape(held.id)}` : href ? `[href="${CSS.escape(href)}"]` : label ? `[aria-label="${CSS.escape(label)}"]` : "";
-  show(place, ...children);
-  if (same) (place.querySelector(same) ?? place.querySelector("[tabindex]"))?.focus({ preventScroll: true });
+// Like `show`, but keeps the keyboard focus on the equivalent element. If nothing has changed, the old elements stay,
+// so that a periodic refresh does not clear a text selection. Handlers must therefore not capture undisplayed data.
+export function refresh(container, ...children) {
+  const fresh = nodes(children);
+  if (fresh.length === container.childNodes.length && fresh.every((node, index) => container.childNodes[index].isEqualNode(node instanceof Node ? node : null))) return;
+  redrawn(container, fresh);
 }
 
-// Disables buttons while an answer is awaited. The function that it returns gives the focus back, which a disabled one loses.
+// Like `show`, but keeps the keyboard focus on the equivalent element, or else on the list that contained it.
+export function redrawn(container, ...children) {
+  const focused = container.contains(document.activeElement) ? document.activeElement : null;
+  const attribute = ["id", "href", "aria-label"].find((name) => focused?.getAttribute(name));
+  show(container, ...children);
+  if (!attribute) return;
+  const same = container.querySelector(`[${attribute}="${CSS.escape(focused.getAttribute(attribute))}"]`);
+  (same ?? container.querySelector("[tabindex]"))?.focus({ preventScroll: true });
+}
+
+// Disables buttons during a request. The returned function enables the given buttons and restores the focus.
 export function busy(...buttons) {
-  const held = buttons.find((one) => one === document.activeElement);
-  for (const one of buttons) one.disabled = true;
+  const focused = buttons.find((button) => button === document.activeElement);
+  for (const button of buttons) button.disabled = true;
   return (...enabled) => {
-    for (const one of enabled) one.disabled = false;
-    const next = held?.disabled ? enabled[0] : held;
+    for (const button of enabled) button.disabled = false;
+    const next = focused?.disabled ? enabled[0] : focused;
     if (document.activeElement === document.body) next?.focus({ preventScroll: true });
   };
 }
 
-// A cell; in one with a long word, which may be a name, that word breaks where the screen is narrow.
-function cellOf(content) {
-  const cell = h("td", {}, content ?? "");
-  if (/\S{25}/.test(cell.textContent)) cell.className = "long";
-  return cell;
+// Returns a function that runs `draw` at most once per frame. Its `cancel` drops a pending call.
+export function perFrame(draw) {
+  let frame = 0;
+  const request = () => { frame ||= requestAnimationFrame(() => { frame = 0; draw(); }); };
+  return Object.assign(request, { cancel: () => cancelAnimationFrame(frame) });
 }
 
-export function table(caption, heads, rows) {
-  if (!rows.length) return h("p", { class: "quiet" }, `${caption}: none.`);
-  return h("div", { class: "scroll", tabindex: 0, role: "region", "aria-label": caption },
-    h("table", {},
-      h("caption", {}, caption),
-      h("thead", {}, h("tr", {}, heads.map((head) => (head ? h("th", { scope: "col" }, head) : h("td", {}))))),
-      h("tbody", {}, rows.map((cells) => h("tr", {}, cells.map(cellOf))))));
-}
-
-export function field(label, input, hint = "") {
-  return h("label", { class: "field" }, h("span", {}, label), input, hint && h("small", {}, hint));
-}
-
-// A form whose button waits for the answer; what goes wrong stands below it.
-export function form(button, fields, act, kind = "") {
-  const told = h("div", { role: "alert" });
-  const send = h("button", { type: "submit", class: kind }, button);
-  const submit = async (event) => {
-    event.preventDefault();
-    const ready = busy(send);
-    show(told);
-    try {
-      const done = await act(told);
-      if (done) show(told, h("p", { class: "good" }, done));
-    } catch (problem) {
-      show(told, trouble(problem));
-    } finally {
-      ready(send);
-    }
+// Calls `load` repeatedly while the tab is visible, never twice at the same time. Returns the function that stops it.
+export function poll(load, intervalMs) {
+  let timer = 0;
+  const next = () => {
+    timer = setTimeout(async () => {
+      if (!document.hidden) await load();
+      if (timer) next();
+    }, intervalMs());
   };
-  return h("form", { onsubmit: submit }, fields, h("div", { class: "buttons" }, send), told);
+  next();
+  return () => { clearTimeout(timer); timer = 0; };
 }
 
-// A handler that does something and then draws anew, whatever came of it; what goes wrong stands in `place`.
-export function tried(place, act, draw = async () => null) {
-  return async (...given) => {
-    show(place);
-    let wrong = null;
-    try {
-      await act(...given);
-    } catch (problem) {
-      wrong = problem;
-    }
-    await draw().catch((problem) => { wrong ??= problem; });
-    if (!wrong) return;
-    show(place, trouble(wrong));
-    place.scrollIntoView({ block: "nearest" });
-  };
+export function download(name, text, type = "text/plain") {
+  const url = URL.createObjectURL(new Blob([text], { type }));
+  h("a", { href: url, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(url), 60_000);
 }
 
-// A button that copies a text; where the browser does not allow it, the text can still be marked.
-export function copied(text) {
-  const button = h("button", { type: "button", onclick: () => navigator.clipboard.writeText(text).then(() => show(button, "Copied"), () => show(button, "Mark the text and copy it")) }, "Copy");
-  return button;
-}
-
-export function trouble(problem) {
-  if (!problem.detail) console.warn(problem);
-  const hint = problem.hint ? h("p", { class: "quiet" }, problem.hint) : null;
-  return h("div", { class: "trouble" }, h("p", {}, problem.detail ?? String(problem.message ?? problem)), hint);
-}
-
-// Opens the overview once an answer has come, unless the reader has gone elsewhere since: the page itself is told of that
-// only after the address has changed.
-export function onwards(element) {
+// Returns a function that opens the rollout page, unless the user has navigated away in the meantime. It compares the
+// address, because the `hashchange` event arrives only after the address has changed.
+export function toRollout(element) {
   const here = location.hash;
-  return () => { if (element.isConnected && location.hash === here) location.hash = "#/overview"; };
+  return () => { if (element.isConnected && location.hash === here) location.hash = "#/rollout"; };
+}
+
+// Records a page's filters in the address, so that the view can be bookmarked and survives a reload.
+export function keepInAddress(filters) {
+  const query = new URLSearchParams(Object.entries(filters).filter(([, value]) => value)).toString();
+  window.history.replaceState(null, "", `${location.hash.split("?")[0]}${query && `?${query}`}`);
 }

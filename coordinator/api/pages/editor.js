@@ -1,114 +1,100 @@
-// A text with line numbers, findings beside their lines, and completion. Only the lines in sight have elements.
+// The document editor: CodeMirror with YAML highlighting, search, completion and validation errors.
 
+import { complete } from "./complete.js";
+import { withCode } from "./components.js";
 import { h, show } from "./dom.js";
-import { suggestions } from "./suggestions.js";
-import { Textarea } from "./textarea.js";
 
-const BLANKS = /^ *(?:- +(?=[^\s#][^#]*:(?:\s|$)))?/; // of the next line: below the first key of an entry, too
+const THEME = {
+  "&": { maxHeight: "58vh", fontSize: "13px", color: "var(--text)" },
+  "&.cm-focused": { outline: "2px solid var(--link)", borderRadius: "5px" },
+  ".cm-scroller": { fontFamily: "var(--mono)", lineHeight: "1.5", minHeight: "160px" },
+  ".cm-content": { caretColor: "var(--text)" },
+  ".cm-gutters": { background: "var(--raised)", color: "var(--quiet)", border: "none", borderRadius: "5px 0 0 5px" },
+  ".cm-activeLineGutter": { background: "var(--busy-tint)", color: "var(--text)" },
+  ".cm-selectionMatch": { background: "var(--quiet-tint)" },
+  ".cm-searchMatch": { background: "var(--warn-tint)", outline: "1px solid var(--warn-fill)" },
+  ".cm-searchMatch-selected": { outlineWidth: "2px" },
+  ".cm-panels, .cm-tooltip": { background: "var(--raised)", color: "var(--text)", borderColor: "var(--line)" },
+  ".cm-textfield, .cm-button, .cm-panel.cm-search [name=close]": { background: "var(--ground)", color: "var(--text)", fontSize: "13px", borderRadius: "4px" },
+  ".cm-tooltip-autocomplete ul li[aria-selected]": { background: "var(--busy-tint)", color: "var(--text)" },
+  ".cm-completionDetail": { color: "var(--quiet)", fontStyle: "normal", marginLeft: "1.5ch" },
+};
 
-// Findings by line; those below a line that was added or removed move with their text.
-function moved(marks, { at, removed, added }) {
-  const [last, more] = [at + removed.length, added.length - removed.length];
-  return new Map([...marks].filter(([line]) => line <= at || line > last).map(([line, found]) => [line > last ? line + more : line, found]));
+function highlighting({ HighlightStyle, syntaxHighlighting, tags }) {
+  return syntaxHighlighting(HighlightStyle.define([
+    { tag: tags.propertyName, color: "var(--busy)" },
+    { tag: tags.string, color: "var(--good)" },
+    { tag: [tags.labelName, tags.typeName, tags.keyword], color: "var(--magenta)" },
+    { tag: [tags.comment, tags.punctuation, tags.meta], color: "var(--quiet)" },
+  ]));
 }
 
-// Finds a word in the whole text, also in the lines that have no element.
-function finder(area) {
-  const word = h("input", { type: "search", placeholder: "then F3 for the next", spellcheck: "false", autocomplete: "off" });
-  const told = h("span", { class: "quiet", role: "status" });
-  const find = (back) => {
-    const wanted = word.value.toLowerCase();
-    if (!wanted) return;
-    const { lines, selection: { start, end } } = area;
-    const column = (text, one) => (back ? (one === 0 && start[1] === 0 ? -1 : text.lastIndexOf(wanted, one === 0 ? start[1] - 1 : undefined)) : text.indexOf(wanted, one === 0 ? end[1] : 0));
-    for (let one = 0; one <= lines.length; one += 1) {
-      const line = (back ? start[0] - one + 2 * lines.length : end[0] + one) % lines.length;
-      const found = column(lines[line].toLowerCase(), one);
-      if (found < 0) continue;
-      area.select({ start: [line, found], end: [line, found + wanted.length], backward: false }, "center");
-      return show(told, `line ${(line + 1).toLocaleString("en")}`);
-    }
-    show(told, "not found");
+function completions(schema) {
+  return ({ state: { doc }, pos, explicit }) => {
+    const line = doc.lineAt(pos);
+    const { word, options } = complete(schema, doc.toJSON(), [line.number - 1, pos - line.from]);
+    if (!options.length || (!word && !explicit)) return null;
+    const hasColon = doc.sliceString(pos, pos + 1) === ":";
+    const option = ({ text, about }) => ({ label: text.replace(/: $/, ""), apply: hasColon ? undefined : text, detail: about });
+    return { from: pos - word.length, filter: false, options: options.map(option) };
   };
-  word.addEventListener("keydown", (event) => {
-    if (event.key !== "Enter") return;
-    event.preventDefault();
-    find(event.shiftKey);
-  });
-  return { element: h("label", { class: "find" }, "Find ", word, " ", told), begin: () => word.select(), find };
 }
 
-export function editor(file, changed, schema, readonly = false) {
-  const numbers = h("div", { class: "numbers", "aria-hidden": "true" });
-  const beside = h("div", { class: "beside", "aria-hidden": "true" });
-  const notes = h("ul", { class: "findings" });
-  let marks = new Map();
-  let leaving = false; // after Escape, Tab moves on
+// Underlines the word at which a finding points.
+function diagnostic(doc, { line: number, column = 1, severity, message, hint }) {
+  const line = doc.line(Math.min(number, doc.lines));
+  const start = Math.min(Math.max(column - 1, 0), line.length);
+  const length = line.text.slice(start).match(/^[^\s,\]}]*/)[0].length;
+  return { from: line.from + start, to: line.from + start + length, severity, message: hint ? `${message} (${hint})` : message };
+}
 
-  const paint = () => {
-    const { lines, view, sight: [first, last] } = area;
-    const placed = (element, at) => { element.style.top = `${area.pad + at * area.high - view.scrollTop}px`; return element; };
-    numbers.style.width = `${Math.max(3, String(lines.length).length) + 2}ch`;
-    const shown = Array.from({ length: Math.max(0, last - first) }, (_, at) => first + at);
-    show(numbers, shown.map((at) => placed(h("span", { class: marks.get(at + 1)?.tone ?? "" }, String(at + 1)), at)));
-    show(beside, shown.filter((at) => marks.has(at + 1)).map((at) => {
-      const { tone, text: told } = marks.get(at + 1);
-      const note = placed(h("span", { class: tone }, told), at);
-      note.style.left = `${Math.max(0, area.place([at, lines[at].length])[0] - view.scrollLeft) + 20}px`;
-      return note;
-    }));
-    found.element.hidden = area.whole;
+// When Chromium itself replaces highlighted text, it adds inline styles, which the content security policy blocks.
+function replaceSelection(event, view) {
+  const { state } = view;
+  if (event.inputType !== "insertText" || state.readOnly || state.selection.main.empty) return false;
+  view.dispatch(state.replaceSelection(event.data ?? ""), { userEvent: "input.type", scrollIntoView: true });
+  return true;
+}
+
+function editor(cm, file, { changed = () => null, schema = null, readonly = false }) {
+  const host = h("div", {});
+  const findings = h("ul", { class: "findings" });
+  // In a shadow root, CodeMirror uses constructed style sheets, which the content security policy allows.
+  const root = host.attachShadow({ mode: "open" });
+  const view = new cm.EditorView({ root, parent: root, doc: file.text, extensions: [
+    cm.lineNumbers(), cm.lintGutter(), cm.highlightActiveLineGutter(), cm.highlightSpecialChars(), cm.highlightSelectionMatches(), cm.bracketMatching(),
+    cm.history(), cm.search({ top: true }), cm.yaml(), highlighting(cm), cm.EditorView.theme(THEME), cm.EditorState.readOnly.of(readonly),
+    schema && !readonly ? cm.autocompletion({ override: [completions(schema)], icons: false, interactionDelay: 0 }) : [],
+    cm.keymap.of([{ key: "Tab", run: cm.acceptCompletion }, ...cm.defaultKeymap, ...cm.historyKeymap, ...cm.searchKeymap, cm.indentWithTab]),
+    cm.EditorView.contentAttributes.of({ "aria-label": `Text of ${file.name}`, tabindex: "0" }),
+    cm.EditorView.updateListener.of((update) => update.docChanged && changed()),
+    cm.EditorView.domEventHandlers({ beforeinput: replaceSelection, drop: (event) => event.dataTransfer.files.length > 0 }), // the page handles dropped files
+  ] });
+  const reveal = (finding) => cm.EditorView.scrollIntoView(diagnostic(view.state.doc, finding).from, { y: "center" });
+  const goTo = (finding) => {
+    view.dispatch({ selection: { anchor: diagnostic(view.state.doc, finding).from }, effects: reveal(finding) });
+    view.focus();
   };
-  const edited = (edit) => {
-    if (marks.size) marks = moved(marks, edit);
-    changed();
-  };
-  const area = new Textarea(`Text of ${file.name}`, file.text, { readonly, edited, moved: () => paint() });
-  const { text, view } = area;
-  const found = finder(area);
-  const offered = suggestions(area, schema);
-  const go = (number) => {
-    const line = Math.min(number, area.lines.length) - 1;
-    area.select({ start: [line, 0], end: [line, area.lines[line].length], backward: true }, "center");
-  };
-  text.addEventListener("blur", () => { leaving = false; });
-  text.addEventListener("keydown", (event) => {
-    const search = event.key === "F3" || event.ctrlKey || event.metaKey ? { f: found.begin, g: () => found.find(event.shiftKey), F3: () => found.find(event.shiftKey) }[event.key] : null;
-    if (search && !area.whole) { // the browser finds only what has an element
-      event.preventDefault();
-      return search();
-    }
-    if (event.defaultPrevented || readonly || event.ctrlKey || event.altKey || event.metaKey) return;
-    const { caret: [line, column], selection: { start } } = area;
-    const atEnd = line === area.lines.length - 1 && column === area.lines[line].length;
-    if (event.key === "Escape") leaving = true;
-    else if (event.key === "Tab" && !event.shiftKey && !leaving && !atEnd) {
-      event.preventDefault(); // at the end of the text the key moves on, as everywhere
-      area.write("  ");
-    } else if (event.key === "Enter" && !event.shiftKey) {
-      const before = area.lines[start[0]].slice(0, start[1]);
-      const deeper = /[:{[]\s*$/.test(before) ? 2 : 0; // below a key without a value
-      event.preventDefault();
-      area.write(`\n${" ".repeat(before.match(BLANKS)[0].length + deeper)}`);
-    }
-  });
-  new ResizeObserver(() => area.fit()).observe(view);
   return {
     name: file.name,
-    element: h("section", { class: "editor" }, h("h2", {}, file.name), found.element, h("div", { class: "text" }, numbers, h("div", { class: "sheet" }, view, beside, offered)), notes),
-    file: () => ({ name: file.name, text: area.content }),
-    mark: (findings) => {
-      const sorted = findings.toSorted((a, b) => (a.line ?? 0) - (b.line ?? 0));
-      marks = new Map();
-      for (const one of sorted.filter((finding) => finding.line)) {
-        const other = marks.get(one.line);
-        const tone = one.severity === "error" || other?.tone === "bad" ? "bad" : "warn";
-        marks.set(one.line, { tone, text: [other?.text, one.message].filter(Boolean).join("; ") });
-      }
-      show(notes, sorted.map((one) => h("li", { class: one.severity === "error" ? "bad" : "warn" },
-        one.line ? h("button", { class: "plain", onclick: () => go(one.line) }, `line ${one.line}`) : null, ` ${one.rule ?? ""} ${one.message}`, one.hint && h("small", {}, ` ${one.hint}`))));
-      if (marks.size) view.scrollTop = (Math.min(...marks.keys()) - 5) * area.high;
-      paint();
+    element: h("div", { class: "editor" }, h("h3", {}, file.name), host, findings),
+    file: () => ({ name: file.name, text: view.state.doc.toString() }),
+    close: () => view.destroy(),
+    mark: (all) => {
+      const sorted = all.toSorted((a, b) => (a.line ?? 0) - (b.line ?? 0));
+      const located = sorted.filter((finding) => finding.line && finding.file);
+      view.dispatch(cm.setDiagnostics(view.state, located.map((finding) => diagnostic(view.state.doc, finding))));
+      const error = located.find((finding) => finding.severity === "error");
+      if (error) view.dispatch({ effects: reveal(error) });
+      show(findings, sorted.map((finding) => h("li", { class: finding.severity === "error" ? "bad" : "warn" },
+        located.includes(finding) && h("button", { class: "plain", onclick: () => goTo(finding) }, `Line ${finding.line}`),
+        ` ${finding.severity} ${finding.rule ?? ""}: `, withCode(finding.message), finding.hint && h("small", {}, " ", withCode(finding.hint)))));
     },
   };
+}
+
+// Loads CodeMirror, which only two pages need, and returns the function that creates an editor for a file.
+export async function loadEditor() {
+  const cm = await import("./codemirror.js");
+  return (file, options) => editor(cm, file, options);
 }

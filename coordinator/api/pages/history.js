@@ -1,104 +1,92 @@
-// Revisions, what differs between any two of them, and the way back to one.
+// The History page, which lists and compares revisions, and the page of one revision.
 
 import { CFG, get, send } from "./api.js";
-import { form, h, onwards, show, table, tried, trouble } from "./dom.js";
+import { buttons, card, empty, facts, form, heading, link, loading, onDemand, tried, trouble } from "./components.js";
 import { agreed } from "./confirm.js";
-import { difference } from "./difference.js";
-import { editor } from "./editor.js";
+import { difference, planDetails } from "./difference.js";
+import { h, show, toRollout } from "./dom.js";
+import { loadEditor } from "./editor.js";
+import { table } from "./table.js";
 import { badge, time } from "./words.js";
 
-// What it is, and how its rollout has ended; of one that was replaced, the end alone where it is known.
-function state(one) {
-  return [(one.state !== "superseded" || !one.outcome) && badge(one.state), " ", one.outcome && badge(one.outcome)].filter(Boolean);
+// A superseded revision shows only the outcome of its rollout, if the rollout had one.
+function stateOf({ state, outcome }) {
+  if (state === "superseded") return badge(outcome && outcome !== "running" ? outcome : state);
+  return [badge(state), outcome && [" ", badge(outcome)]];
+}
+
+async function comparison(old, fresh) {
+  const result = await send("POST", `${CFG}/diff`, { old: { revision: old }, new: { revision: fresh } }).catch((problem) => problem);
+  return card(`Changes from revision ${old} to ${fresh}`, result instanceof Error ? trouble(result) : difference(result.difference, result.text));
 }
 
 export async function history(main, { who }) {
-  const may = who.role !== "viewer";
-  const rows = [];
-  const list = h("div", {});
-  const result = h("section", { "aria-live": "polite" });
-  let next = 0;
-  let picked = [];
+  const mayCompare = who.role !== "viewer";
+  const [list, result] = [h("div", {}), h("div", { "aria-live": "polite" })];
+  const revisions = [];
+  let [next, picked] = [0, []];
 
-  const compare = async () => {
-    const [old, fresh] = [...picked].sort((a, b) => a - b);
-    try {
-      const found = await send("POST", `${CFG}/diff`, { old: { revision: old }, new: { revision: fresh } });
-      show(result, h("h2", {}, `From revision ${old} to ${fresh}`), difference(found.text));
-    } catch (problem) {
-      show(result, trouble(problem));
-    }
-    result.scrollIntoView({ block: "nearest" });
-  };
-  const pick = (revision, on) => {
-    picked = on ? [...picked, revision].slice(-2) : picked.filter((one) => one !== revision);
+  const pick = async (number, isChecked) => {
+    const own = (picked = isChecked ? [...picked, number].slice(-2) : picked.filter((other) => other !== number));
     for (const box of list.querySelectorAll("input")) box.checked = picked.includes(Number(box.value));
-    if (picked.length === 2) compare();
+    const content = picked.length === 2 && await comparison(...picked.toSorted((a, b) => a - b));
+    if (own !== picked) return;
+    show(result, content);
+    if (content) result.scrollIntoView({ block: "nearest" });
   };
-  const draw = () => show(list, table("Revisions, newest first", [...(may ? ["Compare"] : []), "Revision", "Applied", "By", "Message", "State"], rows.map((one) => {
-    const [, revision] = one.version;
-    const box = h("input", { type: "checkbox", value: revision, "aria-label": `Compare revision ${revision}`, onchange: () => pick(revision, box.checked) });
-    return [...(may ? [box] : []), h("a", { href: `#/revision/${revision}` }, String(revision)), time(one.issued), one.author, one.message,
-      state(one)];
-  })), next > 0 && h("button", { onclick: tried(result, load) }, "Older revisions"));
+  const row = (entry) => {
+    const [, number] = entry.version;
+    const box = h("input", { type: "checkbox", value: number, checked: picked.includes(number), "aria-label": `Compare revision ${number}`, onchange: () => pick(number, box.checked) });
+    return [[mayCompare && box, " ", link("revision", number, `Revision ${number}`)], stateOf(entry), time(entry.issued), entry.author, entry.message, entry.changed];
+  };
   async function load() {
-    const page = await get(`${CFG}/revisions`, { before: next, limit: 50 });
-    rows.push(...page.revisions);
+    const query = { before: next, limit: 50 };
+    // With server=*, each revision has a summary. The plain request also works with an older coordinator, and may be cached during an outage.
+    const page = await get(`${CFG}/revisions`, { ...query, server: "*" }).catch(() => get(`${CFG}/revisions`, query));
+    revisions.push(...page.revisions);
     next = page.next;
-    draw();
+    show(list, table("Revisions", ["Revision", "State", "Applied", "Author", "Message", "Changes"], revisions.map(row), empty("There are no revisions yet")),
+      buttons(next > 0 && h("button", { onclick: tried(result, load) }, "Load older revisions")));
   }
-  show(main, h("h1", {}, "History"), may && h("p", { class: "quiet" }, "Choose two revisions to see what differs."), result, list);
   await load();
+  show(main, heading("History", { about: mayCompare && "Select two revisions to compare them." }), result, card("", list));
 }
 
-// The way of a revision down the tiers and of its acks back up, asked for when it is opened.
-function trace(number) {
-  const told = h("div", {});
-  const look = async (event) => {
-    if (!event.target.open) return;
-    try {
-      const found = await get(`${CFG}/rollouts/${number}/trace`);
-      const ms = (value) => `${value < 10 ? value.toFixed(1) : Math.round(value).toLocaleString("en")} ms`;
-      show(told, h("p", {}, `${ms(found.total_ms)} from the request to the last ack.`),
-        table("The steps that the whole rollout waited for", ["Tier", "Name", "Step", "Took"], found.critical.map((one) => [one.tier, one.name, one.what, ms(one.took_ms)])),
-        table("Sites, the slowest first", ["Site", "Ready", "First", "Last", "Slowest"], found.sites.map((one) => [one.site, `${one.ready} of ${one.servers}`, ms(one.first_ms), ms(one.last_ms),
-          h("a", { href: `#/server/${encodeURIComponent(one.slowest)}` }, one.slowest)])));
-    } catch (problem) {
-      show(told, trouble(problem));
-    }
-  };
-  return h("details", { ontoggle: look }, h("summary", {}, "Where the time went"), told);
+async function timing(number) {
+  const trace = await get(`${CFG}/rollouts/${number}/trace`);
+  const ms = (value) => `${value < 10 ? value.toFixed(1) : Math.round(value).toLocaleString("en")} ms`;
+  return [h("p", {}, `The last acknowledgement arrived ${ms(trace.total_ms)} after the request.`),
+    h("h3", {}, "Critical path"), table("Critical path", ["Name", "Tier", "Step", "Duration"], trace.critical.map((step) => [step.name, step.tier, step.what, ms(step.took_ms)])),
+    h("h3", {}, "Sites, slowest first"), table("Sites", ["Site", "Ready", "First", "Last", "Slowest server"], trace.sites.map((site) =>
+      [site.site, `${site.ready} of ${site.servers}`, ms(site.first_ms), ms(site.last_ms), link("server", site.slowest)]))];
 }
 
-// The plan of going back, asked for when it is opened.
-function returning(revision) {
-  const told = h("div", {});
-  const look = async (event) => {
-    if (!event.target.open) return;
-    try {
-      const { text } = await send("POST", `${CFG}/plan`, { source: { revision } });
-      show(told, difference(text));
-    } catch (problem) {
-      show(told, trouble(problem));
-    }
-  };
-  return h("details", { ontoggle: look }, h("summary", {}, "What going back would change"), told);
-}
-
-export async function revision(main, { about: [number], who }) {
-  const [{ revision: found }, { files }] = await Promise.all([get(`${CFG}/revisions/${number}`), get(`${CFG}/revisions/${number}/document`)]);
-  const back = form(`Go back to revision ${number}`, [], async () => {
-    const planned = await send("POST", `${CFG}/plan`, { source: { revision: Number(number) } });
-    const fields = await agreed(planned, { button: "Go back", what: `Every server takes revision ${number} again.`, word: number });
+function rollback(number) {
+  const plan = () => send("POST", `${CFG}/plan`, { source: { revision: number } });
+  const element = form(`Roll back to revision ${number}`, [], async () => {
+    const fields = await agreed(await plan(), { button: "Roll back", what: `All servers return to the configuration of revision ${number}.`, word: String(number) });
     if (!fields) return "";
-    const leave = onwards(back);
-    const done = await send("POST", `${CFG}/rollback`, { to: Number(number), message: `back to revision ${number}`, ...fields });
+    const leave = toRollout(element);
+    const { version } = await send("POST", `${CFG}/rollback`, { to: number, message: `roll back to revision ${number}`, ...fields });
     leave();
-    return `revision ${done.version[1]}`;
+    return `The rollback created revision ${version[1]}.`;
   }, "danger");
-  show(main, h("h1", {}, `Revision ${number}`),
-    h("p", {}, time(found.issued), ` by ${found.author}`, found.message && `: ${found.message}`, " ", state(found)),
-    found.state !== "active" && who.role === "administrator" && [returning(Number(number)), back],
-    trace(number),
-    files.map((file) => editor(file, () => null, null, true).element));
+  return card("Rollback", onDemand("Preview the changes", async () => planDetails(await plan())), element);
+}
+
+export async function revision(main, { about: [name = ""], who }) {
+  const path = `${CFG}/revisions/${encodeURIComponent(name)}`;
+  const [{ revision: entry }, { files }, editor] = await Promise.all([get(path), get(`${path}/document`), loadEditor()]);
+  const [, number] = entry.version;
+  const editors = files.map((file) => editor(file, { readonly: true }));
+  const changes = h("div", {});
+  if (entry.parent > 0 && who.role !== "viewer") {
+    show(changes, loading());
+    comparison(entry.parent, number).then((content) => show(changes, content));
+  }
+  show(main, heading(`Revision ${number}`, { trail: [["History", "#/history"]], state: stateOf(entry), about: entry.message }),
+    card("Details", facts([["Applied", time(entry.issued)], ["Author", entry.author], ["Replaced", entry.parent > 0 && link("revision", entry.parent, `Revision ${entry.parent}`)], ["Digest", h("code", { title: entry.digest }, entry.digest.slice(0, 12))]]),
+      onDemand("Timing of the rollout", () => timing(number))),
+    changes, entry.state !== "active" && who.role === "administrator" && rollback(number), card("Document", editors.map(({ element }) => element)));
+  return () => editors.forEach(({ close }) => close());
 }

@@ -1,50 +1,51 @@
-// Servers that are to come in: join lines, and machines that wait for a name.
+// The Join page: join tokens, and servers that have joined but are not assigned to a site.
 
 import { ADMIN, CFG, get, pages, send } from "./api.js";
+import { card, copyable, empty, field, form, heading, textInput, tried } from "./components.js";
 import { confirmed } from "./confirm.js";
-import { copied, field, form, h, redrawn, show, table, tried } from "./dom.js";
-import { badge, time } from "./words.js";
-
-// Quotes a word for a POSIX shell if it needs that, as an IPv6 address in brackets does.
-const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+import { h, redrawn, show } from "./dom.js";
+import { table } from "./table.js";
+import { shellCommand, time } from "./words.js";
 
 export async function join(main, { who }) {
-  const may = who.role === "administrator";
-  const name = h("input", { spellcheck: "false", autocomplete: "off" });
-  const line = h("div", {});
-  const told = h("div", { role: "alert" });
-  const lists = h("div", {});
+  const isAdministrator = who.role === "administrator";
+  const name = textInput();
+  const [command, lists, alert] = [h("div", {}), h("div", {}), h("div", { role: "alert" })];
 
-  const accept = (server) => {
-    const given = h("input", { "aria-label": `Name for ${server.id}`, spellcheck: "false", required: true });
-    return form("Accept", [given], async () => {
-      await send("POST", `${ADMIN}/servers/${encodeURIComponent(server.id)}/accept`, { name: given.value });
+  const acceptForm = (server) => {
+    const input = textInput({ "aria-label": `Name for ${server.id}`, placeholder: "Name", required: true });
+    return form("Accept", [input], async () => {
+      await send("POST", `${ADMIN}/servers/${encodeURIComponent(server.id)}/accept`, { name: input.value });
       await draw();
     });
   };
-  const expel = (server) => h("button", { class: "danger", "aria-label": `Expel ${server.server || server.id}`, onclick: tried(told, async () => {
-    const word = server.server || server.id;
-    if (!(await confirmed(`${word} is out at once and for ever; its name is free again.`, "Expel", word))) return;
-    await send("POST", `${ADMIN}/servers/${encodeURIComponent(server.id || server.server)}/expel`, { reason: "" });
-  }, draw) }, "Expel");
+  const revokeButton = (label, act) => isAdministrator && h("button", { class: "danger", "aria-label": `Revoke ${label}`, onclick: tried(alert, act, draw) }, "Revoke");
+  const serverRow = (server) => {
+    const label = server.server || server.id;
+    return [server.server || (isAdministrator ? acceptForm(server) : "No name yet"), h("code", {}, server.id), server.reason, revokeButton(label, async () => {
+      if (!(await confirmed(`This permanently revokes the identity of ${label}. Its name becomes available again.`, "Revoke the server", label))) return;
+      await send("POST", `${ADMIN}/servers/${encodeURIComponent(server.id || server.server)}/expel`, { reason: "" });
+    })];
+  };
+  const tokenRow = (token) => [h("code", {}, token.id), token.server || "any", token.author, time(token.expires),
+    revokeButton(token.id, () => send("POST", `${ADMIN}/tokens/${encodeURIComponent(token.id)}/revoke`))];
+
   async function draw() {
-    const parked = [];
-    await pages(`${CFG}/servers`, {}, "servers", (page) => parked.push(...page.filter((one) => one.sync === "parked")));
-    const { lines } = who.role === "viewer" ? { lines: [] } : await get(`${ADMIN}/tokens`);
+    const unassigned = [];
+    await pages(`${CFG}/servers`, {}, "servers", (page) => unassigned.push(...page.filter((server) => server.sync === "parked")));
+    const tokens = who.role !== "viewer" && (await get(`${ADMIN}/tokens`)).lines;
     redrawn(lists,
-      table("Servers in no site", ["Server", "State", "Id", ...(may ? ["Name", ""] : [])], parked.map((one) =>
-        [one.server || "without a name", badge(one.sync), h("code", {}, one.id), ...(may ? [one.server ? "" : accept(one), expel(one)] : [])])),
-      who.role !== "viewer" && table("Join lines that are open", ["Id", "For", "By", "Until", ""], lines.map((one) =>
-        [h("code", {}, one.id), one.server || "any machine", one.author, time(one.expires), may && h("button", { "aria-label": `Revoke ${one.id}`, onclick: tried(told, () => send("POST", `${ADMIN}/tokens/${encodeURIComponent(one.id)}/revoke`), draw) }, "Revoke")])));
+      card("Unassigned servers", table("Unassigned servers", ["Server", "ID", "Reason", ""], unassigned.map(serverRow),
+        empty("There are no unassigned servers", "After a server joins, it is listed here until the document assigns it to a site."))),
+      tokens && card("Open join tokens", table("Open join tokens", ["ID", "Server", "Created by", "Expires", ""], tokens.map(tokenRow), empty("There are no open join tokens"))));
   }
-  const made = async () => {
-    const found = await send("POST", `${ADMIN}/tokens`, { server: name.value.trim() });
-    const command = ["tiercast", "server", "join", found.line, ...found.at.flatMap((address) => ["--at", address])].map(quoted).join(" ");
-    show(line, h("p", {}, "On the new machine, until ", time(found.expires), ". It is shown this once:"), h("pre", { tabindex: 0 }, command), copied(command));
+  const create = async () => {
+    const token = await send("POST", `${ADMIN}/tokens`, { server: name.value.trim() });
+    show(command, h("p", {}, "Run this command on the new machine before ", time(token.expires), ". The token works once and is not shown again."),
+      copyable(shellCommand(["tiercast", "server", "join", token.line, ...token.at.flatMap((address) => ["--at", address])])));
     await draw();
   };
-  show(main, h("h1", {}, "Join"),
-    may && form("Make a join line", [field("Name of the server", name, "Empty: the machine waits here for a name.")], made),
-    line, told, lists);
   await draw();
+  show(main, heading("Join", { about: "A join token lets one new machine become a server." }), alert,
+    isAdministrator && card("Add a server", form("Create join token", [field("Name of the server", name, "If you leave this empty, you can name the server here after it has joined.")], create), command), lists);
 }

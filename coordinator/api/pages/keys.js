@@ -1,57 +1,82 @@
-// The keys of programs: a page of those that start with a text, their values, and changes on the value that was seen.
+// The Keys page: the key-value store as folders. Values are fetched only on request, because they may be confidential.
 
 import { ADMIN, get, send } from "./api.js";
+import { buttons, card, empty, field, form, textInput, tried } from "./components.js";
 import { confirmed } from "./confirm.js";
-import { field, form, h, redrawn, show, table, tried } from "./dom.js";
+import { h, redrawn, show } from "./dom.js";
+import { folderHeading } from "./folders.js";
+import { table } from "./table.js";
 
 const KV = `${ADMIN}/kv`;
-const PAGE = 100;
-const SHOWN = 200; // characters of a value in the table
+const PAGE = 200;
+const LAST_CHARACTER = "\u{10ffff}";
+
+const address = (prefix) => `#/keys?folder=${encodeURIComponent(prefix.replace(/^\/kv\//, ""))}`;
+
+// Returns the folder below `prefix` that contains a key, or "" if the key is directly under the prefix.
+function folderOf({ key, encoding }, prefix) {
+  const slash = encoding ? -1 : key.indexOf("/", prefix.length);
+  return slash < 0 ? "" : key.slice(0, slash + 1);
+}
+
+// Changes a key only if it is still at `revision`, so that nobody else's write is overwritten. 0 stands for a new key.
+async function changeKey(key, revision, operation) {
+  const result = await send("POST", `${KV}/txn`, { compare: [{ key, target: "mod", number: revision }], success: [{ key, ...operation }] });
+  if (result.succeeded) return result;
+  throw revision ? { detail: "The key has changed since it was read", hint: "Click Edit again to load the current value." } : { detail: "This key already exists", hint: "Find it in the list and click Edit." };
+}
 
 export async function keys(main, { query, who }) {
-  const may = who.role !== "viewer";
-  const own = who.central ? "" : `/kv/@${who.domain}/`;
-  const start = h("input", { value: query.get("start") ?? own, spellcheck: "false", autocomplete: "off" });
-  const key = h("input", { required: true, spellcheck: "false", autocomplete: "off" });
-  const value = h("textarea", { rows: 4, spellcheck: "false" });
-  const list = h("div", {});
-  const told = h("div", { role: "alert" });
-  let seen = 0; // revision of the key that is being edited; 0: it must not exist yet
+  const mayWrite = who.role !== "viewer";
+  const root = who.central ? "/kv/" : `/kv/@${who.domain}/`;
+  const start = query.get("folder") || root;
+  const prefix = start.startsWith("/") ? start : `/kv/${start}`;
+  const search = textInput({ value: prefix });
+  const [key, value] = [textInput({ required: true, value: prefix }), h("textarea", { rows: 4, spellcheck: "false" })];
+  const [list, alert] = [h("div", {}), h("div", { role: "alert" })];
+  let editedRevision = 0;
 
-  const edit = (one) => {
-    key.value = one.key;
-    value.value = one.value;
-    seen = one.mod_revision;
-    value.focus();
+  const read = async (item) => {
+    const { items: [current] } = await get(`${KV}/keys`, { key: item.key, encoding: item.encoding });
+    if (!current) throw { detail: "This key has been deleted" };
+    return current;
   };
-  // A change of the key as it was seen: what another person or program has written since is not overwritten.
-  const change = async (name, number, op) => {
-    const done = await send("POST", `${KV}/txn`, { compare: [{ key: name, target: "mod", number }], success: [{ key: name, ...op }] });
-    if (!done.succeeded) throw { detail: number ? "the key has changed since it was read" : "this key exists already", hint: number ? "Show the keys again, and edit what is there." : "Show it, and choose Edit." };
-    return done;
+  const keyRow = (item) => {
+    const cell = h("div", {});
+    const button = (text, act, kind) => h("button", { class: kind, "aria-label": `${text} ${item.key}`, onclick: tried(alert, act) }, text);
+    const hide = () => redrawn(cell, button("Show", async () => {
+      const current = await read(item);
+      redrawn(cell, h("pre", { class: "wrapped", tabindex: 0 }, current.value), current.encoding && h("small", {}, "Binary, shown as base64 "), button("Hide", hide));
+    }));
+    const edit = async () => {
+      const current = await read(item);
+      if (current.encoding) throw { detail: "This value is binary and cannot be edited here" };
+      [key.value, value.value, editedRevision] = [current.key, current.value, current.mod_revision];
+      value.focus();
+    };
+    const remove = async () => {
+      if (await confirmed("The key is deleted for every program that uses it.", "Delete", item.key)) await changeKey(item.key, item.mod_revision, { op: "delete" }).finally(draw);
+    };
+    hide();
+    return [h("code", {}, item.encoding ? `${item.key} (base64)` : item.key.slice(prefix.lastIndexOf("/") + 1) || item.key), cell, String(item.mod_revision),
+      mayWrite && !item.encoding && buttons(button("Edit", edit), button("Delete", remove, "danger"))];
   };
-  const remove = async (one) => {
-    if (await confirmed("The key is deleted for all programs.", "Delete", one.key)) await change(one.key, one.mod_revision, { op: "delete" });
-  };
-  async function draw(after = "") {
-    const found = await get(`${KV}/keys`, { key: start.value, prefix: true, limit: PAGE, after });
-    const rows = found.items.map((one) => {
-      const text = one.encoding ? `${one.value.length} characters of base64` : one.value;
-      return [h("code", {}, one.key), h("code", { class: one.encoding ? "quiet" : "" }, text.length > SHOWN ? `${text.slice(0, SHOWN)}…` : text), String(one.mod_revision),
-        may && !one.encoding && h("span", { class: "buttons" }, h("button", { "aria-label": `Edit ${one.key}`, onclick: () => edit(one) }, "Edit"), h("button", { class: "danger", "aria-label": `Delete ${one.key}`, onclick: tried(told, () => remove(one), draw) }, "Delete"))];
-    });
-    redrawn(list, table(`Keys as of revision ${found.revision} of the store`, ["Key", "Value", "Changed at", ""], rows),
-      found.more && h("button", { onclick: tried(told, () => draw(found.items.at(-1).key)) }, "Next page"));
+  async function draw(after = "", earlier = []) {
+    const { items, more } = await get(`${KV}/keys`, { key: prefix, prefix: true, keys_only: true, limit: PAGE, after });
+    const rows = [...earlier, ...[...Map.groupBy(items, (item) => folderOf(item, prefix) || item)].map(([entry]) =>
+      (typeof entry === "string" ? [h("a", { href: address(entry) }, entry.slice(prefix.lastIndexOf("/") + 1)), h("span", { class: "quiet" }, "Folder"), "", ""] : keyRow(entry)))];
+    const lastFolder = more && folderOf(items.at(-1), prefix); // the next page skips the rest of this folder
+    redrawn(list, table("Keys", ["Name", "Value", "Store revision", ""], rows, empty(`There are no keys under ${prefix}`, "Programs use keys to share state, locks and settings.")),
+      buttons(more && h("button", { onclick: tried(alert, () => draw(lastFolder ? lastFolder + LAST_CHARACTER : items.at(-1).key, rows)) }, "Load more")));
   }
-  const put = form("Save", [field("Key", key), field("Value", value)], async () => {
-    const done = await change(key.value, seen, { op: "put", value: value.value });
-    seen = 0;
-    key.value = value.value = "";
+  const editor = form("Save", [field("Key", key), field("Value", value)], async () => {
+    const { revision } = await changeKey(key.value, editedRevision, { op: "put", value: value.value });
+    [key.value, value.value, editedRevision] = [prefix, "", 0];
     await draw();
-    return `saved at revision ${done.revision}`;
+    return `The key was saved at store revision ${revision}.`;
   });
-  key.addEventListener("input", () => { seen = 0; });
-  show(main, h("h1", {}, "Keys"), form("Show", [field("Keys that start with", start, own ? `Your domain has the keys below ${own}.` : "Empty: all below /kv/.")], () => draw()), told, list,
-    may && h("section", {}, h("h2", {}, "Set a key"), put));
+  key.addEventListener("input", () => { editedRevision = 0; });
   await draw();
+  const open = (event) => { event.preventDefault(); location.hash = address(search.value); };
+  show(main, folderHeading("Keys", "keys", prefix.replace(/^\/kv\//, "")), h("form", { class: "filter", onsubmit: open }, h("label", {}, "Prefix ", search), h("button", {}, "Open")), alert, card("", list), mayWrite && card("Set a key", editor));
 }

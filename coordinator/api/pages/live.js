@@ -54,6 +54,7 @@ class Live {
   coordinator = "active";
   since = null; // when the displayed state was last known to be current
   recent = [];
+  hasEvents = false;
   get state() { return this.#state; }
   set state(state) {
     this.read = Date.now();
@@ -75,6 +76,7 @@ class Live {
     if (this.#stop) return;
     this.#stop = new AbortController();
     const { signal } = this.#stop;
+    this.hasEvents = central;
     if (!central) return this.#look(signal);
     this.#broadcast = shareBetweenTabs(`events ${domain}/${name}`, signal, (leading) => this.#run(leading), (message, leading) => this.#fromTab(message, leading));
     this.#broadcast({ hello: true });

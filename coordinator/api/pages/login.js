@@ -1,7 +1,8 @@
-// Logging in by name and password.
+// The login form.
 
 import { send } from "./api.js";
-import { field, form, h, show } from "./dom.js";
+import { field, form } from "./components.js";
+import { h, show } from "./dom.js";
 
 export function login(main, done) {
   const name = h("input", { name: "username", autocomplete: "username", required: true, spellcheck: "false", autocapitalize: "none" });
@@ -12,11 +13,11 @@ export function login(main, done) {
     form("Log in", [
       field("Name", name),
       field("Password", password),
-      field("Domain", domain, "Empty: the master domain."),
+      field("Domain", domain, "Leave this empty for the master domain."),
     ], async () => {
       await send("POST", "/session", { name: name.value, password: password.value, domain: domain.value });
       await done();
-    }, "main"),
-    h("p", { class: "quiet" }, "With a context on this machine, ", h("code", {}, "tiercast web"), " logs you in.")));
+    }),
+    h("p", { class: "quiet" }, "If this machine has a CLI context, ", h("code", {}, "tiercast web"), " logs you in without a password.")));
   name.focus();
 }

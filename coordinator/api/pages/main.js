@@ -1,35 +1,65 @@
-// The frame around the pages: who is logged in, where one is, and whether what is shown is live.
+// The frame around the pages: the header, the navigation, the session and the router.
 
 import { session, send } from "./api.js";
-import { h, show, trouble } from "./dom.js";
+import { card, empty, heading, linkButton, loading, trouble } from "./components.js";
+import { h, show } from "./dom.js";
 import { live } from "./live.js";
 import { login } from "./login.js";
 import { access } from "./access.js";
+import { artifact, artifacts } from "./artifacts.js";
 import { audit } from "./audit.js";
-import { change, forget } from "./change.js";
+import { change } from "./change.js";
+import { forget } from "./draft.js";
 import { history, revision } from "./history.js";
+import { jobs } from "./jobs.js";
 import { join } from "./join.js";
 import { keys } from "./keys.js";
 import { overview } from "./overview.js";
 import { role } from "./role.js";
+import { roles } from "./roles.js";
+import { rollout } from "./rollout.js";
+import { secret, secrets } from "./secrets.js";
 import { server } from "./server.js";
 import { servers } from "./servers.js";
+import { site, sites } from "./sites.js";
 import { tiers } from "./tiers.js";
+import { tick } from "./words.js";
 
-// With the pages that people of other domains than the master domain have, too; the audit is for administrators.
-const OTHERS = new Set(["overview", "servers", "tiers", "people", "keys"]);
-const PAGES = [
-  ["overview", "Overview", overview],
-  ["servers", "Servers", servers],
-  ["tiers", "Tiers", tiers],
-  ["history", "History", history],
-  ["change", "Change", change],
-  ["join", "Join", join],
-  ["people", "People", access],
-  ["keys", "Keys", keys],
-  ["audit", "Audit", audit],
-];
-const DEEPER = { server, role, revision };
+const everyone = () => true;
+const masterDomain = (who) => who.central;
+const administrators = (who) => who.central && who.role === "administrator";
+// By section, each page's address, title and function, and the accounts whose navigation lists the page.
+const SECTIONS = {
+  System: [
+    ["overview", "Overview", overview, everyone],
+    ["sites", "Sites", sites, everyone],
+    ["servers", "Servers", servers, everyone],
+    ["roles", "Roles", roles, everyone],
+    ["jobs", "Jobs", jobs, everyone],
+    ["tiers", "Topology", tiers, everyone],
+  ],
+  Configuration: [
+    ["change", "Change", change, masterDomain],
+    ["rollout", "Rollout", rollout, masterDomain],
+    ["history", "History", history, masterDomain],
+  ],
+  Data: [
+    ["keys", "Keys", keys, everyone],
+    ["secrets", "Secrets", secrets, masterDomain],
+    ["artifacts", "Artifacts", artifacts, masterDomain],
+  ],
+  Access: [
+    ["join", "Join", join, masterDomain],
+    ["people", "Users", access, everyone],
+    ["audit", "Audit log", audit, administrators],
+  ],
+};
+const PAGES = Object.values(SECTIONS).flat();
+// The pages of single objects, each with the list that it belongs to.
+const DETAILS = new Map(Object.entries({
+  site: [site, "sites"], server: [server, "servers"], role: [role, "roles"], revision: [revision, "history"], secret: [secret, "secrets"], artifact: [artifact, "artifacts"],
+}));
+const side = document.getElementById("side");
 const top = document.getElementById("top");
 const main = document.getElementById("main");
 const AGAIN_MS = 2000;
@@ -37,7 +67,7 @@ let who = null;
 let leave = null;
 let turns = 0;
 
-// `#/servers/n1?state=failed`: the page, what it is about, and how it is filtered.
+// Parses an address such as `#/site/north?state=failed` into the page, its object and its filters.
 function place() {
   const [path, query = ""] = location.hash.replace(/^#\/?/, "").split("?");
   const [name = "", ...about] = path.split("/").map(decoded);
@@ -48,21 +78,24 @@ function decoded(word) {
   try {
     return decodeURIComponent(word);
   } catch {
-    return word; // an address that was typed, or cut
+    return word; // the address was mistyped or truncated
   }
 }
 
 function frame() {
   const here = place().name;
-  const current = { server: "servers", role: "servers", revision: "history" }[here] ?? here;
+  const current = DETAILS.get(here)?.[1] ?? here;
   show(top,
-    h("a", { class: "brand", href: "#/overview", title: `cluster ${who.cluster}` }, "Tiercast"),
-    h("nav", { "aria-label": "Pages" }, PAGES.filter(([name]) => (who.central || OTHERS.has(name)) && (name !== "audit" || who.role === "administrator")).map(([name, title]) =>
-      h("a", { href: `#/${name}`, "aria-current": name === current && "page" }, title))),
+    h("a", { class: "brand", href: "#/overview" }, "Tiercast"),
+    h("span", { class: "system", title: `Cluster ${who.cluster}` }, who.master_domain || who.cluster),
     h("span", { id: "link", role: "status" }),
     h("span", { class: "who" }, who.name, h("small", {}, ` ${who.role}`)),
     h("button", { class: "plain", onclick: logout }, "Log out"));
-  top.querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
+  show(side, h("nav", { "aria-label": "Main" }, Object.entries(SECTIONS).map(([section, pages]) => [
+    h("span", {}, section),
+    pages.filter(([, , , isListed]) => isListed(who)).map(([name, title]) => h("a", { href: `#/${name}`, "aria-current": name === current && "page" }, title)),
+  ])));
+  side.querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
   freshness();
 }
 
@@ -90,6 +123,7 @@ function out() {
   leave?.();
   leave = who = null;
   show(top, h("span", { class: "brand" }, "Tiercast"));
+  show(side);
   document.title = "Log in · Tiercast";
   login(main, start);
 }
@@ -99,25 +133,25 @@ async function turn() {
   leave?.();
   leave = null;
   const mine = (turns += 1);
-  const view = h("div", {}); // of this page alone: an answer that comes after it was left changes nothing
+  const view = h("div", {}); // each visit has its own element, so a late response cannot change a later page
   const { name, about, query } = place();
   const found = PAGES.find(([one]) => one === name);
-  const page = found?.[2] ?? DEEPER[name];
+  const page = found?.[2] ?? DETAILS.get(name)?.[0];
   document.title = `${[found?.[1] ?? name, ...about].join(" ")} · Tiercast`;
   frame();
   show(main, view);
-  if (!page) return show(view, h("h1", {}, "There is no such page"), h("p", {}, h("a", { href: "#/overview" }, "Overview")));
-  show(view, h("p", { class: "quiet" }, "Loading."));
+  if (!page) return show(view, heading("Page not found"), card("", empty("This address does not belong to any page", linkButton("Go to the overview", "#/overview"))));
+  show(view, loading());
   try {
-    const role = who.central || name === "people" || name === "keys" ? who.role : "viewer"; // the system itself is changed by the master domain
+    const role = who.central || name === "people" || name === "keys" ? who.role : "viewer"; // only the master domain may change the system
     const left = (await page(view, { about, query, who: { ...who, role } })) ?? null;
     if (mine === turns) leave = left;
     else left?.();
   } catch (problem) {
     if (problem.status === 401 || mine !== turns) return;
-    show(view, h("h1", {}, "This page cannot be shown"), trouble(problem), h("button", { onclick: turn }, "Try again"));
+    show(view, heading("This page could not be loaded"), trouble(problem), h("button", { onclick: turn }, "Try again"));
     if (problem.status && problem.status < 500) return;
-    const again = setInterval(() => live.link === "live" && live.coordinator === "active" && turn(), AGAIN_MS); // once it answers
+    const again = setInterval(() => live.link === "live" && live.coordinator === "active" && turn(), AGAIN_MS);
     leave = () => clearInterval(again);
   }
 }
@@ -128,9 +162,9 @@ async function start() {
   } catch (problem) {
     if (problem.status === 401) return out();
     if (problem.status === 404) {
-      return show(main, h("h1", {}, "No pages here"), h("p", {}, "This web role serves monitoring alone. Pages are served on the master site, and elsewhere where the role has ", h("code", {}, "admin: true"), "."));
+      return show(main, heading("The web UI is not enabled here"), h("p", {}, "This web role only serves monitoring data. Open the web UI on the master site, or give this role the parameter ", h("code", {}, "admin: true"), "."));
     }
-    show(main, h("h1", {}, "No answer"), trouble(problem), h("p", { class: "quiet" }, "This page tries again by itself."));
+    show(main, heading("Cannot connect"), trouble(problem), h("p", { class: "quiet" }, "This page retries automatically."));
     setTimeout(start, AGAIN_MS);
     return;
   }
@@ -140,14 +174,16 @@ async function start() {
 }
 
 setInterval(freshness, 250);
+setInterval(() => tick(main), 1000);
 addEventListener("hashchange", () => {
   if (location.hash.startsWith("#login=")) return location.reload();
-  main.focus({ preventScroll: true }); // before the page comes, so that no field loses what is typed meanwhile
+  main.focus({ preventScroll: true }); // before the page loads, so that no field loses the focus later
+  scrollTo(0, 0);
   turn();
 });
 document.addEventListener("logged-out", () => who && out());
 
-// The link that `tiercast web` prints lets in once. It is taken out of the address before anything else happens.
+// The link from `tiercast web` contains a one-time login code, which must not stay in the browser's history.
 const code = location.hash.match(/^#login=(.+)$/)?.[1];
 if (code) {
   window.history.replaceState(null, "", "/");
@@ -155,7 +191,7 @@ if (code) {
     await send("POST", "/session", { code });
   } catch (problem) {
     out();
-    main.append(trouble(problem));
+    main.prepend(trouble(problem));
   }
 }
 if (!code || !main.querySelector("form")) await start();

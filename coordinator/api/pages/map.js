@@ -1,6 +1,8 @@
-// Every server as one mark on a canvas, in a block for each site. The tree below says the same in words.
+// Draws every server as one mark on a canvas, with a block for each site.
 
 import { h } from "./dom.js";
+import { withoutEscapes } from "./escapes.js";
+import { stateOf } from "./fleet.js";
 import { look } from "./words.js";
 
 const GAP = 2;
@@ -26,7 +28,7 @@ export function mark(context, tone, x, y, size) {
   if (tone !== "quiet" && tone !== "busy") return context.fill();
   context.stroke();
   if (tone === "quiet") return;
-  context.beginPath(); // on its way: half of it is full
+  context.beginPath(); // in progress: a half-filled circle
   context.arc(x + middle, y + middle, middle - 0.75, Math.PI / 2, Math.PI * 1.5);
   context.fill();
 }
@@ -55,7 +57,7 @@ export function shortened(context, text, width) {
   return `${text.slice(0, fits)}…`;
 }
 
-// Draws anew when the person changes between light and dark.
+// Redraws when the colour scheme changes.
 export function coloured(draw) {
   const scheme = matchMedia("(prefers-color-scheme: dark)");
   scheme.addEventListener("change", draw);
@@ -72,7 +74,7 @@ function stamps(size, colour) {
       one.width = one.height = Math.ceil((size + 2) * scale);
       const context = one.getContext("2d");
       context.scale(scale, scale);
-      context.fillStyle = context.strokeStyle = colour(tone);
+      context.fillStyle = context.strokeStyle = colour(tone === "quiet" ? tone : `${tone}-fill`);
       mark(context, tone, 1, 1, size);
       made.set(tone, one);
     }
@@ -85,7 +87,7 @@ function placed(servers, width, step) {
   const cells = new Map();
   const titles = [];
   let [x, y, deep] = [0, 0, 0];
-  for (const [site, members] of Map.groupBy(servers, (one) => one.site || "in no site")) {
+  for (const [site, members] of Map.groupBy(servers, (one) => one.site || "unassigned")) {
     const most = Math.max(1, Math.floor(width / step));
     const columns = Math.min(most, Math.max(Math.ceil(NARROW / step), Math.ceil(Math.sqrt(members.length * 1.5))));
     if (x > 0 && x + columns * step > width) [x, y, deep] = [0, y + deep, 0];
@@ -98,9 +100,9 @@ function placed(servers, width, step) {
 }
 
 export function fleetMap(open) {
-  const canvas = h("canvas", { role: "img", "aria-label": "Map of the servers; the tree below lists the same" });
-  const told = h("p", { class: "quiet legend", "aria-hidden": "true" }, "● runs  ◐ on its way  ◆ trouble  ○ away  ▲ failed");
-  const element = h("figure", { class: "map" }, canvas, told);
+  const canvas = h("canvas", { role: "img", "aria-label": "Map of the servers that are listed below" });
+  const legend = h("p", { class: "legend", "aria-hidden": "true" }, ["converged", "applying", "stale", "offline", "failed"].map((state) => h("span", { class: look(state).tone }, `${look(state).shape} ${state}`)));
+  const element = h("figure", { class: "map", tabindex: 0 }, canvas);
   let last = [];
   let cells = new Map();
   let size = 14;
@@ -109,7 +111,7 @@ export function fleetMap(open) {
 
   const put = (context, one) => {
     const [x, y] = cells.get(one);
-    context.drawImage(stamp(look(one.sync).tone), x - 1, y - 1, size + 2, size + 2);
+    context.drawImage(stamp(look(stateOf(one)).tone), x - 1, y - 1, size + 2, size + 2);
   };
   // Servers that have changed since the last drawing; the others stay as they are.
   const again = (some) => {
@@ -142,11 +144,11 @@ export function fleetMap(open) {
   canvas.addEventListener("click", (event) => { const one = under(event); if (one) open(one.server); });
   canvas.addEventListener("mousemove", (event) => {
     const one = under(event);
-    canvas.title = one ? `${one.server} (${one.site || "in no site"}): ${one.sync}${one.reason ? `, ${one.reason}` : ""}` : "";
+    canvas.title = one ? `${one.server} (${one.site || "unassigned"}): ${stateOf(one)}${one.reason ? `, ${withoutEscapes(one.reason)}` : ""}` : "";
     canvas.style.cursor = one ? "pointer" : "";
   });
   const resized = new ResizeObserver(() => element.clientWidth !== drawn && draw());
   resized.observe(element);
   const stop = coloured(() => draw());
-  return { element, draw, again, close: () => { resized.disconnect(); stop(); } };
+  return { element: [element, legend], draw, again, close: () => { resized.disconnect(); stop(); } };
 }

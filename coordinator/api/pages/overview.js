@@ -1,98 +1,91 @@
-// The first screen: is everything on the active revision? If not, who is not, for how long and why.
+// The Overview page: whether all servers run the active revision and, if not, which ones are behind and why.
 
-import { h, redrawn, show, table } from "./dom.js";
+import { banner, bar, card, empty, heading, link, linkButton } from "./components.js";
+import { watchRollout } from "./current_rollout.js";
+import { h, perFrame, poll, refresh, show } from "./dom.js";
+import { eventList } from "./events.js";
+import { failureBanner } from "./failures.js";
+import { holdList } from "./holds.js";
 import { everyone, live } from "./live.js";
-import { underway } from "./underway.js";
-import { ORDER, badge, count, lasting, look, tick, time } from "./words.js";
+import { compareNames, table } from "./table.js";
+import { ORDER, badge, count, lasting, listing, look, severity, sum, time, worst } from "./words.js";
 
-const SITES = 12; // shown at first, the worst before the others
-const NAMES = 20; // of servers that are not there yet
+const SITES = 10;
+const SERVERS = 20;
 
-function total(site) {
-  return Object.values(site.counts).reduce((sum, one) => sum + one, 0);
+const size = (site) => sum(Object.values(site.counts));
+const statesOf = (site) => ORDER.filter((state) => site.counts[state]);
+const failedCount = (state) => sum(state.sites.flatMap((site) => statesOf(site).filter((name) => look(name).tone === "bad").map((name) => site.counts[name])));
+
+// Lists the servers that have not converged or are offline, including the canaries of a staged rollout.
+export function unconverged({ rollout, next_revision: next }) {
+  const of = (view) => [...(view?.blocking ?? []), ...(view?.absent ?? []).map((server) => ({ ...server, sync: server.sync === "pending" ? "offline" : server.sync }))];
+  return [...of(next).map((server) => ({ ...server, reason: `revision ${next.version[1]}: ${server.reason || look(server.sync).meaning}` })), ...of(rollout)];
 }
 
-export function bar(site) {
-  const all = total(site);
-  const parts = ORDER.filter((state) => site.counts[state]).reverse();
-  const told = parts.map((state) => `${site.counts[state]} ${state}`).join(", ") || "no servers";
-  return h("div", { class: "bar", role: "img", "aria-label": `${site.site}: ${told}`, title: told }, parts.map((state) => {
-    const part = h("span", { class: look(state).tone });
-    part.style.flexGrow = site.counts[state] / all;
-    return part;
-  }));
+export function unconvergedCard(state) {
+  const servers = unconverged(state).slice(0, SERVERS);
+  if (!servers.length) return null;
+  const { ready, asked } = state.rollout ? everyone(state) : { ready: 0, asked: 0 };
+  const more = asked - ready - servers.length;
+  return card("Servers that have not converged",
+    table("Servers that have not converged", ["Server", "State", "Site", "Duration", "Reason"], servers.map(({ server, site, sync, since_s: seconds, reason }) =>
+      [link("server", server), badge(sync), link("site", site), lasting(live.read - seconds * 1000), reason || look(sync).meaning])),
+    more > 0 && h("p", {}, h("a", { href: "#/servers?state=trouble" }, `Show ${count(more, "more server")}`)));
 }
 
 function headline(state) {
-  const { rollout, version } = state;
-  if (!version[1]) return ["No revision is active yet", h("p", {}, "Apply the first document: ", h("a", { href: "#/change" }, "Change"), ".")];
-  if (!rollout) return [`Revision ${version[1]} is active`, null];
-  const { reachable, asked } = everyone(state);
-  const title = rollout.ready === asked ? `Everything runs revision ${version[1]}` : `${rollout.ready} of ${asked} servers run revision ${version[1]}`;
-  const away = asked - reachable;
-  const ready = rollout.converged_after_ms ? ` after ${Math.round(rollout.converged_after_ms)} ms` : "";
-  const size = ` · ${count(asked, "server")} on ${count(state.sites.length, "site")}`;
-  return [title, h("p", {}, badge(rollout.state), ready, size, away > 0 && `, ${away} away`)];
-}
-
-function waiting(state) {
+  const { rollout, version: [, revision] } = state;
+  if (!revision) return [heading("No revision is active yet"), card("", empty("Apply your first document", linkButton("Open the editor", "#/change", "main")))];
+  if (!rollout) return heading(`Revision ${revision} is active`);
+  const { asked } = everyone(state);
+  const title = rollout.ready === asked ? `All servers run revision ${revision}` : `${rollout.ready.toLocaleString("en")} of ${count(asked, "server")} run revision ${revision}`;
   const next = state.next_revision;
-  const early = [...(next?.blocking ?? []), ...(next?.absent ?? [])].map((one) => ({ ...one, reason: `revision ${next.version[1]}: ${one.reason || look(one.sync).meaning}` }));
-  const late = [...early, ...(state.rollout?.blocking ?? []), ...(state.rollout?.absent ?? [])].slice(0, NAMES);
-  const { ready, asked } = state.rollout ? everyone(state) : { ready: 0, asked: 0 };
-  const more = asked - ready - late.length;
-  if (!late.length) return null;
-  return h("section", {}, h("h2", {}, "Not there yet"),
-    table("Servers that do not run their revision, or are away", ["Server", "Site", "State", "For", "Why"], late.map((one) => [
-      h("a", { href: `#/server/${encodeURIComponent(one.server)}` }, one.server), one.site, badge(one.sync), lasting(live.read - one.since_s * 1000),
-      one.reason || look(one.sync).meaning,
-    ])),
-    more > 0 && h("p", {}, h("a", { href: "#/servers?state=trouble" }, `${count(more, "more server")}`)));
+  const about = next ? `Revision ${next.version[1]} already runs on ${count(next.ready, "server")}.`
+    : rollout.converged_after_ms > 0 && `The rollout converged in ${Math.round(rollout.converged_after_ms).toLocaleString("en")} ms.`;
+  return heading(title, { state: badge(rollout.state), about });
 }
 
-function happened(event) {
-  const why = event.reason ? `: ${event.reason}` : "";
-  if (event.kind === "revision") return `revision ${event.version[1]} is active${event.author ? `, by ${event.author}` : ""}${event.message ? `: ${event.message}` : ""}`;
-  if (event.kind === "rollout") return `rollout of revision ${event.version[1]}: ${event.now}${event.asked ? `, ${event.ready ?? 0} of ${event.asked} ready` : ""}`;
-  if (event.kind === "server") return `${event.server} (${event.site}): ${event.now || "gone"}${why}`;
-  if (event.kind === "stages" && event.now === "begun") return `revision ${event.version[1]} goes out in ${event.reason}, by ${event.author}${event.message ? `: ${event.message}` : ""}`;
-  if (event.kind === "stages") return `revision ${event.version[1]}: ${event.now}${why}`;
-  if (event.kind === "hold") return event.reason;
-  if (event.reason) return `${event.site}${why}`;
-  return `${event.site}: ${Object.entries(event.counts ?? {}).map(([state, number]) => `${number} ${state}`).join(", ")}`;
+function figures(state) {
+  if (!state.rollout) return null;
+  const { ready, reachable, asked } = everyone(state);
+  const figure = (number, label, href, tone) => h("a", { class: "card", href }, h("strong", { class: number > 0 && tone }, number.toLocaleString("en")), label);
+  return h("div", { class: "figures" }, figure(state.sites.length, "Sites", "#/sites"), figure(ready, "Servers ready", "#/servers", "good"),
+    figure(failedCount(state), "Servers failed", "#/servers?state=trouble", "bad"), figure(asked - reachable, "Servers offline", "#/servers?state=trouble", "warn"));
+}
+
+function siteCard({ sites }) {
+  const rank = (site) => (size(site) ? severity(worst(statesOf(site))) : ORDER.length);
+  const first = sites.map((site) => [rank(site), site]).sort(([a, left], [b, right]) => a - b || compareNames(left.site, right.site)).slice(0, SITES);
+  return card("Sites", h("ul", { class: "sites" }, first.map(([, site]) => h("li", {}, link("site", site.site),
+    bar(`${site.site}: ${statesOf(site).map((name) => `${site.counts[name]} ${name}`).join(", ") || "no servers"}`, statesOf(site).reverse().map((name) => [look(name).tone, site.counts[name]])),
+    h("span", { class: "quiet" }, `${site.counts.converged ?? 0} of ${size(site)}`)))),
+  sites.length > SITES && h("p", {}, h("a", { href: "#/sites" }, `Show all ${count(sites.length, "site")}`)));
+}
+
+function notices(state) {
+  return [
+    live.coordinator !== "active" && banner("warn", "The coordinator is unreachable", [["Servers keep running their current configuration. This page shows the last known state", live.since && [", from ", time(live.since / 1000)], "."]]),
+    state.coordinator !== "active" && banner("bad", `The coordinator ${state.coordinator}`, [["Changes are rejected until then. For the next step, run ", h("code", {}, "tiercast status"), "."]]),
+    failureBanner(unconverged(state), failedCount(state)),
+    state.failed_jobs_count > 0 && banner("bad", `The last run of ${count(state.failed_jobs_count, "job")} failed`, [listing(state.failed_jobs, state.failed_jobs_count)], linkButton("List the jobs", "#/jobs", "main")),
+    state.remarked_count > 0 && banner("warn", `${count(state.remarked_count, "server")} with warnings`, state.remarked.map(({ server, reason }) => [link("server", server), `: ${reason}`])),
+    state.parked.length > 0 && banner("busy", `${count(state.parked.length, "unassigned server")}`, ["A server runs no roles until the document assigns it to a site."], linkButton("Review", "#/join")),
+  ];
 }
 
 export function overview(main, { who }) {
-  let every = false;
-  const current = underway(who, () => soon());
-  const draw = () => {
+  const [content, alert] = [h("div", {}), h("div", { role: "alert" })];
+  const draw = perFrame(() => {
     const { state } = live;
-    if (!state) return show(main, h("h1", {}, "Waiting for the coordinator"), h("p", { class: "quiet" }, "The state of the system comes as soon as MIC answers."));
-    const [title, below] = headline(state);
-    const worst = (site) => (total(site) ? ORDER.findIndex((one) => site.counts[one]) : ORDER.length) * 1e6 - total(site);
-    const sites = [...state.sites].sort((a, b) => worst(a) - worst(b) || a.site.localeCompare(b.site));
-    const shown = every ? sites : sites.slice(0, SITES);
-    redrawn(main,
-      h("section", { class: "headline" }, h("h1", {}, title), below),
-      live.coordinator !== "active" && h("p", { class: "trouble" }, "No coordinator answers. The servers go on with what they run; this is what was known ", live.since ? ["at ", time(live.since / 1000)] : "before", "."),
-      state.coordinator !== "active" && h("p", { class: "trouble" }, `The coordinator ${state.coordinator}.`),
-      current.shown(),
-      h("section", {}, h("h2", {}, "Sites"), h("ul", { class: "sites" }, shown.map((site) => h("li", {},
-        h("a", { href: `#/servers?site=${encodeURIComponent(site.site)}`, title: site.site }, site.site), bar(site),
-        h("span", { class: "quiet" }, `${site.counts.converged ?? 0} of ${total(site)}`)))),
-      shown.length < sites.length && h("button", { id: "every", onclick: () => { every = true; draw(); } }, `Show all ${sites.length} sites`)),
-      waiting(state),
-      state.parked.length > 0 && h("p", {}, h("a", { href: "#/join" }, `${count(state.parked.length, "server")} in no site`), " of the document."),
-      state.remarked_count > 0 && h("section", {}, h("h2", {}, "Something is off with"), h("ul", {}, state.remarked.map((one) =>
-        h("li", {}, h("a", { href: `#/server/${encodeURIComponent(one.server)}` }, one.server), `: ${one.reason}`)))),
-      who.central && h("section", {}, h("h2", {}, "What happened"), live.recent.length
-        ? h("ol", { class: "events" }, live.recent.slice(0, 12).map((event) => h("li", {}, time(event.wall), " ", happened(event))))
-        : h("p", { class: "quiet" }, "Nothing that is kept.")));
-  };
-  let due = 0;
-  const soon = () => { due ||= requestAnimationFrame(() => { due = 0; draw(); }); };
-  const stop = live.listen(soon);
+    if (!state) return refresh(content, heading("Waiting for the coordinator", { about: "The state of the system appears as soon as the coordinator responds." }));
+    refresh(content, headline(state), notices(state), figures(state), current?.inProgress() && current.card(true), holdList(who, alert), unconvergedCard(state),
+      h("div", { class: "columns" }, siteCard(state), who.central && card("Recent events", eventList())));
+  });
+  const current = who.central ? watchRollout(who, alert, draw) : null;
+  const unlisten = live.listen(draw);
+  const stopPolling = poll(() => who.central && live.renew(), () => 5000 + 3 * live.pause()); // no event announces a maintenance period or a freeze
+  show(main, alert, content);
   draw();
-  const ticking = setInterval(() => tick(main), 1000);
-  return () => { clearInterval(ticking); stop(); current.stop(); cancelAnimationFrame(due); };
+  return () => { unlisten(); stopPolling(); current?.stop(); draw.cancel(); };
 }

@@ -1,60 +1,81 @@
-// One role: its health, how its program ended the last times, and what it prints, as it prints it.
+// The page of one role: its log, followed by its command, parameters, files and exits.
 
-import { coloured } from "./ansi.js";
 import { CFG, get, send } from "./api.js";
+import { banner, card, empty, facts, heading, link, tried, trouble } from "./components.js";
 import { confirmed } from "./confirm.js";
-import { h, show, table, tried, trouble } from "./dom.js";
-import { age, badge, time } from "./words.js";
+import { h, poll, refresh, show } from "./dom.js";
+import { logCard } from "./log.js";
+import { roleProblem } from "./server.js";
+import { table } from "./table.js";
+import { age, badge, look, shellCommand, sum, time } from "./words.js";
 
-const LINES = 2000; // kept on the page
+const EXIT_CAUSES = {
+  crash: "Crashed", change: "Parameters changed", probe: "Health check failed", request: "Restart requested", stop: "Stopped", done: "Finished",
+  lost: "Worker process or machine went down",
+};
 
-export async function role(main, { about: [name], who }) {
+// Lists nested parameters as [dotted path, value].
+function flattened(value, path = "") {
+  if (value === null || typeof value !== "object" || Array.isArray(value)) return [[path, typeof value === "string" ? value : JSON.stringify(value)]];
+  return Object.entries(value).flatMap(([key, inner]) => flattened(inner, path ? `${path}.${key}` : key));
+}
+
+function configuration({ command, files, ...others }) {
+  const text = (value) => h("pre", { class: "wrapped", tabindex: 0 }, typeof value === "string" ? value : JSON.stringify(value, null, 2));
+  return [
+    command && card("Command", text(Array.isArray(command) ? shellCommand(command.map(String)) : command)),
+    card("Parameters", table("Parameters", ["Name", "Value"], flattened(others).map(([path, value]) => [h("code", {}, path), h("code", {}, value)]), empty("All other parameters have their default values"))),
+    Object.keys(files ?? {}).length > 0 && card("Files", Object.entries(files).map(([name, content]) => h("details", {}, h("summary", {}, name), text(content)))),
+  ];
+}
+
+function summary(role, restart) {
+  const health = role.enabled ? role.state?.health ?? "unknown" : "disabled";
+  const { tone, meaning } = look(health);
+  const problem = role.state ? roleProblem(role.state) : role.reason;
+  const trail = [["Roles", "#/roles"], role.server && [role.site, `#/site/${encodeURIComponent(role.site)}`], role.server && [role.server, `#/server/${encodeURIComponent(role.server)}`]].filter(Boolean);
+  const restarts = sum(Object.values(role.restarts));
+  return [
+    heading(role.role, { trail, state: badge(health), actions: restart, about: [
+      `Type ${role.type}`, role.state?.revision && ` · ${role.state.revision}`, role.began > 0 && [" · running since ", time(role.began)],
+      restarts > 0 && ` · restarts: ${Object.entries(role.restarts).map(([cause, number]) => `${number} ${cause}`).join(", ")}`,
+    ] }),
+    problem && tone !== "good" && banner(tone === "quiet" ? "warn" : tone, health === "failed" ? "This role has failed" : meaning, [problem, tone === "bad" && "Check the log below. If the last change caused the failure, roll it back on the History page."]),
+  ];
+}
+
+function history({ exits, instances = [], waits, failure }) {
+  return [
+    instances.length > 0 && card("Standby group", facts([["Waiting for", waits], ["Last switchover failed", failure]]),
+      table("Instances", ["Role", "State", "Server"], instances.map(({ role, server, does }) => [link("role", role), does === "active" ? badge(does) : does, link("server", server)]))),
+    exits.length > 0 && card("Recent exits", table("Recent exits", ["Time", "Cause", "Exit status", "Ran for", "Last output"], exits.map((exit) =>
+      [time(exit.at), EXIT_CAUSES[exit.why] ?? exit.why, exit.signal || String(exit.status ?? "unknown"), age(exit.ran_s), exit.said.length > 0 && h("pre", { class: "wrapped" }, exit.said.join("\n"))]))),
+  ];
+}
+
+export async function role(main, { about: [name = ""], who }) {
   const path = `${CFG}/roles/${encodeURIComponent(name)}`;
-  const seen = h("div", {});
-  const text = h("pre", { tabindex: 0, role: "log", "aria-label": `Log of ${name}`, "aria-live": "off" });
-  const problem = h("div", {});
-  const left = new AbortController();
+  const [top, parameters, bottom, alert] = [h("div", {}), h("div", {}), h("div", {}), h("div", { role: "alert" })];
+  const mayOperate = who.role !== "viewer";
+  let version = ""; // of the displayed parameters
 
-  const draw = async () => {
-    const found = await get(path);
-    const restarts = Object.entries(found.restarts).map(([why, number]) => `${number} ${why}`).join(", ");
-    show(seen,
-      h("dl", { class: "facts" }, [
-        ["Type", found.type], ["Health", found.state ? badge(found.state.health) : found.reason || "not known"],
-        ["Why", found.state && [found.state.code, found.state.detail].filter(Boolean).join(": ")],
-        ["Server", found.server && h("a", { href: `#/server/${encodeURIComponent(found.server)}` }, found.server)],
-        ["Runs since", found.began ? time(found.began) : ""], ["Restarts", restarts],
-      ].filter(([, value]) => value).map(([word, value]) => h("div", { class: word === "Why" && "wide" }, h("dt", {}, word), h("dd", {}, value)))),
-      found.exits.length > 0 && table("How its program ended, the last time first", ["When", "Why", "Status", "Ran for", "Last words"], found.exits.map((one) =>
-        [time(one.at), one.why, one.signal || String(one.status ?? "not known"), one.ran_s < 1 ? "under 1 s" : age(one.ran_s), one.said.join("\n")])));
-  };
-  const told = h("div", { role: "alert" });
-  const restart = h("button", { onclick: tried(told, async () => {
-    if (await confirmed(`${name} stops and starts again.`, "Restart", name)) await send("POST", `${path}/restart`);
-  }, draw) }, "Restart");
-
-  async function follow() {
-    let after = "";
-    while (!left.signal.aborted) {
-      try {
-        const page = await get(`${path}/logs`, after ? { after, follow: true } : { tail: 200 }, { signal: left.signal });
-        const low = text.scrollTop + text.clientHeight >= text.scrollHeight - 8;
-        text.append(...page.lines.map((line) => h("span", {}, h("span", { class: "quiet" }, time(line.at), " "), coloured(line.text), "\n")));
-        while (text.childElementCount > LINES) text.firstChild.remove();
-        if (low) text.scrollTop = text.scrollHeight;
-        after = page.next;
-        show(problem);
-      } catch (wrong) {
-        if (left.signal.aborted || wrong.status === 401) return;
-        show(problem, trouble(wrong));
-        if (["not_found", "refused", "not_allowed"].includes(wrong.code)) return;
-      }
-      await new Promise((done) => setTimeout(done, 1000)); // a long poll would occupy one of the browser's six connections
-    }
+  const restart = tried(alert, async () => {
+    if (await confirmed(`The role ${name} will be stopped and started again.`, "Restart", name)) await send("POST", `${path}/restart`);
+  }, load);
+  async function load() {
+    const described = await get(path);
+    refresh(top, summary(described, mayOperate && h("button", { id: "restart", onclick: restart }, "Restart")));
+    refresh(bottom, history(described));
+    if (!who.central || version === String(described.version)) return;
+    version = String(described.version);
+    get(path, { with_params: true }).then(({ params }) => show(parameters, params && configuration(params)), (problem) => {
+      version = "";
+      show(parameters, trouble(problem));
+    });
   }
-  show(main, h("h1", {}, name), seen, who.role !== "viewer" && [h("div", { class: "buttons" }, restart), told, h("h2", {}, "Log"), problem, text], who.role === "viewer" && h("p", { class: "quiet" }, "Operators can read its log."));
-  await draw();
-  if (who.role !== "viewer") follow();
-  const again = setInterval(() => draw().catch(() => null), 5000);
-  return () => { clearInterval(again); left.abort(); };
+  await load();
+  const log = mayOperate && logCard(name, `${path}/logs`);
+  show(main, top, alert, log ? log.element : card("Log", empty("Only operators and administrators can read logs")), parameters, bottom);
+  const stopPolling = poll(() => load().catch(() => null), () => 5000);
+  return () => { stopPolling(); if (log) log.stop(); };
 }

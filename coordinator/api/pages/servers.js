@@ -1,121 +1,86 @@
-// All servers: a map and an equal tree of sites, servers and their roles, filtered by text and state.
+// The Servers page: a map of all servers above a sortable table or a tree, filtered by text, state and label.
 
-import { CFG, get, pages } from "./api.js";
-import { h, show, trouble } from "./dom.js";
-import { live } from "./live.js";
+import { CFG, get } from "./api.js";
+import { card, empty, filters, heading, link, select, textInput, trouble } from "./components.js";
+import { h, keepInAddress, perFrame, refresh, show } from "./dom.js";
+import { stateOf, watchFleet } from "./fleet.js";
 import { fleetMap } from "./map.js";
+import { sortableTable } from "./table.js";
 import { tree } from "./tree.js";
-import { ORDER, count } from "./words.js";
+import { badge, count, lasting, look, severity } from "./words.js";
 
-const GOOD = new Set(["converged"]);
-const SITES = 20; // asked for one by one where they alone have changed; above, all servers are asked for
+const STATES = ["stranded", "lost", "failed", "reverted", "stale", "offline", "unknown", "pending", "held", "leaving", "applying", "maintenance", "converged", "parked"];
+const SORT_MS = 500; // how long changes of state are collected before the table is sorted again
 
-function matches(server, { text, state, site }) {
-  if (site && server.site !== site) return false;
-  if (state === "trouble" ? GOOD.has(server.sync) : state && server.sync !== state) return false;
-  if (!text) return true;
-  return [server.server, server.site, server.reason, ...server.roles].some((word) => word.toLowerCase().includes(text));
+export const stateFilter = (chosen) => select([["", "Any"], ["trouble", "Not converged"], ...STATES.map((state) => [state, look(state).label])], chosen);
+export const hasState = (state, wanted) => (wanted === "trouble" ? state !== "converged" : !wanted || state === wanted);
+export const revisionNumber = (text) => Number(text.match(/\d+$/)?.[0] ?? 0);
+
+export function serverTable(ifEmpty, { withSite = true } = {}) {
+  return sortableTable("Servers", [
+    ["Server", ({ server, id }) => (server ? link("server", server) : id), ({ server }) => server],
+    ["State", (server) => badge(stateOf(server)), (server) => severity(stateOf(server))],
+    withSite && ["Site", ({ site }) => site && link("site", site), ({ site }) => site],
+    ["Revision", ({ revision }) => revision, ({ revision }) => revisionNumber(revision)],
+    ["Roles", ({ roles }) => String(roles.length), ({ roles }) => roles.length],
+    ["Duration", (server) => server.since && stateOf(server) !== "converged" && lasting(server.since), ({ since }) => -(since ?? Date.now())],
+    ["Reason", ({ reason }) => reason, ({ reason }) => reason],
+  ].filter(Boolean), { sortedBy: "State", ifEmpty });
 }
 
 export function servers(main, { query }) {
-  const found = new Map();
-  const filter = { text: query.get("text") ?? "", state: query.get("state") ?? "", site: query.get("site") ?? "" };
-  const summary = h("p", { role: "status", class: "quiet" }, "Loading.");
-  const problem = h("div", {});
-  const map = fleetMap((name) => { location.hash = `#/server/${encodeURIComponent(name)}`; });
-  const nodesOf = async (name) => (await get(`${CFG}/nodes`, { server: name })).nodes;
-  const list = tree((place) => { location.hash = `#/${place}`; }, nodesOf);
-  const text = h("input", { type: "search", value: filter.text, placeholder: "server, site, role or reason" });
-  const state = h("select", {}, ["", "trouble", ...ORDER].map((one) =>
-    h("option", { value: one, selected: one === filter.state }, { "": "any state", trouble: "not converged" }[one] ?? one)));
-  const touched = new Set(); // servers whose state alone has changed
-  const counted = new Set(); // sites of which it is only known that many servers changed
-  let due = 0;
-  let whole = false;
+  const site = query.get("site") ?? "";
+  const text = textInput({ type: "search", value: query.get("text") ?? "", placeholder: "Server, site, role or reason" });
+  const label = textInput({ type: "search", value: query.get("label") ?? "", placeholder: "key=value" });
+  const state = stateFilter(query.get("state"));
+  const view = select([["", "Table"], ["tree", "Tree"]], query.get("view"));
+  const summary = h("p", { role: "status", class: "quiet" }, "Loading…");
+  const [alert, list] = [h("div", {}), h("div", {})];
+  const open = (address) => { location.hash = `#/${address}`; };
+  const map = fleetMap((name) => open(`server/${encodeURIComponent(name)}`));
+  const views = {
+    "": serverTable(empty("No server matches these filters")),
+    tree: tree(open, async (server) => (await get(`${CFG}/nodes`, { server })).nodes),
+  };
+  const updated = new Set(); // servers of which only the state has changed
+  let [fleet, matching, everything, sorting] = [null, [], false, 0];
 
-  const draw = () => {
-    due = 0;
-    if (!whole && !filter.state && !filter.text) {
-      map.again(touched);
-      list.again();
-      touched.clear();
-      return;
+  const draw = perFrame(() => {
+    if (everything || state.value || text.value) drawEverything();
+    else {
+      map.again(updated);
+      if (view.value) views.tree.again();
+      else sorting ||= setTimeout(() => { sorting = 0; views[""].draw(matching); }, SORT_MS);
     }
-    whole = false;
-    touched.clear();
-    const asked = { ...filter, text: filter.text.trim().toLowerCase() };
-    const shown = [...found.values()].filter((one) => matches(one, asked));
-    show(summary, shown.length === found.size ? count(found.size, "server") : `${shown.length.toLocaleString("en")} of ${count(found.size, "server")}`,
-      filter.site && [` on ${filter.site} · `, h("a", { href: "#/servers" }, "all sites")]);
-    map.draw(shown);
-    list.draw(shown);
-  };
-  const soon = () => { due ||= requestAnimationFrame(draw); };
-  const anew = () => { whole = true; soon(); };
-  const changed = () => {
-    filter.text = text.value;
-    filter.state = state.value;
-    const kept = new URLSearchParams(Object.entries(filter).filter(([, value]) => value)).toString();
-    window.history.replaceState(null, "", `#/servers${kept ? `?${kept}` : ""}`);
-    anew();
-  };
-  text.addEventListener("input", changed);
-  state.addEventListener("change", changed);
-  show(main, h("h1", {}, "Servers"),
-    h("div", { class: "filter" }, h("label", {}, "Find ", text), h("label", {}, "State ", state), summary),
-    problem, map.element, list.element);
-
-  // Takes over what MIC says; only servers that are new or gone, or run other roles, change the picture as a whole.
-  const take = (one) => {
-    const key = one.id || one.server;
-    const before = found.get(key);
-    if (!before || before.site !== one.site || String(before.roles) !== String(one.roles)) {
-      found.set(key, one);
-      anew();
-    } else {
-      if (before.sync !== one.sync) touched.add(before);
-      Object.assign(before, one);
-    }
-    return key;
-  };
-  const load = async (site = filter.site) => {
-    const seen = new Set();
-    try {
-      await pages(`${CFG}/servers`, { site }, "servers", (page) => {
-        for (const one of page) seen.add(take(one));
-        soon();
-      });
-      for (const [key, one] of found) {
-        if (seen.has(key) || (site && one.site !== site)) continue;
-        found.delete(key);
-        anew();
-      }
-      show(problem);
-    } catch (wrong) {
-      show(problem, trouble(wrong));
-    }
-  };
-  const wait = () => 1000 + Math.random() * 4000; // viewers do not ask all at once
-  const reload = async () => {
-    const sites = [...counted];
-    counted.clear();
-    if (sites.includes("") || sites.length > SITES) await load();
-    else for (const site of sites) await load(site);
-    again = counted.size ? setTimeout(reload, wait()) : 0;
-  };
-  let again = 0;
-  const stop = live.listen((event) => {
-    const one = event?.kind === "server" && found.get(event.data.server);
-    if (one) {
-      Object.assign(one, { sync: event.data.now || one.sync, reason: event.data.reason ?? "", since_s: 0 });
-      touched.add(one);
-      soon();
-    } else if (event && event.kind !== "rollout" && event.kind !== "coordinator") {
-      if (event.kind !== "site") counted.add("");
-      else if (!filter.site || filter.site === event.data.site) counted.add(event.data.site);
-      if (counted.size) again ||= setTimeout(reload, wait());
-    }
+    everything = false;
+    updated.clear();
   });
-  load().then(anew);
-  return () => { stop(); clearTimeout(again); cancelAnimationFrame(due); map.close(); };
+  function drawEverything() {
+    const [all, wanted] = [fleet.servers(), text.value.trim().toLowerCase()];
+    matching = all.filter((server) => hasState(stateOf(server), state.value)
+      && (!wanted || [server.server, server.site, server.reason, ...server.roles].some((word) => word.toLowerCase().includes(wanted))));
+    show(summary, matching.length < all.length && `${matching.length.toLocaleString("en")} of `, count(all.length, "server"), site && [` at ${site} · `, h("a", { href: "#/servers" }, "Show all sites")]);
+    refresh(alert, fleet.problem && trouble(fleet.problem));
+    if (list.firstChild !== views[view.value].element) show(list, views[view.value].element);
+    map.draw(matching);
+    views[view.value].draw(matching);
+  }
+  const changed = (server) => {
+    if (server) updated.add(server);
+    else everything = true;
+    draw();
+  };
+  const watch = () => {
+    fleet?.stop();
+    fleet = watchFleet({ site, label: label.value.trim() }, changed);
+  };
+  const filter = () => {
+    keepInAddress({ site, text: text.value, state: state.value, label: label.value, view: view.value });
+    changed(null);
+  };
+  for (const input of [text, state, view]) input.addEventListener("input", filter);
+  label.addEventListener("change", () => { watch(); filter(); });
+  show(main, heading("Servers"), filters([["Search", text], ["Label", label], ["State", state], ["View", view]], summary), alert, card("", map.element), card("", list));
+  watch();
+  return () => { fleet.stop(); draw.cancel(); clearTimeout(sorting); map.close(); };
 }

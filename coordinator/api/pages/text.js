@@ -1,4 +1,4 @@
-// The text of a file as a person saved it: whichever editor, console or system wrote it, the command line reads the same.
+// Decodes uploaded files in the same encodings that the command line accepts.
 
 const LIMIT = 32 * 1024 * 1024; // of a document
 const MARKS = [ // the longer first: UTF-32 begins like UTF-16
@@ -29,7 +29,7 @@ function decode(bytes, name, whole) {
 
 const lined = (text) => text.replace(/\r\n?/g, "\n");
 
-// Everything before the first byte that is no text: found by halves, since a decoder does not say where it stopped.
+// Returns the text before the first invalid byte. It bisects, because a decoder does not report the position.
 function before(bytes, name) {
   let [good, bad] = [0, bytes.length];
   while (bad - good > 1) {
@@ -62,12 +62,12 @@ export function decoded(file, all) {
   return lined(text);
 }
 
-// The files that a person chose, as { name, text }; refused with the cause where one is too large or no text.
+// Reads the chosen files as { name, text }. Throws a problem if they are too large or are not text.
 export async function chosen(files) {
   const size = [...files].reduce((sum, file) => sum + file.size, 0);
-  if (size > LIMIT) throw { detail: `a document has at most 32 MiB (these files have ${Math.ceil(size / 1024 / 1024)})`, hint: "Choose the files of one document." };
+  if (size > LIMIT) throw { detail: `The files are too large: ${Math.ceil(size / 1024 / 1024)} MiB (limit 32 MiB)`, hint: "Choose only the files of one document." };
   return Promise.all([...files].map(async (file) => {
-    const bytes = await file.arrayBuffer().catch(() => { throw { detail: `${file.name} cannot be read`, hint: "Is it a folder, or has it changed since it was chosen?" }; });
+    const bytes = await file.arrayBuffer().catch(() => { throw { detail: `${file.name} cannot be read`, hint: "Check that it is a file and not a folder, and choose it again." }; });
     return { name: file.name, text: decoded(file.name, new Uint8Array(bytes)) };
   }));
 }

@@ -1,8 +1,8 @@
-// The two trees of the running system: subscriptions, and started processes. A change is seen going down the first one,
-// its acks coming back up.
+// The Topology page: which site relay each server is connected to. Changes and acknowledgements move along the lines.
 
 import { CFG, get, pages } from "./api.js";
-import { field, h, show, trouble } from "./dom.js";
+import { card, field, heading, link, trouble } from "./components.js";
+import { h, show } from "./dom.js";
 import { everyone, live } from "./live.js";
 import { coloured, mark, sheet, shortened } from "./map.js";
 import { started } from "./server.js";
@@ -13,21 +13,21 @@ const STEP = SIZE + 3;
 const LINE = 18;
 const WIDTH = 214;
 const GAP = 22;
-const HEAD = 44; // of the box of an IC: its name, and what its site runs
-const TOP = 62; // of MIC's box
-const NAMED = 12; // servers of an IC that are listed by name; more are marks alone
+const HEAD = 44; // of the box of a site relay: its name, and what its site runs
+const TOP = 62; // of the coordinator's box
+const NAMED = 12; // servers of a site relay that are listed by name; more are marks alone
 const MOVES_MS = 1000; // how long a line shows that something goes along it
-const NO_LINK = "no link";
-const MIC = "MIC itself";
+const OFFLINE = "Offline";
+const DIRECT = "No site relay";
 
-// ICs with their servers, the largest first; servers that MIC serves itself, and those without a link, last.
+// Groups servers by site relay, the largest group first. Directly connected and offline servers come last.
 export function grouped(servers) {
-  const found = Map.groupBy(servers, (one) => (one.linked ? one.parent || MIC : NO_LINK));
-  const last = (name) => (name === NO_LINK ? 2 : name === MIC ? 1 : 0);
+  const found = Map.groupBy(servers, (one) => (one.linked ? one.parent || DIRECT : OFFLINE));
+  const last = (name) => (name === OFFLINE ? 2 : name === DIRECT ? 1 : 0);
   return [...found].sort(([a, left], [b, right]) => last(a) - last(b) || right.length - left.length || a.localeCompare(b));
 }
 
-// A box for each group in rows, with the line that leads there from MIC's box.
+// A box for each group in rows, with the line that leads there from the coordinator's box.
 function placed(groups, width) {
   const columns = Math.max(1, Math.floor((width - GAP) / (WIDTH + GAP)));
   const named = (members) => members.length <= NAMED;
@@ -61,7 +61,7 @@ function line(context, way, colour, offset = null) {
   context.setLineDash([]);
 }
 
-// What moves: a revision down to an IC until a moment, and acks up from it.
+// What moves: a revision down to a site relay until a moment, and acks up from it.
 class Moves {
   #down = 0;
   #up = new Map();
@@ -70,7 +70,7 @@ class Moves {
   acked(name, now) { this.#up.set(name, Math.max(now, this.#down) + MOVES_MS); }
 
   of(name, now) {
-    if (name === NO_LINK) return "";
+    if (name === OFFLINE) return "";
     return now < this.#down ? "down" : now < (this.#up.get(name) ?? 0) ? "up" : "";
   }
 
@@ -97,26 +97,26 @@ function picture(canvas, width, groups, moves, sites) {
     context.fill();
     context.stroke();
   };
-  for (const one of boxes) if (one.name !== NO_LINK) line(context, one.way, colour("quiet"));
+  for (const one of boxes) if (one.name !== OFFLINE) line(context, one.way, colour("quiet"));
   const still = matchMedia("(prefers-reduced-motion: reduce)").matches;
   for (const one of boxes) {
     const way = moves.of(one.name, now);
     if (way) line(context, one.way, colour(way === "down" ? "busy" : "good"), still ? 0 : (way === "down" ? -now : now) / 12);
   }
   box(width / 2 - 130, 1, 260, TOP - 1);
-  text("MIC", width / 2 - 120, 19, { bold: true });
-  text(version?.[1] ? `runs revision ${version[1]}` : "no revision is active", width / 2 - 120, 36);
+  text("Coordinator", width / 2 - 120, 19, { bold: true });
+  text(version?.[1] ? `Revision ${version[1]} is active` : "No revision is active", width / 2 - 120, 36);
   const all = rollout && everyone(live.state);
   if (all) text(`${all.ready} of ${all.asked} servers are ready`, width / 2 - 120, 53, { tone: "quiet" });
   for (const { name, members, x, y, high } of boxes) {
     const good = members.filter((one) => one.sync === "converged").length;
     const site = members[0].site;
-    const took = name === NO_LINK ? "" : sites.get(site) ?? "";
+    const took = name === OFFLINE ? "" : sites.get(site) ?? "";
     const listed = named(members);
     box(x, y, WIDTH, high);
-    text(name, x + 8, y + 17, { bold: true, room: WIDTH - 80 });
-    text(`${good} of ${members.length}`, x + WIDTH - 66, y + 17, { room: 60 });
-    text([name === NO_LINK || name === MIC ? "" : site, took].filter(Boolean).join(" · "), x + 8, y + 34, { tone: "quiet", size: 12 });
+    text(name, x + 8, y + 17, { bold: true, room: WIDTH - 94 });
+    text(`${good} of ${members.length}`, x + WIDTH - 82, y + 17, { room: 78 });
+    text([name === OFFLINE || name === DIRECT ? "" : site, took].filter(Boolean).join(" · "), x + 8, y + 34, { tone: "quiet", size: 12 });
     members.forEach((one, at) => {
       const [left, top] = listed ? [x + 8, y + HEAD + at * LINE] : [x + 8 + (at % perRow) * STEP, y + HEAD + Math.floor(at / perRow) * STEP];
       const { tone } = look(one.sync);
@@ -132,7 +132,7 @@ function picture(canvas, width, groups, moves, sites) {
   return cells;
 }
 
-// What the ServerShell of one server has started.
+// Lists the processes of the chosen server.
 function processes() {
   const name = h("input", { list: "servers-by-name", spellcheck: "false", autocomplete: "off" });
   const names = h("datalist", { id: "servers-by-name" });
@@ -141,7 +141,7 @@ function processes() {
     name.value = server;
     try {
       const found = await get(`${CFG}/servers/${encodeURIComponent(server)}`);
-      if (name.value === server) show(told, started(found), h("p", {}, h("a", { href: `#/server/${encodeURIComponent(server)}` }, `All about ${server}`)));
+      if (name.value === server) show(told, started(found), h("p", {}, link("server", server, `Open server ${server}`)));
     } catch (problem) {
       show(told, trouble(problem));
     }
@@ -151,15 +151,15 @@ function processes() {
     show(names, servers.slice(0, 100).map((one) => h("option", { value: one.server })));
     if (!name.value && servers.length) choose(servers[0].server);
   };
-  return { element: h("section", {}, h("h2", {}, "Started processes"), field("Server", name, "Or choose one in the picture."), names, told), choose, offer };
+  return { element: card("Processes", field("Server", name, "You can also click a server in the diagram."), names, told), choose, offer };
 }
 
 export function tiers(main, { who: { central } }) {
   const found = new Map();
   const moves = new Moves();
   const sites = new Map(); // how long the acks of each site took
-  const canvas = h("canvas", { role: "img", "aria-label": "MIC, the ICs below it and their servers; the list below says the same" });
-  const figure = h("figure", { class: "map" }, canvas);
+  const canvas = h("canvas", { role: "img", "aria-label": "Diagram of the coordinator, the site relays and their servers, which are also listed below" });
+  const figure = h("figure", { class: "map tall" }, canvas);
   const list = h("ul", {});
   const when = h("p", { class: "quiet" });
   const problem = h("div", {});
@@ -185,8 +185,8 @@ export function tiers(main, { who: { central } }) {
     const seen = await get(`${CFG}/rollouts/${encodeURIComponent(rollout.id)}/trace`).catch(() => null);
     if (!seen) return;
     sites.clear();
-    for (const one of seen.sites) if (one.ready) sites.set(one.site, `acks in ${[...new Set([one.first_ms, one.last_ms].map(Math.round))].join("–")} ms`);
-    show(when, `Revision ${seen.version[1]} went out at `, time(seen.started), `; the last ack came ${Math.round(seen.total_ms).toLocaleString("en")} ms after the request.`);
+    for (const one of seen.sites) if (one.ready) sites.set(one.site, `ready in ${[...new Set([one.first_ms, one.last_ms].map(Math.round))].join("–")} ms`);
+    show(when, `Revision ${seen.version[1]} was published at `, time(seen.started), `. The last acknowledgement arrived ${Math.round(seen.total_ms).toLocaleString("en")} ms after the request.`);
     soon();
   };
   async function load() {
@@ -218,17 +218,17 @@ export function tiers(main, { who: { central } }) {
     const one = event?.kind === "server" && found.get(event.data.server);
     if (one) {
       Object.assign(one, { sync: event.data.now || "unknown", reason: event.data.reason ?? "" });
-      if (one.sync === "converged") moves.acked(one.parent || MIC, now);
+      if (one.sync === "converged") moves.acked(one.parent || DIRECT, now);
     } else if (event?.kind === "revision") moves.sent(now);
-    else if (event?.kind === "rollout" && event.data.now === "converged") for (const server of found.values()) moves.acked(server.parent || MIC, now);
+    else if (event?.kind === "rollout" && event.data.now === "converged") for (const server of found.values()) moves.acked(server.parent || DIRECT, now);
     if (event && event.kind !== "coordinator") again ||= setTimeout(() => { again = 0; load(); }, 1000 + live.pause());
     soon();
   });
   const resized = new ResizeObserver(soon);
   resized.observe(figure);
   const uncoloured = coloured(soon);
-  show(main, h("h1", {}, "Tiers"), h("h2", {}, "Subscriptions"), h("p", { class: "quiet" }, "Each server subscribes to an IC of its site, each IC to MIC. A change goes down the lines, and its acks come back up."), when,
-    problem, figure, h("details", {}, h("summary", {}, "As a list"), list), below.element);
+  show(main, heading("Topology", { about: "Each server connects to a site relay, and each site relay connects to the coordinator." }), problem,
+    card("Connections", when, figure, h("details", {}, h("summary", {}, "Show as a list"), list)), below.element);
   load();
   return () => { stop(); clearTimeout(again); cancelAnimationFrame(due); resized.disconnect(); uncoloured(); };
 }

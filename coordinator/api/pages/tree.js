@@ -1,7 +1,9 @@
-// A tree of sites, servers, worker nodes and roles of any size: only the rows in sight are elements. The worker nodes of a
-// server are asked for when it is unfolded.
+// A tree of sites, servers, worker processes and roles. Only the visible rows have elements, and a server's worker
+// processes are fetched when the server is expanded.
 
 import { h } from "./dom.js";
+import { withoutEscapes } from "./escapes.js";
+import { stateOf } from "./fleet.js";
 import { age, badge, look } from "./words.js";
 
 const ROW = 28;
@@ -10,9 +12,9 @@ const SPARE = 6;
 export function tree(open, nodesOf) {
   const closed = new Set();
   const opened = new Set();
-  const nodes = new Map(); // by server: its worker nodes; null while they are asked for
+  const nodes = new Map(); // by server: its worker processes, or null while they load
   const spacer = h("div", { class: "spacer", role: "presentation" });
-  const element = h("div", { class: "tree", role: "tree", "aria-label": "Sites, servers, worker nodes and roles", tabindex: 0 }, spacer);
+  const element = h("div", { class: "tree", role: "tree", "aria-label": "Sites, servers, worker processes and roles", tabindex: 0 }, spacer);
   let rows = [];
   let servers = [];
   let active = 0;
@@ -42,14 +44,15 @@ export function tree(open, nodesOf) {
 
   const label = (row) => {
     if (row.role) return [h("span", { class: "name" }, row.role)];
-    if (row.node) return [h("span", { class: "name" }, row.node.node), badge(row.node.state), h("span", { class: "quiet" }, "worker node")];
+    if (row.node) return [h("span", { class: "name" }, row.node.node), badge(row.node.state), h("span", { class: "quiet" }, "worker process")];
     if (!row.server) {
-      const bad = row.members.filter((one) => one.sync !== "converged").length;
-      return [h("span", { class: "name", title: row.site }, row.site || "in no site"), h("span", { class: "quiet" }, `${row.members.length - bad} of ${row.members.length} converged`)];
+      const bad = row.members.filter((one) => stateOf(one) !== "converged").length;
+      return [h("span", { class: "name", title: row.site }, row.site || "Unassigned"), h("span", { class: "quiet" }, `${row.members.length - bad} of ${row.members.length} converged`)];
     }
-    const { server, sync, reason, since_s: since, revision } = row.server;
+    const { server, reason, since_s: since, revision } = row.server;
+    const sync = stateOf(row.server);
     const why = reason || (sync === "converged" ? "" : look(sync).meaning);
-    return [h("span", { class: "name", title: server }, server || row.server.id), badge(sync), h("span", { class: "quiet" }, [revision, why, since ? `for ${age(since)}` : ""].filter(Boolean).join(" · "))];
+    return [h("span", { class: "name", title: server }, server || row.server.id), badge(sync), h("span", { class: "quiet", title: withoutEscapes(why) }, [revision, why, since ? `for ${age(since)}` : ""].filter(Boolean).join(" · "))];
   };
 
   const paint = () => {

@@ -1,80 +1,120 @@
-// What states are called and how they look (word, shape and colour), and times as people read them.
+// How states, durations and times are displayed. Each state has a shape as well as a colour.
 
 import { h } from "./dom.js";
 
 const STATES = {
-  converged: ["●", "good", "runs what it should"],
-  ready: ["●", "good", "runs what it should"],
-  healthy: ["●", "good", "healthy"],
-  active: ["●", "good", "active"],
-  applying: ["◐", "busy", "takes the new revision"],
-  running: ["◐", "busy", "under way"],
-  held: ["◐", "busy", "holds the revision and does not run it yet"],
-  leaving: ["◐", "busy", "stops what is not wanted any more"],
-  progressing: ["◐", "busy", "starting"],
-  reached: ["◐", "busy", "runs on all that are reachable"],
-  degraded: ["◆", "warn", "runs, with trouble"],
-  stale: ["◆", "warn", "its parent has no way to MIC"],
-  unknown: ["◇", "quiet", "not heard of yet"],
-  pending: ["○", "quiet", "has not taken the revision yet; catches up when it is linked"],
-  maintenance: ["○", "quiet", "away on purpose, or not well while it is worked on"],
-  parked: ["○", "quiet", "in no site of the document"],
-  prepared: ["◐", "busy", "the servers have it, and do not run it yet"],
-  withdrawn: ["○", "quiet", "was prepared and taken back"],
-  superseded: ["○", "quiet", "a newer revision took its place"],
-  refused: ["▲", "bad", "cannot run it"],
-  blocked: ["▲", "bad", "its IC cannot hold the revision"],
-  silent: ["◆", "warn", "does not answer"],
-  coming: ["◐", "busy", "is being sent the revision"],
-  absent: ["○", "quiet", "has no link; gets it when it is linked"],
-  failed: ["▲", "bad", "does not run what it should"],
-  lost: ["✕", "bad", "its link broke during the change"],
-  reverted: ["▲", "bad", "runs the previous revision again, since the new one was not confirmed in time"],
-  stranded: ["✕", "bad", "cannot come back by itself"],
-  paused: ["◇", "warn", "waits until it is resumed"],
-  stopped: ["▲", "bad", "stopped at a failure"],
-  aborted: ["✕", "bad", "taken back"],
+  converged: ["●", "good", "Runs the desired revision"],
+  ready: ["●", "good", "Runs the desired revision"],
+  healthy: ["●", "good", "Passes its health checks"],
+  active: ["●", "good", "Currently in effect"],
+  done: ["●", "good", "Complete"],
+  ok: ["●", "good", "Succeeded"],
+  current: ["●", "good", "Uses the current version"],
+  staged: ["◐", "busy", "Already uses the version of the rollout in progress"],
+  downloading: ["◐", "busy", "Downloading the artifact"],
+  updating: ["◐", "busy", "Switching to another version"],
+  outdated: ["◆", "warn", "Still uses an earlier version"],
+  fell_back: ["◆", "warn", "Runs in place of a version that has failed"],
+  succeeded: ["●", "good", "Finished successfully"],
+  "timed-out": ["▲", "bad", "Exceeded its time limit"],
+  interrupted: ["✕", "bad", "Was stopped before it finished"],
+  rejected: ["✕", "bad", "The server did not accept the request"],
+  applying: ["◐", "busy", "Applying the new revision"],
+  running: ["◐", "busy", "In progress"],
+  held: ["◐", "busy", "Has the revision, but does not run it yet"],
+  leaving: ["◐", "busy", "Stopping roles that were removed"],
+  progressing: ["◐", "busy", "Starting"],
+  reached: ["◐", "busy", "Runs on all servers that are online"],
+  prepared: ["◐", "busy", "Distributed to the servers, but not running yet"],
+  coming: ["◐", "busy", "Receiving the revision"],
+  degraded: ["◆", "warn", "Running, but unhealthy"],
+  stale: ["◆", "warn", "Its site relay cannot reach the coordinator"],
+  silent: ["◆", "warn", "Does not respond"],
+  paused: ["◇", "warn", "Waiting to be resumed"],
+  unknown: ["◇", "quiet", "Has not reported its state yet"],
+  pending: ["○", "quiet", "Has not accepted the revision yet"],
+  offline: ["○", "quiet", "Not connected; catches up when it reconnects"],
+  waiting: ["○", "quiet", "Not started yet"],
+  maintenance: ["○", "quiet", "In maintenance, so failures are not reported"],
+  parked: ["○", "quiet", "Not assigned to a site in the document"],
+  withdrawn: ["○", "quiet", "Was prepared and then withdrawn"],
+  superseded: ["○", "quiet", "Replaced by a newer revision"],
+  refused: ["▲", "bad", "Cannot run the revision"],
+  blocked: ["▲", "bad", "Its site relay cannot store the revision"],
+  failed: ["▲", "bad", "Has failed"],
+  reverted: ["▲", "bad", "Returned to the previous revision, because the new one was not confirmed in time"],
+  stopped: ["▲", "bad", "Stopped after a failure"],
+  lost: ["✕", "bad", "Disconnected during the change"],
+  stranded: ["✕", "bad", "Cannot reconnect without help"],
+  aborted: ["✕", "bad", "Was rolled back"],
 };
-export const ORDER = ["stranded", "lost", "failed", "reverted", "stale", "unknown", "pending", "held", "leaving", "applying", "maintenance", "converged", "parked"];
+STATES.absent = STATES.offline;
+const LABELS = { parked: "unassigned", absent: "offline", coming: "receiving" };
+// The states of servers and roles, worst first.
+export const ORDER = ["stranded", "lost", "failed", "refused", "reverted", "degraded", "stale", "offline", "unknown", "pending", "held", "leaving", "applying", "progressing", "maintenance", "converged", "ready", "parked"];
+
+export const severity = (state) => ORDER.indexOf(state);
+export const worst = (states) => states.reduce((a, b) => (severity(b) < severity(a) ? b : a));
+
+// Orders states of any kind by how much attention they need.
+export const urgency = (state) => ["bad", "warn", "busy", "quiet", "good"].indexOf(look(state).tone);
 
 export function look(state) {
   const [shape, tone, meaning] = STATES[state] ?? ["◇", "quiet", state];
-  return { shape, tone, meaning };
+  return { shape, tone, meaning, label: LABELS[state] ?? state };
 }
 
-export function badge(state) {
+export function badge(state, text = look(state).label) {
   const { shape, tone, meaning } = look(state);
-  return h("span", { class: `state ${tone}`, title: meaning }, h("span", { "aria-hidden": "true" }, shape), ` ${state}`);
+  return h("span", { class: `state ${tone}`, title: meaning }, h("span", { "aria-hidden": "true" }, shape), ` ${text}`);
 }
 
 export function age(seconds) {
   if (seconds === null || seconds === undefined) return "";
-  if (seconds < 1) return "just now";
+  if (seconds < 1) return "under 1 s";
   if (seconds < 120) return `${Math.round(seconds)} s`;
   if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
   if (seconds < 172800) return `${Math.round(seconds / 3600)} h`;
   return `${Math.round(seconds / 86400)} days`;
 }
 
-// A duration that goes on, since a moment in milliseconds; `tick` brings all of a place up to date.
+// Displays the time since a moment in milliseconds. `tick` updates all such durations within an element.
 export function lasting(since) {
-  return h("span", { "data-since": since }, age((Date.now() - since) / 1000));
+  return h("span", { "data-since": Math.round(since) }, age((Date.now() - since) / 1000));
 }
 
 export function tick(place) {
   for (const one of place.querySelectorAll("[data-since]")) one.textContent = age((Date.now() - Number(one.dataset.since)) / 1000);
 }
 
-// In the viewer's zone; the title has UTC.
+// Displays a time in the browser's time zone, with UTC as the tooltip.
 export function time(seconds) {
   if (!seconds) return "";
   const date = new Date(seconds * 1000);
   const iso = date.toISOString().replace(/\.\d+Z$/, "Z");
   const today = date.toDateString() === new Date().toDateString();
-  const told = today ? date.toLocaleTimeString() : date.toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
-  return h("time", { datetime: iso, title: iso.replace("T", " ").replace("Z", " UTC") }, told);
+  const text = today ? date.toLocaleTimeString() : date.toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+  return h("time", { datetime: iso, title: iso.replace("T", " ").replace("Z", " UTC") }, text);
 }
 
 export function count(number, word) {
   return `${number.toLocaleString("en")} ${word}${number === 1 ? "" : "s"}`;
+}
+
+// Joins names, and counts those beyond the first few.
+export function listing(names, total = names.length, most = 5) {
+  const named = names.slice(0, most);
+  return named.join(", ") + (total > named.length ? ` and ${(total - named.length).toLocaleString("en")} more` : "");
+}
+
+export const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
+
+// Joins words into a command for a POSIX shell, with quotes where they are needed.
+export function shellCommand(words) {
+  return words.map((word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`)).join(" ");
+}
+
+export function size(bytes) {
+  const power = Math.min(3, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
+  return power ? `${(bytes / 1024 ** power).toFixed(1)} ${["KiB", "MiB", "GiB"][power - 1]}` : count(bytes, "byte");
 }

@@ -1,0 +1,108 @@
+// Follows the current rollout, whatever its kind, and presents it as a card with its stages and controls.
+
+import { CFG, get, send } from "./api.js";
+import { banner, bar, buttons, card, link, linkButton, tried, withCode } from "./components.js";
+import { agreed, confirmed } from "./confirm.js";
+import { h, poll } from "./dom.js";
+import { live } from "./live.js";
+import { table } from "./table.js";
+import { badge, count, listing, sum, time } from "./words.js";
+
+const IN_PROGRESS = new Set(["running", "paused", "stopped"]);
+const POLL_MS = { inProgress: 2000, idle: 5000 };
+
+function stageList({ stages, stage: current, state }) {
+  return h("ol", { class: "stages" }, stages.map((stage, index) => h("li", { "aria-current": IN_PROGRESS.has(state) && index + 1 === current && "step" },
+    h("strong", {}, `Stage ${index + 1}: ${stage.stage} `), badge(stage.state),
+    bar(`${stage.ready} of ${stage.servers} ready`, [["good", stage.ready], [stage.state === "stopped" ? "bad" : "busy", stage.running - stage.ready], ["quiet", stage.servers - stage.running]]),
+    `${stage.ready} of ${stage.servers} ready`, stage.absent > 0 && `, ${stage.absent} offline`, h("small", {}, listing(stage.named, stage.servers, 3)))));
+}
+
+function preparedDetails({ counts, servers, relays = [] }) {
+  const behind = [...relays, ...servers.filter((server) => server.state !== "held")];
+  return [h("p", {}, `${counts.held ?? 0} of ${count(sum(Object.values(counts)), "server")} have received and checked it. No server runs it yet.`),
+    table("Servers that are not prepared", ["Server", "State", "Site", "Reason"], behind.map(({ server, site, state, reason, troubles = [] }) =>
+      [link("server", server), badge(state), site, [reason, ...troubles.map(({ role, message }) => `${role}: ${message}`)].filter(Boolean).join("; ")]), null)];
+}
+
+function migrationDetails({ waits, waits_for: servers, left_out: more, outdated = [] }) {
+  return [waits.length > 0 && h("p", {}, `The next step waits until ${waits.join("; ")}.`),
+    servers.length > 0 && h("ul", {}, servers.map(({ server, reason }) => h("li", {}, link("server", server), reason && `: ${reason}`)), more > 0 && h("li", {}, `and ${more} more`)),
+    outdated.map((line) => h("p", { class: "quiet" }, withCode(line)))];
+}
+
+function title({ version, base, migration }, isPrepared) {
+  if (isPrepared) return `Revision ${version[1]} is prepared`;
+  if (!migration) return `Rollout of revision ${version[1]}`;
+  return migration.back ? `Rolling back to revision ${base[1]}` : `Migration: ${migration.done} of ${migration.total} steps complete`;
+}
+
+function situation({ state, reason, hint, confirmation }) {
+  const lines = [reason, withCode(hint)];
+  return [
+    confirmation?.state === "waiting" && banner("warn", "This change needs your confirmation", [[`Unless you confirm it, every server returns to revision ${confirmation.previous[1]}`, confirmation.until > 0 && [" at ", time(confirmation.until)], "."]]),
+    state === "stopped" ? banner("bad", "The rollout has failed", [...lines, "Fix the cause, or abort the rollout to restore the previous revision."])
+      : reason && banner(state === "running" ? "busy" : "warn", { running: "In progress", paused: "The rollout is paused", aborted: "The rollout was aborted" }[state] ?? "Result", lines),
+  ];
+}
+
+// `changed` is called after each update, and failed actions are reported in `alert`.
+export function watchRollout(who, alert, changed) {
+  const current = { view: null, prepared: null, migration: null, problem: null, loaded: false };
+  let latest = 0;
+
+  const load = async () => {
+    const request = (latest += 1);
+    let update;
+    try {
+      const view = await get(`${CFG}/stages`, { any_kind: true });
+      if (current.view && `${view.version} ${view.state}` !== `${current.view.version} ${current.view.state}`) live.renew();
+      // A revision that is only prepared appears as a paused rollout, which the status does not report as staged.
+      const mayBePrepared = view.state === "paused" && !view.rollout && !view.migration;
+      const isPrepared = mayBePrepared && !(await get(`${CFG}/status`)).staged;
+      update = {
+        view, problem: null,
+        prepared: isPrepared ? await get(`${CFG}/prepared`) : null,
+        migration: view.migration && IN_PROGRESS.has(view.state) ? await get(`${CFG}/migration`) : null,
+      };
+    } catch (problem) {
+      update = problem.code === "not_found" ? { view: null, problem: null } : { problem };
+    }
+    if (request !== latest) return;
+    Object.assign(current, update, { loaded: true });
+    changed();
+  };
+
+  const controls = ({ version: [, revision], base: [, base], state, outcome, waiting_for: waitingFor, reason, confirmation, migration }) => {
+    const control = (label, act, kind) => h("button", { id: `rollout-${label.toLowerCase().replaceAll(" ", "-")}`, class: kind, onclick: tried(alert, act, () => Promise.all([load(), live.renew()])) }, label);
+    const steer = (action) => send("POST", `${CFG}/stages/${action}`, { revision: migration ? 0 : revision, any_kind: true });
+    const guarded = (action, question, label, word) => async () => (await confirmed(question, label, word)) && steer(action);
+    const applyPrepared = async () => {
+      const fields = await agreed(await send("POST", `${CFG}/plan`, { source: { revision } }));
+      if (fields) await send("POST", `${CFG}/apply`, { source: { revision }, ...fields });
+    };
+    if (current.prepared) return [control("Apply", applyPrepared, "main"), control("Withdraw", () => send("POST", `${CFG}/withdraw`, { revision }))];
+    const hasStepsLeft = !outcome;
+    return [
+      confirmation?.state === "waiting" && control("Confirm", () => send("POST", `${CFG}/confirm`, { revision }), "main"),
+      hasStepsLeft && state === "running" && control("Pause", () => steer("pause")),
+      hasStepsLeft && state === "running" && waitingFor && waitingFor !== "confirmation" && control("Skip the wait", guarded("skip", `The rollout continues without waiting for this: ${reason}`, "Skip the wait", "skip")),
+      hasStepsLeft && state === "paused" && control("Resume", () => steer("resume"), "main"),
+      hasStepsLeft && state === "stopped" && control("Retry", () => steer("retry")),
+      IN_PROGRESS.has(state) && base > 0 && !migration?.back && control("Abort", guarded("abort", `All servers return to the configuration of revision ${base}.`, "Abort the rollout", String(base)), "danger"),
+    ];
+  };
+
+  current.inProgress = () => IN_PROGRESS.has(current.view?.state) && !current.view.outcome;
+  current.card = (isSummary = false) => {
+    const { view, prepared, migration } = current;
+    const options = [view.window && `maintenance window ${view.window}`, view.auto_revert && "reverts automatically on failure"].filter(Boolean);
+    return card([title(view, prepared), badge(prepared ? "prepared" : view.state), buttons(who.role === "administrator" && controls(view), isSummary && linkButton("Details", "#/rollout"))],
+      !prepared && situation(view),
+      h("p", { class: "quiet" }, view.message && `${view.message} · `, `started by ${view.author} at `, time(view.started), options.map((option) => ` · ${option}`)),
+      prepared ? preparedDetails(prepared) : stageList(view), migration && migrationDetails(migration));
+  };
+  current.stop = poll(load, () => (current.inProgress() ? POLL_MS.inProgress : POLL_MS.idle));
+  load();
+  return current;
+}

@@ -1,0 +1,85 @@
+// The files that the user is editing, and the revision that they are based on.
+
+import { CFG, send } from "./api.js";
+import { banner, card, trouble } from "./components.js";
+import { difference } from "./difference.js";
+import { h, show } from "./dom.js";
+import { live } from "./live.js";
+
+let unapplied = null; // edits with their author, which survive navigation and an expired session
+addEventListener("beforeunload", (event) => { if (unapplied) event.preventDefault(); });
+export function forget() { unapplied = null; }
+
+const isNewer = ([generation, revision], [other, before]) => generation > other || (generation === other && revision > before);
+
+export class Draft {
+  edits = 0;
+  editors = [];
+  element = h("div", {});
+
+  // `createEditor(file, changed)` returns an editor, and `changed` is called after every edit.
+  constructor(who, createEditor, changed) {
+    Object.assign(this, { createEditor, changed, owner: `${who.domain}/${who.name}` });
+  }
+
+  start({ files, version }) {
+    this.version = version;
+    this.put(files);
+    this.dirty = false;
+    forget();
+  }
+
+  resume() {
+    if (unapplied?.owner !== this.owner) return false;
+    this.version = unapplied.version;
+    this.put(unapplied.files());
+    return true;
+  }
+
+  put(files) {
+    this.close();
+    this.editors = files.map((file) => this.createEditor(file, () => this.edited()));
+    show(this.element, this.editors.map((editor) => editor.element));
+    this.edited();
+  }
+
+  edited() {
+    this.edits += 1;
+    this.dirty = true;
+    unapplied = { owner: this.owner, version: this.version, files: () => this.files() };
+    this.changed();
+  }
+
+  files() {
+    return this.editors.map((editor) => editor.file());
+  }
+
+  mark(findings) {
+    this.editors.forEach((editor, index) => editor.mark(findings.filter(({ file }) => (file ? file === editor.name : index === 0))));
+  }
+
+  close() {
+    for (const editor of this.editors) editor.close();
+  }
+}
+
+// Warns when another revision becomes active during editing, and offers the ways to continue.
+export function conflictWarning(draft, restart) {
+  const element = h("div", { role: "status" });
+  let reported = "";
+  const check = (active = live.state?.version) => {
+    if (!active || !isNewer(active, draft.version)) return;
+    if (!draft.dirty) return restart();
+    if (reported === String(active)) return;
+    reported = String(active);
+    const [old, fresh] = [draft.version[1], active[1]];
+    const comparison = h("div", {});
+    const compare = async () => show(comparison, await send("POST", `${CFG}/diff`, { old: { revision: old }, new: { revision: fresh } })
+      .then((result) => card(`Changes from revision ${old} to ${fresh}`, difference(result.difference, result.text)), trouble));
+    const keep = () => { draft.version = active; draft.edited(); show(element); };
+    show(element, banner("warn", `Revision ${fresh} became active while you were editing`,
+      [`Your text is based on revision ${old}. If you keep it, the plan shows which changes of revision ${fresh} it would undo.`],
+      h("button", { onclick: compare }, "Show its changes"), h("button", { onclick: restart }, `Discard my edits and load revision ${fresh}`), h("button", { onclick: keep }, "Keep my text")), comparison);
+  };
+  return { element, check, clear: () => { reported = ""; show(element); } };
+}

@@ -1,0 +1,71 @@
+// Keeps the list of servers current. Events update a server's state immediately, and its site is reloaded a little later.
+
+import { CFG, pages } from "./api.js";
+import { live } from "./live.js";
+
+const SITES = 20; // if more sites than this have changed, all servers are reloaded in one go
+
+// The API reports a disconnected server with the state of its last acknowledgement, or as pending.
+export const stateOf = ({ sync, linked }) => (!linked && (sync === "pending" || sync === "converged") ? "offline" : sync);
+export const bySite = (servers) => Map.groupBy(servers.filter((server) => server.site), (server) => server.site);
+
+// Loads the servers that match `selector` ({ site, label }). `changed(server)` reports a new state of one server, and
+// `changed(null)` any other change. Each server gains `since`, the time in milliseconds when its state began.
+export function watchFleet(selector, changed) {
+  const servers = new Map();
+  const outdated = new Set(); // sites to reload; "" stands for all
+  const fleet = { loaded: false, problem: null, servers: () => [...servers.values()] };
+  let [timer, stopped] = [0, false];
+
+  const take = (server) => {
+    const key = server.id || server.server;
+    const known = servers.get(key);
+    const since = server.since_s === null ? null : Date.now() - server.since_s * 1000;
+    if (!known || known.site !== server.site || String(known.roles) !== String(server.roles)) {
+      servers.set(key, { ...server, since });
+      changed(null);
+    } else if (["sync", "linked", "revision", "reason"].some((name) => known[name] !== server[name])) changed(Object.assign(known, server, { since }));
+    return key;
+  };
+  const load = async (site = selector.site) => {
+    const seen = new Set();
+    const before = fleet.problem;
+    try {
+      await pages(`${CFG}/servers`, { ...selector, site }, "servers", (page) => stopped || page.forEach((server) => seen.add(take(server))));
+      const gone = [...servers].filter(([key, server]) => !seen.has(key) && (!site || server.site === site));
+      for (const [key] of gone) servers.delete(key);
+      fleet.problem = null;
+      if (fleet.loaded && !before && !gone.length) return;
+    } catch (problem) {
+      fleet.problem = problem;
+    }
+    fleet.loaded = true;
+    if (!stopped) changed(null);
+  };
+  const schedule = () => { timer ||= !stopped && outdated.size && setTimeout(reload, 700 + live.pause()); };
+  async function reload() {
+    const sites = [...outdated];
+    outdated.clear();
+    if (sites.includes("") || sites.length > SITES) await load();
+    else for (const site of sites) await load(site);
+    timer = 0;
+    schedule();
+  }
+  const unlisten = live.listen((event) => {
+    if (event?.kind === "rollout") return event.data.now !== event.data.before && fleet.reloadSoon();
+    if (event?.kind === "coordinator" || (!event && live.hasEvents && !fleet.problem)) return;
+    const { site = "", server: name, now, reason = "" } = event?.data ?? {};
+    if (site && selector.site && site !== selector.site) return;
+    const server = event?.kind === "server" && servers.get(name);
+    if (server && now) changed(Object.assign(server, { sync: now, reason, linked: server.linked || now === "converged", since_s: 0, since: Date.now() }));
+    outdated.add(site);
+    schedule();
+  });
+  load();
+  fleet.reloadSoon = () => { // a server that moves to another revision quickly causes no event of its own
+    outdated.add("");
+    schedule();
+  };
+  fleet.stop = () => { stopped = true; unlisten(); clearTimeout(timer); };
+  return fleet;
+}

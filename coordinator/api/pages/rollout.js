@@ -1,0 +1,57 @@
+// The Rollout page: the current rollout with its controls, and its progress at each site.
+
+import { bar, card, empty, heading, link, linkButton, loading, trouble } from "./components.js";
+import { watchRollout } from "./current_rollout.js";
+import { h, perFrame, refresh, show } from "./dom.js";
+import { bySite, stateOf, watchFleet } from "./fleet.js";
+import { live } from "./live.js";
+import { unconvergedCard } from "./overview.js";
+import { revisionNumber } from "./servers.js";
+import { sortableTable } from "./table.js";
+import { ORDER, badge, look, severity, worst } from "./words.js";
+
+// A healthy server on an earlier revision is still waiting for its stage.
+function progress(site, servers, revision) {
+  const states = servers.map((server) => (stateOf(server) === "converged" && revisionNumber(server.revision) < revision ? "pending" : stateOf(server)));
+  const tones = ["good", "busy", "warn", "bad", "quiet"].map((tone) => [tone, states.filter((state) => look(state).tone === tone).length]);
+  return { site, state: worst(states), tones, updated: tones[0][1], total: servers.length, offline: servers.filter((server) => !server.linked).length };
+}
+
+// Sites in trouble come first, then those that are updating or offline, then the updated ones, and last the waiting ones.
+const siteOrder = ({ state }) => (state === "pending" ? ORDER.length : look(state).tone === "busy" ? severity("stale") + 0.5 : severity(state));
+
+export function rollout(main, { who }) {
+  const [top, bottom, alert] = [h("div", {}, loading()), h("div", {}), h("div", { role: "alert" })];
+  const downloadOf = (site) => (Object.hasOwn(current.view.downloads ?? {}, site) ? current.view.downloads[site] : "");
+  const sites = sortableTable("Progress by site", [
+    ["Site", ({ site }) => link("site", site), ({ site }) => site],
+    ["State", ({ state }) => badge(state), siteOrder],
+    ["Progress", ({ updated, total, tones }) => bar(`${updated} of ${total} servers updated`, tones), ({ updated, total }) => updated / total],
+    ["Updated", ({ updated, total }) => `${updated} of ${total}`, ({ updated }) => updated],
+    ["Offline", ({ offline }) => offline > 0 && String(offline), ({ offline }) => offline],
+    ["Download", ({ site }) => downloadOf(site), ({ site }) => downloadOf(site)],
+  ], { sortedBy: "State", ifEmpty: empty("No sites") });
+  const siteCard = card("Progress by site", sites.element);
+
+  const draw = perFrame(() => {
+    const { view, problem, prepared, loaded } = current;
+    if (!loaded) return;
+    refresh(top, (problem ?? fleet.problem) && trouble(problem ?? fleet.problem),
+      view ? current.card() : !problem && card("", empty("There has been no rollout yet", linkButton("Make a change", "#/change"))));
+    refresh(bottom, live.state && unconvergedCard(live.state));
+    siteCard.hidden = !view || Boolean(prepared) || view.state === "aborted";
+    if (!siteCard.hidden) sites.draw([...bySite(fleet.servers())].map(([site, servers]) => progress(site, servers, view.version[1])));
+  });
+  let lastStages = "";
+  const current = watchRollout(who, alert, () => {
+    const stages = JSON.stringify(current.view?.stages);
+    if (lastStages && stages !== lastStages) fleet.reloadSoon();
+    lastStages = stages;
+    draw();
+  });
+  const fleet = watchFleet({}, draw);
+  const unlisten = live.listen(draw);
+  siteCard.hidden = true;
+  show(main, heading("Rollout", { actions: linkButton("History", "#/history") }), alert, top, siteCard, bottom);
+  return () => { current.stop(); fleet.stop(); unlisten(); draw.cancel(); };
+}

@@ -1,0 +1,88 @@
+// The Sites page, which has a tile for each site, and the page of one site.
+
+import { CFG, get } from "./api.js";
+import { card, empty, facts, filters, heading, linkButton, textInput, trouble } from "./components.js";
+import { h, keepInAddress, perFrame, refresh, show } from "./dom.js";
+import { eventList } from "./events.js";
+import { failureBanner } from "./failures.js";
+import { bySite, stateOf, watchFleet } from "./fleet.js";
+import { maintenanceForm } from "./holds.js";
+import { live } from "./live.js";
+import { roleList } from "./roles.js";
+import { hasState, serverTable, stateFilter } from "./servers.js";
+import { compareNames } from "./table.js";
+import { badge, count, lasting, listing, look, severity, worst } from "./words.js";
+
+const DRAW_MS = 500; // how long changes of state are collected before a large grid is redrawn
+
+function summary(name, servers) {
+  const offlineSince = servers.some((server) => server.linked) ? null : Math.max(...servers.map((server) => server.since ?? 0));
+  const hasReported = servers.some((server) => server.revision);
+  return {
+    name,
+    state: worst(servers.map(stateOf)),
+    converged: `${servers.filter((server) => stateOf(server) === "converged").length}/${servers.length}`,
+    revisions: listing([...new Set(servers.map((server) => server.revision).filter(Boolean))].sort(compareNames), undefined, 2),
+    contact: offlineSince === null ? "Connected" : hasReported ? ["Seen ", lasting(offlineSince), " ago"] : "No contact yet",
+  };
+}
+
+function tile({ name, state, converged, revisions, contact }) {
+  const { shape, tone, label } = look(state);
+  return h("li", {}, h("a", { class: `tile ${tone}`, href: `#/site/${encodeURIComponent(name)}` },
+    h("strong", {}, name), h("span", { "aria-hidden": "true" }, `${shape} `), `${label} · ${converged}`, h("small", {}, revisions && `${revisions} · `, contact)));
+}
+
+export function sites(main, { query }) {
+  const text = textInput({ type: "search", value: query.get("text") ?? "", placeholder: "Site name" });
+  const label = textInput({ type: "search", value: query.get("label") ?? "", placeholder: "key=value" });
+  const state = stateFilter(query.get("state"));
+  const total = h("p", { role: "status", class: "quiet" }, "Loading…");
+  const grid = h("div", {});
+  let [fleet, timer] = [null, 0];
+
+  const draw = perFrame(() => {
+    const all = [...bySite(fleet.servers())].map(([name, servers]) => summary(name, servers));
+    const matching = all.filter((entry) => hasState(entry.state, state.value) && entry.name.toLowerCase().includes(text.value.trim().toLowerCase()))
+      .sort((a, b) => severity(a.state) - severity(b.state) || compareNames(a.name, b.name));
+    if (fleet.loaded) show(total, matching.length < all.length && `${matching.length.toLocaleString("en")} of `, count(all.length, "site"));
+    refresh(grid, fleet.problem && trouble(fleet.problem),
+      matching.length ? h("ul", { class: "tiles" }, matching.map(tile)) : fleet.loaded && !fleet.problem && card("", empty("No site matches these filters")));
+  });
+  const watch = () => {
+    fleet?.stop();
+    fleet = watchFleet({ label: label.value.trim() }, (server) => (server ? (timer ||= setTimeout(() => { timer = 0; draw(); }, DRAW_MS)) : draw()));
+  };
+  const filter = () => {
+    keepInAddress({ text: text.value, label: label.value, state: state.value });
+    draw();
+  };
+  for (const input of [text, state]) input.addEventListener("input", filter);
+  label.addEventListener("change", () => { watch(); filter(); });
+  show(main, heading("Sites", { about: "Sites that need attention come first. Each tile shows how many servers have converged." }),
+    filters([["Search", text], ["Label", label], ["State", state]], total), grid);
+  watch();
+  return () => { fleet.stop(); draw.cancel(); clearTimeout(timer); };
+}
+
+export function site(main, { about: [name = ""], who }) {
+  const [top, history] = [h("div", {}), h("div", {})];
+  const list = serverTable(empty("This site has no servers", "Check the name, or add servers to the site in the document."), { withSite: false });
+  const roles = roleList({ site: name });
+  let past = [];
+
+  const draw = perFrame(() => {
+    const servers = fleet.servers();
+    const about = servers.length > 0 && summary(name, servers);
+    refresh(top, heading(name, { trail: [["Sites", "#/sites"]], state: about && badge(about.state), actions: linkButton("Show on the map", `#/servers?site=${encodeURIComponent(name)}`) }),
+      fleet.problem && trouble(fleet.problem), failureBanner(servers),
+      about && card("", facts([["Converged servers", about.converged], ["Revision", about.revisions], ["Active revision", live.state && `r${live.state.version[1]}`], ["Contact", about.contact]])));
+    if (fleet.loaded) list.draw(servers);
+    refresh(history, who.central && card("Recent events", eventList(past, (event) => event.site === name)));
+  });
+  const fleet = watchFleet({ site: name }, draw);
+  if (who.central) get(`${CFG}/past-events`, { site: name, limit: 20 }).then(({ events }) => { past = events; draw(); }, () => null);
+  show(main, top, card("Servers", list.element), card("Roles", roles.element), history, who.role !== "viewer" && maintenanceForm("site", name));
+  draw();
+  return () => { fleet.stop(); roles.stop(); draw.cancel(); };
+}

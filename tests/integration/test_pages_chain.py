@@ -1,0 +1,116 @@
+"""The web UI with a real coordinator and a simulated chain of branches, so that both must agree on every field."""
+
+import csv
+import io
+
+import anyio
+import pytest
+from playwright.async_api import expect
+
+from coordinator.apitypes import base, kv, secrets
+from tests.support import browser, simulated_chain
+
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium"),
+    pytest.mark.timeout(240),  # on a busy machine, Chromium alone takes half a minute to start
+]
+BRANCHES = 6
+
+
+async def downloaded(page, button):
+    async with page.expect_download() as download:
+        await page.get_by_role("button", name=button).click()
+    return await anyio.Path(await (await download.value).path()).read_text("utf-8-sig")
+
+
+async def follow_the_failure(person):
+    page = person.page
+    await page.get_by_role("link", name="Inspect the server").click()
+    await page.get_by_role("link", name="Open the log of shop-b003-a").click()
+    await expect(page.get_by_role("log").locator(".bad")).to_have_text("FATAL")
+    await expect(page.get_by_text("python3 releases/1/shop.py")).to_be_visible()
+    await expect(page.get_by_role("row").filter(has_text="DB_PASSWORD")).to_contain_text("[hidden]")
+    assert "\x1b" not in await page.inner_text("main")
+    await page.get_by_label("Search").fill("warn")
+    await expect(page.get_by_text("2 of 5 lines")).to_be_visible()
+    assert "Z FATAL could not connect" in await downloaded(page, "Download")
+    await person.go("roles")
+    await expect(page.get_by_role("row").filter(has_text="shop").first).to_contain_text("r3 (15)")
+    await person.go("history")
+    await expect(page.get_by_role("row").filter(has_text="Revision 3")).to_contain_text(
+        "restart shop (15 roles)"
+    )
+    await person.go("sites")
+    await expect(page.locator(".tile").first).to_contain_text("b003")
+    await expect(page.locator(".tile").nth(1)).to_contain_text("offline")
+    await page.get_by_label("Label").fill("ring=pilot")
+    await page.keyboard.press("Enter")
+    await expect(page.locator(".tile strong")).to_have_text(["b001"])
+
+
+async def roll_out_and_abort(person, text):
+    page = person.page
+    await person.go("change")
+    changed = text.replace("access_log off;", "access_log on;").encode()
+    await page.get_by_label("Files to upload").set_input_files({"name": "c.yaml", "mimeType": "", "buffer": changed})  # fmt: skip
+    await page.get_by_role("button", name="Plan").click()
+    await expect(page.get_by_role("row").filter(has_text="reload in place")).to_contain_text("6 roles at 6")
+    await expect(page.locator(".sides .added")).to_contain_text("access_log on;")
+    await page.get_by_role("button", name="Prepare").click()
+    await page.get_by_role("button", name="Withdraw").click()
+    await expect(page.get_by_role("button", name="Withdraw")).to_have_count(0)
+    await person.go("change")
+    await page.get_by_label("Files to upload").set_input_files({"name": "c.yaml", "mimeType": "", "buffer": changed})  # fmt: skip
+    await page.get_by_text("Rollout options").click()
+    await page.get_by_role("textbox", name="Stages").fill("1, rest")
+    await page.get_by_role("button", name="Plan").click()
+    await page.get_by_role("button", name="Apply").click()
+    await page.get_by_role("button", name="Pause").click()
+    await page.get_by_role("button", name="Resume").click()
+    await expect(page.get_by_role("button", name="Pause")).to_be_visible()
+    await page.get_by_role("button", name="Abort").click()
+    await page.get_by_role("dialog").get_by_role("textbox").fill("3")
+    await page.keyboard.press("Enter")
+    await expect(page.get_by_role("button", name="Abort")).to_have_count(0)
+
+
+async def read_hidden_values(person):
+    page = person.page
+    await person.go("keys")
+    await page.get_by_role("link", name="shop/").click()
+    await expect(page.get_by_text("confidential")).to_have_count(0)
+    await page.get_by_role("button", name="Show /kv/shop/banner").click()
+    await expect(page.get_by_text("confidential")).to_be_visible()
+    await person.go("secret/db%2Fpassword")
+    await page.get_by_label("New value").fill("gr\u00fcn")
+    await page.get_by_role("button", name="Save secret").click()
+    await page.get_by_role("dialog").get_by_role("textbox").fill("db/password")
+    await page.keyboard.press("Enter")
+    await expect(page.get_by_text("Saved version 2")).to_be_visible()
+    await page.get_by_role("button", name="Reveal").click()
+    await expect(page.locator("pre")).to_have_text("gr\u00fcn")
+
+
+async def test_an_operator_finds_a_failure_steers_a_rollout_and_exports_the_audit_log(anyio_backend):
+    async with simulated_chain.running(BRANCHES) as chain, browser.opened(chain) as person:
+        text = simulated_chain.source(BRANCHES).replace("{BIND:", "{DB_PASSWORD: hunter2, BIND:")
+        text = text.replace("b001: {", "b001: {labels: {ring: pilot}, ")
+        await chain.apply(text, message='a;=1+1\n@SUM(A1) "b"')
+        await chain.call(base.Verb.KV_PUT, kv.Put(key="shop/banner", value="confidential"))
+        await chain.call(base.Verb.SECRET_PUT, secrets.Put(name="db/password", value=b"old"))
+        chain.crashing["b003-a"] = "shop-b003-a"
+        chain.report()
+        chain.disconnect("b005")
+        await person.login()
+        await follow_the_failure(person)
+        chain.crashing.clear()
+        chain.report()
+        await roll_out_and_abort(person, text)
+        assert chain.mic.ctx.state.latest_rollout.record.state == "aborted"
+        await read_hidden_values(person)
+        await person.go("audit?verb=cfg.apply")
+        rows = list(csv.DictReader(io.StringIO(await downloaded(person.page, "Export as CSV"))))
+        assert {row["operation"] for row in rows} == {"cfg.apply"}
+        assert any("a;'=1+1" in row["detail"] for row in rows)
+        assert person.wrong == []

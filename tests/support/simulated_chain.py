@@ -1,0 +1,142 @@
+"""The retail chain of examples/chain.yaml on a real coordinator in memory, with simulated servers.
+
+It serves as the upstream of a web server, so the web UI displays the coordinator's real responses. Only the output of
+programs is made up, because no program runs.
+"""
+
+import contextlib
+import json
+import pathlib
+import re
+
+import msgspec
+
+from coordinator import limits, names
+from coordinator.apitypes import base, people, programs
+from coordinator.config import initial_document, topology
+from coordinator.host import clock, role_types
+from coordinator.mic.request import context
+from coordinator.propagation.parent import requests
+from coordinator.propagation.protocol import effective, messages
+from tests.support import mic_world
+
+EXAMPLE = pathlib.Path(__file__).parents[2] / "examples" / "chain.yaml"
+CRASH = "exited with status 3: \x1b[31mFATAL\x1b[0m could not connect to the database at port 5432"
+OUTPUT = (
+    "\x1b[32mINFO\x1b[0m  starting shop, tax rate 19%",
+    "\x1b[32mINFO\x1b[0m  connected to redis at port 6379",
+    "\x1b[33mWARN\x1b[0m  the database does not respond, attempt 1 of 2",
+    "\x1b[33mWARN\x1b[0m  the database does not respond, attempt 2 of 2",
+    "\x1b[1;31mFATAL\x1b[0m could not connect to the database at port 5432",
+)
+
+
+def source(branches):
+    """Return the example with only its first branches, and with the coordinator on the test world's first server."""
+    text = EXAMPLE.read_text().replace("hq1", mic_world.C1)
+    return re.sub(r"(?m)^  b(\d{3}): .*\n", lambda line: line[0] if int(line[1]) <= branches else "", text)
+
+
+class World(mic_world.World):
+    @property
+    def means(self):
+        """The example needs the real role types instead of the test catalogue."""
+        return context.Dependencies(
+            mic_world.CLUSTER, mic_world.FIRST, mic_world.C1, self.authority, role_types.load, self.clock,
+            self.random, mic_world.CHEAP,
+        )  # fmt: skip
+
+
+class Chain:
+    may_wait = limits.ASKS_WAITING
+
+    def __init__(self, world, mic, tree):
+        self.world, self.mic, self.tree = world, mic, tree
+        self.ids = {mic_world.C1: mic_world.FIRST}
+        self.crashing = {}
+        """By server, the role that keeps crashing."""
+        self._acks = 0
+
+    async def call(self, verb, request):
+        code, response = await self.world.ask(self.mic, verb, request)
+        assert code == "", response
+        return response
+
+    async def apply(self, text, **options):
+        files = (base.File("chain.yaml", text),)
+        return await self.call(base.Verb.APPLY, base.Apply(source=base.Source(files=files), **options))
+
+    async def start(self, text):
+        self.mic.ctx.settled = True
+        await self.call(base.Verb.PERSON_ADD, people.AddPerson(name="ada", role="administrator", password="secret words"))  # fmt: skip
+        await self.apply(text, message="Add the branches")
+        for server in self.mic.ctx.state.document.servers.keys() - self.ids.keys():
+            self.ids[server] = await self.world.enroll(self.mic, server)
+        for server in self.ids.values():
+            self.tree.connect(server)
+        self.report()
+
+    def report(self):
+        """Let every connected server acknowledge the revision that it is told to run."""
+        state = self.mic.ctx.state
+        target, sites = state.content.target.content, topology.places(state.document)
+        for name, server in self.ids.items():
+            if server not in self.tree.links:
+                continue
+            pointer = effective.running(target, server, sites[name])
+            role = self.crashing.get(name)
+            level = messages.Level.APPLIED if role else messages.Level.READY
+            outcome = messages.Outcome.FAILED if role else messages.Outcome.OK
+            roles = (messages.RoleAck(role, level, outcome, "crash_loop", CRASH, "failed"),) if role else ()
+            self._acks += 1
+            version, epoch = effective.version(target, pointer), names.Epoch(9, self._acks)
+            code, detail = ("crash_loop", f"{role} {CRASH}") if role else ("", "")
+            ack = messages.AckState(
+                version, pointer.digest, level, outcome, epoch, code, detail, roles, speaks=messages.PROTOCOL
+            )
+            self.tree.say(server, ack)
+        if state.prepared is not None:
+            check = {"revision": state.prepared.record.revision, "digest": state.prepared.record.digest}
+            self.tree.answers[requests.CHECK] = "", json.dumps({**check, "stage": "held"}).encode()
+
+    def disconnect(self, site):
+        for name in self.mic.ctx.state.document.structure[site]:
+            self.tree.leave(self.ids[name])
+
+    async def ask(self, verb, data):
+        request = msgspec.json.decode(msgspec.msgpack.decode(data, type=base.Call).body or b"{}")
+        if verb == base.Verb.LOG:
+            now = self.world.clock.wall()
+            lines = () if request.get("after") else tuple(programs.LogLine(now, text) for text in OUTPUT)
+            return "", msgspec.json.encode(programs.LogView(request["role"], "", lines, "1.1", False, False))
+        if verb in {base.Verb.DESCRIBE, base.Verb.ROLE}:
+            role = self.mic.ctx.state.expanded.roles.get(request.get("role"))
+            self.tree.answers["status"] = "", self._status(role.server if role else request.get("server"))
+        return await self.mic.answered(verb, messages.ChildKind.WS, data)
+
+    def _status(self, server):
+        state = self.mic.ctx.state
+
+        def view(role):
+            health, code, detail = ("healthy", "", "")
+            if self.crashing.get(server) == role.name:
+                health, code, detail = ("failed", "crash_loop", CRASH)
+            return base.RoleView(role.name, role.type, health, "ready", str(state.version), code, detail)
+
+        nodes = [
+            base.NodeView(node.name, "running", 4100 + index, 0, tuple(map(view, node.roles)))
+            for index, node in enumerate(topology.nodes(state.expanded, server))
+        ]
+        return msgspec.json.encode({"nodes": nodes, "boot": 1, "accepted": str(state.version)})
+
+
+@contextlib.asynccontextmanager
+async def running(branches):
+    first = initial_document.basic_document(
+        server=mic_world.C1, address="10.0.0.11", site="hq", master_domain="acme", fqdn="acme.example"
+    )
+    world = World(clock.SystemClock().wall() - mic_world.Clock(0).wall() - 3600, first)
+    async with world.running() as (mic, tree):
+        chain = Chain(world, mic, tree)
+        await chain.start(source(branches))
+        yield chain
