@@ -22,26 +22,33 @@ INTERRUPTED = 130
     "--keep", is_flag=True, help="Keep the servers running until Ctrl-C, and print commands to inspect them."
 )
 @click.option(
+    "--web",
+    is_flag=True,
+    help="Run a small chain of branches instead, open the web UI, and keep running until Ctrl-C.",
+)
+@click.option(
     "--store",
     type=click.Choice(["raft", "etcd", "etcd3"]),
     default="raft",
     show_default=True,
     help="The storage backend of the coordinator: the built-in store, or a private etcd with one or three members.",
 )
-def demo(keep: bool, store: str) -> int:
+def demo(keep: bool, web: bool, store: str) -> int:
     """Run two sites of three servers on this machine: apply, change, disconnect one site, and let it catch up.
 
     Everything is below one temporary directory, which is removed at the end. Exits with 0 only if every check
     succeeded.
     """
-    from bench.demo import cluster, engine, output, preflight  # noqa: PLC0415 only this command needs them
+    from bench.demo import addresses, chain, cluster, engine, output, preflight  # noqa: PLC0415 slow imports
 
     kind = engine.Kind(store)
+    if web and store != "raft":
+        raise click.UsageError("--web always uses the built-in store, so it cannot be combined with --store")
     preflight.check(kind)
     shown = output.Show()
     try:
-        with _terminable(), cluster.World() as world:
-            closing = _closing_line(world, shown, kind, keep=keep)
+        with _terminable(), cluster.World(chain.PLACES if web else addresses.PLACES) as world:
+            closing = _web(world, shown, kind) if web else _closing_line(world, shown, kind, keep=keep)
     except KeyboardInterrupt:
         shown.say("interrupted: all processes were stopped and the temporary directory was removed")
         return INTERRUPTED
@@ -66,7 +73,7 @@ def _closing_line(world: "cluster.World", shown: "output.Show", kind: "engine.Ki
         tree.show(demo, documents.CORRECTED.revision)
         figures.show(demo)
         if keep:
-            _keep(world, shown)
+            _keep(world, shown, "tiercast describe n2", f"tiercast server status --dir {world.directory('n2')}", "curl http://127.0.20.3:8080/")  # fmt: skip
         if keep and (
             gone := _stopped(world)
         ):  # the user has stopped servers to see the effect, which is allowed
@@ -80,14 +87,29 @@ def _closing_line(world: "cluster.World", shown: "output.Show", kind: "engine.Ki
     return demo.closing
 
 
-def _keep(world: "cluster.World", shown: "output.Show") -> None:
-    """Keep the servers running until Ctrl-C."""
+def _web(world: "cluster.World", console: "output.Show", kind: "engine.Kind") -> str:
+    """Run the chain until Ctrl-C. Return the closing line, or an empty string if the chain did not start."""
+    from bench.demo import chain, observe, story  # noqa: PLC0415 as above
+    from coordinator.support import redaction  # noqa: PLC0415
+
+    console.say(f"starting a head office and {len(chain.BRANCHES)} branches on this machine, in {world.root}")
+    try:
+        chain.start(story.Story(world, console, kind))
+        chain.open_web_ui(world, console)
+    except (observe.UnseenError, OSError) as problem:
+        console.say(f"failed: {redaction.reason(problem)}")
+        console.tails(world.telling_logs())
+        return ""
+    _keep(world, console, "tiercast web", f"curl http://{chain.BRANCHES[0].address}:8080/")
+    return "all processes were stopped and the temporary directory was removed"
+
+
+def _keep(world: "cluster.World", shown: "output.Show", *commands: str) -> None:
+    """Suggest commands, and keep the servers running until Ctrl-C."""
     shown.say("the demo keeps running until you press Ctrl-C; try these commands in another terminal:")
     shown.say(f"  export TIERCAST_CONTEXT_FILE={world.context_file}")
-    shown.say("  tiercast status")
-    shown.say("  tiercast describe n2")
-    shown.say(f"  tiercast server status --dir {world.directory('n2')}")
-    shown.say("  curl http://127.0.20.3:8080/")
+    for command in ("tiercast status", *commands):
+        shown.say(f"  {command}")
     with contextlib.suppress(KeyboardInterrupt):
         while True:
             signal.pause()

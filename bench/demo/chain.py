@@ -1,0 +1,106 @@
+"""The system of `tiercast demo --web`: a head office and five branches, one of which is offline."""
+
+import json
+import webbrowser
+
+from bench.demo import addresses, cluster, output, story
+
+_SITES = ("hq", "berlin", "lisbon", "oslo", "prague", "vienna")
+PLACES = {
+    f"{site}-a": addresses.Place(f"{site}-a", site, place.address)
+    for site, place in zip(_SITES, addresses.PLACES.values(), strict=True)
+}
+"""One server per site, on the addresses of the ordinary demo, which the preflight check covers."""
+HEAD_OFFICE, *BRANCHES = PLACES.values()
+OFFLINE = BRANCHES[-1]
+
+_DOCUMENT = """\
+schema: tiercast/2
+general: {master_domain: acme}
+domains:
+  acme: {fqdn: acme.example}
+  branch: {fqdn: branch.acme.example}
+
+variables: {offer: Coffee is half price today}   # try changing this, and roll it out in stages
+
+templates:
+  shop:
+    type: process
+    params:
+      command: [python3, -u, -m, http.server, "8080", --bind, "{address}", --directory, "{files}"]
+      files:
+        index.html: |
+          Welcome to our shop in {site}. {var:offer}.
+      reload: SIGCONT
+      ready: {tcp: 8080}
+
+site_templates:
+  branch:
+    type: communication
+    domains: [branch]
+    names: {role: "{role}-{site}"}
+    servers: {a: "{var:address}"}
+    roles:
+      ic: {type: ic, order: 1}
+      shop: {like: shop}
+    structure:
+      a: [ic, shop]
+
+servers:
+  hq-a: {interfaces: {lan: HEAD_OFFICE}}
+roles:
+  mic1: {type: mic, order: 1}
+  dc1: {type: dc, order: 1}
+  ws1: {type: ws, order: 1}
+  ic-hq: {type: ic, order: 1}
+structure:
+  hq:
+    hq-a: [mic1, dc1, ws1, ic-hq]
+
+sites:
+  hq: {type: master_communication, domains: [acme]}
+"""
+
+
+def document() -> str:
+    """Return the chain's source document. The first branch is labelled as the pilot."""
+    branches = (
+        f"  {place.site}: {{like: branch, labels: {{ring: {'main' if index else 'pilot'}}}, "
+        f"variables: {{address: {place.address}}}}}\n"
+        for index, place in enumerate(BRANCHES)
+    )
+    return _DOCUMENT.replace("HEAD_OFFICE", HEAD_OFFICE.address) + "".join(branches)
+
+
+def start(demo: story.Story) -> None:
+    """Start the chain, and then take one branch offline. Raises `UnseenError`."""
+    world, first = demo.world, HEAD_OFFICE
+    with demo.show.step("start the head office"):
+        words = ("--name", first.name, "--address", first.address, "--site", first.site)
+        demo.run(
+            "server", "init", *words, "--master-domain", "acme", "--dir", str(world.directory(first.name))
+        )
+        world.start(first.name)
+        demo.until(lambda: world.run("status").code == 0, "the API responds")
+    with demo.show.step(f"join {len(BRANCHES)} branches"):
+        for place in BRANCHES:
+            token = json.loads(demo.run("token", "create", "--server", place.name, "-o", "json").out)
+            demo.run("server", "join", token["line"], "--at", token["at"][0], "--dir", str(world.directory(place.name)))  # fmt: skip
+            world.start(place.name)
+    with demo.show.step("apply chain.yaml"):
+        file = world.root / "chain.yaml"
+        file.write_text(document(), encoding="utf-8")
+        demo.run("apply", str(file), "--message", "Open five branches", "--wait", "all")
+    with demo.show.step(f"take the branch {OFFLINE.site} offline"):
+        demo.run("server", "stop", "--dir", str(world.directory(OFFLINE.name)))
+
+
+def open_web_ui(world: cluster.World, console: output.Show) -> None:
+    """Open the web UI in a browser, or print a login link if there is no browser. Raises `UnseenError`."""
+    link = story.good(world.run("web", "--print")).out.strip()
+    try:
+        opened = webbrowser.open(link)
+    except webbrowser.Error:
+        opened = False
+    console.say("opened the web UI in your browser" if opened else f"open this link within a minute: {link}")
+    console.say("the browser warns about the certificate, because the demo has its own certificate authority")
