@@ -25,6 +25,7 @@ SUITES: Final = {
     "etcd": "tests.soak.etcd:SUITE",
     "kubernetes": "tests.soak.kubernetes:SUITE",
     "pysyncobj": "tests.soak.stock_library:SUITE",
+    "firefox": "tests.soak.firefox:SUITE",
     "upgrades": "tests.soak.upgrades:SUITE",
 }
 """Where each stands: `module:name` of a `rounds.Suite`."""
