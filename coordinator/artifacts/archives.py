@@ -19,10 +19,10 @@ from typing import IO, Any
 
 import msgspec
 
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.artifacts import manifest, sources
 from coordinator.artifacts.manifest import Entry, Kind
-from coordinator.support import artifact_limits, units, zstd
+from coordinator.support import units, zstd
 
 _READ_BYTES = 1024 * 1024
 _TAR_HEADER_BYTES = 2 * 1024 * 1024  # tarfile holds the extended headers of a member in memory
@@ -87,12 +87,12 @@ class _Members:
         self._total_bytes += size
         manifest.check_size(self._count, self._total_bytes)
         if self._total_bytes > max(
-            artifact_limits.ARCHIVE_RATIO_FROM_BYTES, artifact_limits.ARCHIVE_RATIO * self._archive_bytes
+            limits.ARCHIVE_RATIO_FROM_BYTES, limits.ARCHIVE_RATIO * self._archive_bytes
         ):
             raise errors.TooLargeError(
                 f"the archive's compression ratio is too high: with {manifest.quoted(name)}, "
                 f"{units.written_size(self._archive_bytes)} expand to {units.written_size(self._total_bytes)} "
-                f"(limit {artifact_limits.ARCHIVE_RATIO}:1)",
+                f"(limit {limits.ARCHIVE_RATIO}:1)",
                 hint="if you trust the archive, unpack it yourself and upload the folder",
             )
         return _normalised(name)
@@ -147,7 +147,7 @@ def _read_tar(stream: IO[bytes], members: _Members) -> None:
             _add_tar_member(archive, member, members)
         # tarfile takes a damaged or missing header for the end, and stops before the checksum of the compression.
         assert archive.fileobj is not None
-        budgeted.left = artifact_limits.ARCHIVE_RATIO_FROM_BYTES
+        budgeted.left = limits.ARCHIVE_RATIO_FROM_BYTES
         while padding := archive.fileobj.read(_READ_BYTES):
             if padding.strip(b"\0"):
                 raise tarfile.ReadError("data after the end")
@@ -193,7 +193,7 @@ def _read_zip(file: IO[bytes], members: _Members) -> None:
                 continue
             with archive.open(member) as content:
                 if stat.S_ISLNK(mode):
-                    target = content.read(artifact_limits.ARTIFACT_PATH_BYTES + 1)
+                    target = content.read(limits.ARTIFACT_PATH_BYTES + 1)
                     members.add(Entry(path, Kind.LINK, manifest.LINK_MODE, 0, target))
                 elif stat.S_IFMT(mode) in {0, stat.S_IFREG}:
                     members.add_file(path, mode & manifest.PERMISSIONS or manifest.FILE_MODE, content)

@@ -11,8 +11,8 @@ from typing import Annotated
 
 import msgspec
 
-from coordinator import errors
-from coordinator.support import artifact_limits, units
+from coordinator import errors, limits
+from coordinator.support import units
 
 FOLDER_MODE, FILE_MODE, LINK_MODE = 0o755, 0o644, 0o777
 PERMISSIONS = 0o777
@@ -59,10 +59,10 @@ def of(entries: Iterable[Entry]) -> Manifest:
 def encode(manifest: Manifest) -> bytes:
     """Raises `TooLargeError`."""
     encoded = msgspec.msgpack.encode(manifest)
-    if len(encoded) > artifact_limits.ARTIFACT_MANIFEST_BYTES:
+    if len(encoded) > limits.ARTIFACT_MANIFEST_BYTES:
         raise errors.TooLargeError(
             f"the list of files is too large: {units.written_size(len(encoded))} "
-            f"(limit {units.written_size(artifact_limits.ARTIFACT_MANIFEST_BYTES)})",
+            f"(limit {units.written_size(limits.ARTIFACT_MANIFEST_BYTES)})",
             hint="split the artifact into several",
         )
     return encoded
@@ -99,15 +99,15 @@ def quoted(path: bytes) -> str:
 def check_size(entries: int, total_bytes: int) -> None:
     """Raise `TooLargeError` if an artifact with at least this much content exceeds a limit."""
     hint = "leave out what the program does not need, or split the artifact into several"
-    if entries > artifact_limits.ARTIFACT_ENTRIES:
+    if entries > limits.ARTIFACT_ENTRIES:
         raise errors.TooLargeError(
-            f"the artifact has too many files and folders (limit {artifact_limits.ARTIFACT_ENTRIES:,})",
+            f"the artifact has too many files and folders (limit {limits.ARTIFACT_ENTRIES:,})",
             hint=hint,
         )
-    if total_bytes > artifact_limits.ARTIFACT_BYTES:
+    if total_bytes > limits.ARTIFACT_BYTES:
         raise errors.TooLargeError(
             f"the artifact is too large: at least {units.written_size(total_bytes)} "
-            f"(limit {units.written_size(artifact_limits.ARTIFACT_BYTES)})",
+            f"(limit {units.written_size(limits.ARTIFACT_BYTES)})",
             hint=hint,
         )
 
@@ -121,8 +121,8 @@ def check_path(path: bytes) -> None:
         problem = "contains '..'"
     elif b"" in parts or b"." in parts or b"\0" in path:
         problem = "is not a valid path"
-    elif len(path) > artifact_limits.ARTIFACT_PATH_BYTES:
-        problem = f"is too long: {len(path)} bytes (limit {artifact_limits.ARTIFACT_PATH_BYTES})"
+    elif len(path) > limits.ARTIFACT_PATH_BYTES:
+        problem = f"is too long: {len(path)} bytes (limit {limits.ARTIFACT_PATH_BYTES})"
     elif max(map(len, parts)) > _NAME_BYTES:
         problem = f"contains a name that is too long (limit {_NAME_BYTES} bytes)"
     else:
@@ -149,7 +149,7 @@ def check(manifest: Manifest) -> None:
         previous = entry.path
     links = {entry.path: entry.content for entry in manifest if entry.kind is Kind.LINK}
     for path, target in links.items():
-        if not target or b"\0" in target or len(target) > artifact_limits.ARTIFACT_PATH_BYTES:
+        if not target or b"\0" in target or len(target) > limits.ARTIFACT_PATH_BYTES:
             raise errors.UsageError(f"the link {quoted(path)} has an invalid target")
         if _escapes(path, links):
             raise errors.UsageError(

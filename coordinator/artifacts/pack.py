@@ -17,10 +17,10 @@ from typing import IO, Annotated, TypeVar
 
 import msgspec
 
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.artifacts import manifest, messages, sources
 from coordinator.artifacts.manifest import Entry, Kind
-from coordinator.support import artifact_limits, zstd
+from coordinator.support import zstd
 
 MAGIC = b"tiercast-pack/1\n"
 ID_BYTES = 32
@@ -29,7 +29,7 @@ SMALL_BYTES = 1024 * 1024  # files share a block until it has this size, which i
 BLOCK_BYTES = 32 * 1024 * 1024
 DRIFT_BYTES = 16 * 1024 * 1024  # how far content may move within a large file and still be found in the base
 _REFERENCE_BYTES = BLOCK_BYTES + 2 * DRIFT_BYTES
-_RECORD_BYTES = artifact_limits.ARTIFACT_MANIFEST_BYTES + SMALL_BYTES
+_RECORD_BYTES = limits.ARTIFACT_MANIFEST_BYTES + SMALL_BYTES
 _LENGTH_BYTES = 4
 _WINDOW_LOG_MIN, _WINDOW_LOG_MAX = 10, 28
 _PREFIX_BYTES_MIN = 8  # zstd's minimum
@@ -44,7 +44,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     digest: str
     base: messages.Base
     """The digest of the base, or an empty string."""
-    size: Annotated[int, msgspec.Meta(ge=0, le=artifact_limits.ARTIFACT_MANIFEST_BYTES)]
+    size: Annotated[int, msgspec.Meta(ge=0, le=limits.ARTIFACT_MANIFEST_BYTES)]
     patch: bytes
 
 

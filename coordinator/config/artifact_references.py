@@ -10,16 +10,15 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from coordinator import names
+from coordinator import limits, names
 from coordinator.config import expansion, model
-from coordinator.support import artifact_limits
 
 PARAMETER: Final = "artifacts"
 TYPES: Final = frozenset({"process", "job"})
 """The role types that have the parameter."""
 PINNED: Final = "@sha256:"
 NAME_FORM: Final = (
-    f"use at most {artifact_limits.ARTIFACT_NAME_CHARACTERS} letters, digits, '.', '_', '+' and '-', "
+    f"use at most {limits.ARTIFACT_NAME_CHARACTERS} letters, digits, '.', '_', '+' and '-', "
     "with '/' between the parts, as in shop/2.1"
 )
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._+-]*(?:/[A-Za-z0-9][A-Za-z0-9._+-]*)*")
@@ -42,7 +41,7 @@ ByRole = Mapping[names.RoleName, tuple[Reference, ...]]
 
 
 def is_name(text: str) -> bool:
-    return len(text) <= artifact_limits.ARTIFACT_NAME_CHARACTERS and _NAME.fullmatch(text) is not None
+    return len(text) <= limits.ARTIFACT_NAME_CHARACTERS and _NAME.fullmatch(text) is not None
 
 
 def parse(text: object) -> Reference | None:
@@ -61,8 +60,8 @@ def abbreviated(text: str) -> str:
 
 def check(declared: Mapping[str, str]) -> None:
     """Raise `ValueError` if the value of the parameter is invalid."""
-    if len(declared) > artifact_limits.ARTIFACTS_PER_ROLE:
-        raise ValueError(f"too many artifacts: {len(declared)} (limit {artifact_limits.ARTIFACTS_PER_ROLE})")
+    if len(declared) > limits.ARTIFACTS_PER_ROLE:
+        raise ValueError(f"too many artifacts: {len(declared)} (limit {limits.ARTIFACTS_PER_ROLE})")
     for key, text in declared.items():
         if _KEY.fullmatch(key) is None:
             raise ValueError(

@@ -1,11 +1,11 @@
 """Reads the bandwidth limit of a site. `rollout_settings.portable` stores it in a label, which older servers accept."""
 
-from coordinator import names
+from coordinator import limits, names
 from coordinator.config import model
-from coordinator.support import artifact_limits, units
+from coordinator.support import units
 
 LABEL = "tiercast.bandwidth"
-MIN_BYTES_PER_S = artifact_limits.BANDWIDTH_MIN_KBIT * 1000 / 8
+MIN_BYTES_PER_S = limits.BANDWIDTH_MIN_KBIT * 1000 / 8
 
 
 def bytes_per_s(document: model.Document, site: names.SiteName) -> float | None:

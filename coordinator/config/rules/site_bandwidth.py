@@ -1,8 +1,9 @@
 """The rule for the bandwidth limits of sites."""
 
+from coordinator import limits
 from coordinator.config import bandwidth, findings
 from coordinator.config.rules import rule_input
-from coordinator.support import artifact_limits, units
+from coordinator.support import units
 
 
 def valid(scope: rule_input.Scope, collector: findings.Findings) -> None:
@@ -18,5 +19,5 @@ def valid(scope: rule_input.Scope, collector: findings.Findings) -> None:
             collector.error("S19", path, message, f"write {units.BANDWIDTH_FORM}")
             continue
         if is_too_low:
-            message = f"the bandwidth is too low: {site.bandwidth} (minimum {artifact_limits.BANDWIDTH_MIN_KBIT}kbit)"
+            message = f"the bandwidth is too low: {site.bandwidth} (minimum {limits.BANDWIDTH_MIN_KBIT}kbit)"
             collector.error("S19", path, message, "raise it, or remove the limit")

@@ -9,18 +9,18 @@ import pathlib
 import anyio
 import anyio.to_thread
 
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.apitypes import artifacts
 from coordinator.artifacts import content, messages, store, worker
 from coordinator.config import artifact_references, topology
 from coordinator.hop.artifacts import depot, replication
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.request import context
-from coordinator.support import artifact_limits, wording
+from coordinator.support import wording
 
 ANSWER_S = 5.0  # a request then reports the state, and the client repeats it
 PACK_BYTES = (
-    artifact_limits.ARTIFACT_BYTES + 2 * artifact_limits.ARTIFACT_MANIFEST_BYTES
+    limits.ARTIFACT_BYTES + 2 * limits.ARTIFACT_MANIFEST_BYTES
 )  # incompressible content grows slightly
 
 
@@ -125,9 +125,9 @@ def _check(ctx: context.RequestContext, request: artifacts.Put) -> None:
             f"(digest {record.digest[:12]}, uploaded by {record.author})",
             hint="a name always means the same content, so choose a new name",
         )
-    if (record is None or record.removed) and len(known.stored) >= artifact_limits.ARTIFACTS:
+    if (record is None or record.removed) and len(known.stored) >= limits.ARTIFACTS:
         raise errors.NoSpaceError(
-            f"the system has reached its limit of {artifact_limits.ARTIFACTS:,} artifacts",
+            f"the system has reached its limit of {limits.ARTIFACTS:,} artifacts",
             hint="remove old ones with `tiercast artifact rm`",
         )
 

@@ -10,11 +10,10 @@ import msgspec
 
 from coordinator import limits, names, program
 from coordinator.propagation.protocol import messages
-from coordinator.support import artifact_limits
 
 CODE_CHARACTERS = 64  # the longest code in use has 20
 DIGEST_CHARACTERS = 64
-ARTIFACT_CHARACTERS = artifact_limits.ARTIFACT_NAME_CHARACTERS + len("@sha256:") + DIGEST_CHARACTERS
+ARTIFACT_CHARACTERS = limits.ARTIFACT_NAME_CHARACTERS + len("@sha256:") + DIGEST_CHARACTERS
 LARGEST = 2**63 - 1  # the largest number that every machine can increment and encode
 
 
@@ -112,4 +111,4 @@ def _cut_role(role: messages.RoleAck) -> messages.RoleAck:
 
 
 def _cut_artifacts(artifacts: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(text[:ARTIFACT_CHARACTERS] for text in artifacts[: artifact_limits.ARTIFACTS_PER_ROLE])
+    return tuple(text[:ARTIFACT_CHARACTERS] for text in artifacts[: limits.ARTIFACTS_PER_ROLE])

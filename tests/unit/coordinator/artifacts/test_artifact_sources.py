@@ -9,9 +9,9 @@ import zipfile
 
 import pytest
 
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.artifacts import archives, content, manifest, sources
-from coordinator.support import artifact_limits, zstd
+from coordinator.support import zstd
 from tests.support import artifact_trees
 
 FILES = {
@@ -135,7 +135,7 @@ def test_a_damaged_archive_is_never_read_as_a_shorter_one(tmp_path, case):
 
 @pytest.mark.parametrize("kind", ["tar", "zip"])
 def test_an_extreme_compression_ratio_is_rejected_before_anything_is_written(tmp_path, monkeypatch, kind):
-    monkeypatch.setattr(artifact_limits, "ARCHIVE_RATIO_FROM_BYTES", 1000)
+    monkeypatch.setattr(limits, "ARCHIVE_RATIO_FROM_BYTES", 1000)
     zeros = bytes(2_000_000)
     data = (
         gzip.compress(tar_of(member("zeros", data=zeros))) if kind == "tar" else zip_of(("zeros", 0, zeros))
@@ -147,13 +147,13 @@ def test_an_extreme_compression_ratio_is_rejected_before_anything_is_written(tmp
 
 def test_a_folder_above_the_size_limit_is_rejected_without_reading_it(tmp_path):
     with (tmp_path / "sparse").open("wb") as file:
-        file.truncate(artifact_limits.ARTIFACT_BYTES + 1)
+        file.truncate(limits.ARTIFACT_BYTES + 1)
     with pytest.raises(errors.TooLargeError):
         sources.read(tmp_path, lambda _done, _total: pytest.fail("a file was read"))
 
 
 def test_too_many_files_are_rejected(tmp_path, monkeypatch):
-    monkeypatch.setattr(artifact_limits, "ARTIFACT_ENTRIES", 3)
+    monkeypatch.setattr(limits, "ARTIFACT_ENTRIES", 3)
     with pytest.raises(errors.TooLargeError):
         sources.read(artifact_trees.write_tree(tmp_path / "in", FILES))
 
