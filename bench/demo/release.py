@@ -3,7 +3,7 @@
 import json
 
 from bench.artifacts import releases, shop
-from bench.demo import addresses, documents, figures, observe, story
+from bench.demo import addresses, documents, observe, story
 from coordinator.support import units
 
 DATA_BYTES = 2_000_000
@@ -33,12 +33,10 @@ _EDITS = {
 }
 
 
-def ship(position: story.Story) -> None:
+def ship(position: story.Story, first_revision: int) -> None:
     """Upload and apply both releases. Raises `UnseenError`."""
     with position.show.step("ship an application to north, and then an update: `artifact put`, `apply`"):
-        for revision, (version, edits) in enumerate(
-            _EDITS.items(), documents.CORRECTED.revision + figures.CHANGES + 1
-        ):
+        for revision, (version, edits) in enumerate(_EDITS.items(), first_revision):
             folder = releases.build(position.world.root / "build", version, DATA_BYTES)
             position.show.seen(position.run("artifact", "put", str(folder), "--name", f"shop/{version}").last)
             edition = documents.Edition(revision, edits, {})
