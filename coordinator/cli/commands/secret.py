@@ -74,7 +74,7 @@ def put(name: str, misplaced: tuple[str, ...], file: str | None, *, generate: bo
     value = _generated() if generate else _read(console, name, file)
     request = {"name": name, "value": value, "message": choice.message, "dry_run": choice.dry_run, **rollout}
     change = apply.Change(console, client, msgspec.structs.replace(choice, yes=False), apply.SINCE)
-    change.confirm_s = rollout.get("confirm_s", 0.0)
+    change.confirm_s, change.undo = rollout.get("confirm_s", 0.0), apply.ABORT
     answer = change.send(SECRETS, request, sources.Named())
     stored = answer.as_(secrets.Stored)
     verb = "already has this value as" if stored.unchanged else "would get" if choice.dry_run else "now has"
@@ -85,20 +85,13 @@ def put(name: str, misplaced: tuple[str, ...], file: str | None, *, generate: bo
         _print_structured(console, choice.form, answer)
         return exits.Exit.OK
     try:
-        code = change.follow(answer, stored.applied)
+        return change.follow(answer, stored.applied)
     except api_client.ProblemError as problem:
         if api_client.code_of(problem) != errors.NotAllowedError.code:
             raise
         console.message("cannot wait for the rollout, because this token lacks the scope cfg:r")
         _print_structured(console, choice.form, answer)
         return exits.Exit.OK
-    is_reverted_otherwise = stored.applied.staged or stored.applied.auto_revert
-    if code == exits.Exit.FAILED and not (stored.unchanged or is_reverted_otherwise):
-        console.message(
-            "  note: a rollback does not change secrets; to restore the previous value, run "
-            f"`tiercast secret get {name} --version {stored.previous} | tiercast secret put {name} --from-file -`"
-        )
-    return code
 
 
 def _generated() -> bytes:

@@ -42,11 +42,13 @@ def closing(view: base.RolloutView) -> str:
     return line
 
 
-def ways_on(view: base.RolloutView) -> str:
+def ways_on(view: base.RolloutView, undo: str = "tiercast rollback") -> str:
     """Return the commands to run after a failure, or an empty string if the rollout has not failed."""
     if view.state != "failed" or not view.blocking:
         return ""
-    return f"see the cause with `tiercast describe {view.blocking[0].server}`, or undo the change with `tiercast rollback`"
+    return (
+        f"see the cause with `tiercast describe {view.blocking[0].server}`, or undo the change with `{undo}`"
+    )
 
 
 def _took_ms(view: base.RolloutView) -> float:

@@ -34,6 +34,8 @@ TRACEPARENT = "TRACEPARENT"
 """The variable in which a pipeline names its trace to the commands that it runs."""
 SINCE = "tiercast diff --full"
 """Compares the active revision with the one before."""
+ABORT = "tiercast rollout abort"
+"""Undoes a failed rollout. Unlike a rollback, it also restores the previous values of secrets."""
 _AGAIN = frozenset({"unknown_outcome", "unreachable", "lost", "no_coordinator", "no_quorum", "busy"})
 
 _UNSAID = {
@@ -192,7 +194,7 @@ def rollback(to: int | None, replace: bool, **given: Any) -> int:  # noqa: ANN40
     }
     request |= in_steps.fields(planned, choice.step, choice.strand)
     request |= {"replace": True} if replace else {}
-    return Change(console, client, choice, whole, planned).carry_out(
+    return _Rollback(console, client, choice, whole, planned).carry_out(
         f"{api_client.CFG}/rollback", request, sources.Named(revision=before)
     )
 
@@ -308,6 +310,8 @@ class Change:
 
     confirm_s = 0.0
     """The time within which the change must be confirmed."""
+    undo = "tiercast rollback"
+    """The command that is suggested if the rollout fails."""
 
     def __init__(
         self,
@@ -511,7 +515,7 @@ class Change:
             else f"no answer about rollout {applied.rollout} in time"
         )
         self._print(answer.body, waited.body, before + line)
-        if waited.view and (ways_on := rollouts.ways_on(waited.view)):
+        if waited.view and (ways_on := rollouts.ways_on(waited.view, self.undo)):
             self._console.message(f"  hint: {ways_on}")
         if waited.exit is exits.Exit.TIMED_OUT:
             self._console.message(
@@ -528,3 +532,14 @@ class Change:
         else:
             self._console.say(structured)
             self._console.message(line)
+
+
+class _Rollback(Change):
+    """A change that restores an earlier document. It changes nothing if only secrets were rotated since then."""
+
+    def _unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
+        self._console.message(
+            "nothing was rolled back; to go further back, choose a revision from `tiercast history` and pass it to --to"
+        )
+        self.undo = ABORT
+        return super()._unchanged(answer, applied)

@@ -1,10 +1,12 @@
 """`tiercast secret`: where a value comes from, and what is printed."""
 
+import msgspec
 import pytest
 
 from coordinator import limits
-from coordinator.apitypes import base
-from tests.support import terminal
+from coordinator.apitypes import base, secrets
+from coordinator.cli import exits
+from tests.support import fake_mic, terminal
 
 PUT = base.Verb.SECRET_PUT
 
@@ -65,3 +67,19 @@ def test_bad_input_is_rejected_before_anything_is_sent(driven, words, piped):
 def test_the_status_groups_servers_by_version(driven):
     rows = [line.split() for line in driven.run("secret", "status", "db/").out.splitlines()[1:]]
     assert rows == [["db/b001", "2", "current", "n1"], ["db/b001", "1", "outdated,", "offline", "n2"]]
+
+
+@pytest.mark.parametrize("words", [("secret", "put", "db/b001", "--generate"), ("rollback", "--yes")])
+def test_a_failed_rotation_is_undone_by_an_abort_because_a_rollback_keeps_the_value(driven, words):
+    applied = fake_mic.GOOD[base.Verb.APPLY]
+    failure = base.Blocking("n2", "north", "failed", "role web2 exited with 1", 1.5)
+    driven.system.answers |= {
+        PUT: secrets.Stored("db/b001", 2, False, applied, 1),
+        base.Verb.ROLLBACK: msgspec.structs.replace(applied, unchanged=True, plan_text=""),
+        base.Verb.ROLLOUT: fake_mic.rollout("failed", ready=5, blocking=(failure,)),
+    }
+    done = driven.run(*words)
+    assert done.exit == exits.Exit.FAILED
+    assert "`tiercast rollout abort`" in done.talk
+    assert "tiercast rollback" not in done.talk
+    assert ("nothing was rolled back" in done.talk) == (words[0] == "rollback")
