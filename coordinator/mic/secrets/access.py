@@ -23,5 +23,5 @@ def check(caller: context.Caller, name: str) -> None:
     if not is_covered or (not person.scopes and person.rank < accounts.Rank.ADMINISTRATOR):
         raise errors.NotAllowedError(
             f"this token has no scope for the secret {name}",
-            hint=f"use a token with the scope {scopes.Scope(AREA, name[: name.rfind('/') + 1])}",
+            hint=f"use a token with the scope {scopes.Scope(AREA, name[: name.rfind('/') + 1] or name)}",
         )

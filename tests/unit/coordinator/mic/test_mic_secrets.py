@@ -214,6 +214,7 @@ async def test_a_token_writes_only_below_its_prefix_and_only_an_administrator_re
         writer = await token("operator", "secrets:db/:rw")
         assert (await system.put(b"two", how=writer))[0] == ""
         assert (await system.put(b"two", "tls/key", how=writer))[0] == "not_allowed"
+        assert (await system.put(b"two", "api", how=writer))[1]["hint"].endswith(" secrets:api:rw")
         assert (await system.put(b"three", how=writer, at_once=True))[0] == "not_allowed"
         assert [
             row["name"] for row in (await system.ask(Verb.SECRETS, secrets.Query(), **writer))[1]["secrets"]
