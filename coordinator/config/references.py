@@ -20,7 +20,10 @@ PROGRAMS = (PROCESS, JOB)
 """The role types that run a program with the parameters of `process`."""
 PROTOCOL: Final = 2
 """Servers with an older protocol leave references unchanged (rule D13)."""
-COMMANDS = ("command", "check", "applied", "pre_start", "post_stop", "standby", "synced", "promote")
+COMMANDS = (
+    *("command", "check", "applied", "pre_start", "post_stop"),
+    *("standby", "synced", "promote", "position"),
+)
 PROBES = ("ready", "health")
 _REFERENCE = re.compile(r"\{((?:address|port):[A-Za-z][A-Za-z0-9_-]*)\}")
 _CORE_PORTS = {
