@@ -28,6 +28,8 @@ class Member(msgspec.Struct, frozen=True):
     """The server runs the coordinator, so it should not be a canary."""
     labels: Mapping[str, str] = {}
     """The labels of its site, overridden by its own."""
+    active: bool = False
+    """The change touches an active instance on the server, so the servers of the standbys should come first."""
 
 
 _Unit = tuple[Member, ...]
@@ -55,7 +57,8 @@ def divide(
             remaining = [unit for unit in remaining if unit[0].id not in taken]
         elif not policy.lenient and (":" in stage or not cohorts):
             raise _unusable(stage, units, is_offline=bool(chosen) or ":" not in stage)
-    return (*cohorts, records.Cohort(REST, tuple(member.id for unit in remaining for member in unit)))
+    rest = _standbys_first(remaining, len(remaining))
+    return (*cohorts, records.Cohort(REST, tuple(member.id for unit in rest for member in unit)))
 
 
 def _units(members: Collection[Member], version: names.Version, *, by_site: bool) -> list[_Unit]:
@@ -64,8 +67,15 @@ def _units(members: Collection[Member], version: names.Version, *, by_site: bool
     grouped: dict[str, list[Member]] = {}
     for member in ordered:
         grouped.setdefault(member.site if by_site else member.id, []).append(member)
-    units = [tuple(group) for group in grouped.values()]
+    units = [tuple(sorted(group, key=lambda member: member.active)) for group in grouped.values()]
     return sorted(units, key=lambda unit: any(member.last for member in unit))
+
+
+def _standbys_first(units: Sequence[_Unit], stage_size: int) -> Sequence[_Unit]:
+    """Move the servers of active instances back, unless the stage is so large that `early` needs the order of positions."""
+    if stage_size > limits.EARLY_SERVERS:
+        return units
+    return sorted(units, key=lambda unit: (any(member.last for member in unit), unit[0].active))
 
 
 def _position(version: names.Version, server: names.ServerId) -> int:
@@ -76,14 +86,15 @@ def _is_online(unit: _Unit) -> bool:
     return any(member.online for member in unit)
 
 
-def _matching(stage: str, units: Sequence[_Unit], remaining: Sequence[_Unit]) -> list[_Unit]:
+def _matching(stage: str, units: Sequence[_Unit], remaining: Sequence[_Unit]) -> Sequence[_Unit]:
     if ":" in stage:
-        return [unit for unit in remaining if any(stage in _selectors(member) for member in unit)]
+        named = [unit for unit in remaining if any(stage in _selectors(member) for member in unit)]
+        return _standbys_first(named, len(named))
     count = int(stage.removesuffix("%"))
     if stage.endswith("%"):
         count = math.ceil(sum(map(_is_online, units)) * count / 100)
     missing = count - (len(units) - len(remaining))
-    return list(filter(_is_online, remaining))[: max(0, missing)]
+    return _standbys_first(list(filter(_is_online, remaining)), count)[: max(0, missing)]
 
 
 def _selectors(member: Member) -> Iterable[str]:

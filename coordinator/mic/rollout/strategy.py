@@ -11,9 +11,9 @@ from coordinator.host import durations
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.request import context
 from coordinator.mic.rollout import cohorts, replicas
-from coordinator.mic.state import membership, records, rollout_record
+from coordinator.mic.state import failover, membership, records, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record
-from coordinator.propagation.protocol import effective
+from coordinator.propagation.protocol import activity, effective
 from coordinator.support import wording
 
 ROLLOUT_ID_BYTES = 3
@@ -131,6 +131,7 @@ def affected(
     changed -= {name for name, protocol in plan.older(ctx).items() if protocol < effective.SINCE}
     convergence = ctx.master.convergence
     coordinators = {role.server for role in ctx.state.expanded.by_type.get(core_params.MIC, ())}
+    active = _with_active_instance(ctx, difference)
     return [
         cohorts.Member(
             server,
@@ -141,10 +142,20 @@ def affected(
             labels=_labels(
                 document if entry.name in document.servers else ctx.state.document, entry.name, entry.site
             ),
+            active=entry.name in active,
         )
         for server, entry in convergence.asked.items()
         if entry.name in changed and not entry.leaving and membership.enrolled(server)
     ]
+
+
+def _with_active_instance(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
+    """Return the servers on which the change touches the active instance of a program with standbys."""
+    changed = {change.role for change in difference.roles}
+    instances = ctx.component(failover.Board).instances
+    return {
+        server for (server, role), state in instances.items() if state == activity.ACTIVE and role in changed
+    }
 
 
 def _labels(document: model.Document, server: names.ServerName, site: names.SiteName) -> dict[str, str]:

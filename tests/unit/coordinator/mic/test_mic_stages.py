@@ -8,6 +8,7 @@ import pytest
 from coordinator.apitypes import base, holds, stages, traces, views
 from coordinator.config import model
 from coordinator.mic.rollout import controller
+from coordinator.mic.state import failover
 from coordinator.mic.state import state as mic_state
 from tests.support import builders, mic_world, shops
 
@@ -50,6 +51,21 @@ async def test_servers_run_it_stage_by_stage_and_then_it_is_active() -> None:
         assert at.ctx.state.records[3].author == at.ctx.state.records[2].author
         assert at.ctx.state.records[3].message == "why"
         assert shop.target.early is None
+
+
+@pytest.mark.parametrize("standby", ["n1", "n3"])
+async def test_the_canary_is_a_server_whose_active_instances_are_not_touched(standby: str) -> None:
+    world = mic_world.World()
+    async with world.running() as (at, tree):
+        shop = shops.Shops(world, at, tree)
+        await shop.open()
+        at.ctx.component(failover.Board).instances = {
+            (server, f"web{server[1]}"): "synced" if server == standby else "active"
+            for server in shops.SERVERS
+        } | {(standby, "untouched"): "active"}
+        code, answer = await shop.apply(81, "1", "rest")
+        assert code == ""
+        assert f"stage 1: {standby}\n" in answer["plan_text"]
 
 
 async def test_the_trace_of_a_rollout_in_stages_is_that_of_its_apply() -> None:

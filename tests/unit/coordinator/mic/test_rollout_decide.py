@@ -61,6 +61,25 @@ def test_a_canary_is_online_and_not_the_coordinator():
     assert divide(["2"], servers)[1].servers == ("id-0",)
 
 
+@pytest.mark.parametrize("active", [0, 1])
+@pytest.mark.parametrize(
+    ("stages", "by_site"), [(["1", "rest"], False), (["rest"], False), (["site:s0"], False), (["1"], True)]
+)
+def test_a_standby_comes_before_its_active_instance(stages, by_site, active):
+    servers = members(2, sites=1)
+    servers[active] = replace(servers[active], active=True)
+    order = [server for cohort in divide(stages, servers, by_site=by_site) for server in cohort.servers]
+    assert order == [f"id-{1 - active}", f"id-{active}"]
+
+
+def test_active_instances_do_not_make_a_large_stage_too_long_for_a_target():
+    servers = [replace(member, active=n % 2 == 0) for n, member in enumerate(members(2000, sites=1))]
+    canaries, half, _rest = divide(["10%", "50%", "rest"], servers)
+    assert not {member.id for member in servers if member.active} & set(canaries.servers)
+    sites = {member.id: member.site for member in servers}
+    assert cohorts.fits(cohorts.early(NEW, {*canaries.servers, *half.servers}, sites))
+
+
 @pytest.mark.parametrize(
     "stages",
     [
