@@ -93,7 +93,7 @@ def _wait(
             )
             console.message(f"  hint: tiercast describe {accepted.to}")
             return exits.Exit.TIMED_OUT
-        state = waits or f"{place} becomes active"
+        state = waits or f"waiting for {place} to become active"
         if console.terminal or state != last_state:
             console.progress(state)
         last_state = state

@@ -117,6 +117,8 @@ def _gate(
     if state in states:
         return kinds.Gate(text)
     problem = f"its state is {state}" if state else "not yet"
+    if state == SYNCED and _others(turn, placed):
+        problem = "it is still a standby, and no other role of its group is active"
     contest = standby.name_of(placed) if placed.lease else placed.name
     if SYNCED not in states and (abandoned := turn.observed.facts.get(failure(contest), "")):
         return kinds.Gate(text, closed=abandoned, halts=True)

@@ -149,7 +149,7 @@ def waits(record: records.Record, view: View, intent: Intent) -> str:
     if holder not in view.seen and not view.lapsed:
         return f"{holder.server} is offline, and {holder.role} may still be active there"
     if record.successor is not None:
-        return _unproven(record, view) if _has_stopped(holder, view) else f"{holder} is stopping"
+        return _handover_state(record, holder, view)
     if holder not in view.seen or record.member(holder) is None:
         return f"{holder} is gone, and no reachable standby is known to be synced"
     wanted = _wanted(record, intent)
@@ -366,6 +366,18 @@ def _finish_handover(record: records.Record, view: View, _intent: Intent) -> rec
     return replace(
         _chosen(record, holder, RESTART, alone=record.alone), failure=failure if record.verify else ""
     )
+
+
+def _handover_state(record: records.Record, holder: standby.Instance, view: View) -> str:
+    """Describe a handover in progress. A position that is still being measured is not a problem yet."""
+    if not _has_stopped(holder, view):
+        return f"{holder} is stopping"
+    problem = _unproven(record, view)
+    if problem and record.successor in view.seen:
+        reports = (view.seen[holder].told, view.seen[record.successor].told)
+        if any((one.position or 0) < 0 and not (one.detail or one.stop_problem) for one in reports):
+            return f"checking that {record.successor} has the last writes of {holder}"
+    return problem
 
 
 def _unproven(record: records.Record, view: View) -> str:

@@ -154,7 +154,9 @@ def test_a_standby_leaves_its_old_server_once_it_is_synced_and_the_plan_names_th
     assert second.notes == ("r2 stays a standby on n3, and r1 on n1 stays active",)
     assert isinstance(steps.next_step(second.document, goal, seen(second.document, facts=facts)), steps.Step)
     facts = {"stateful.r2@n2": "active", "stateful.r2@n3": "synced"}
-    assert isinstance(steps.next_step(second.document, goal, seen(second.document, facts=facts)), steps.Wait)
+    waits = steps.next_step(second.document, goal, seen(second.document, facts=facts))
+    assert isinstance(waits, steps.Wait)
+    assert waits.gates[0].closed == "it is still a standby, and no other role of its group is active"
 
 
 @pytest.mark.parametrize(
