@@ -119,7 +119,11 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
 
 def _stages(following: base.NextRevision | None) -> str:
     """Format a staged rollout's progress. Older coordinators do not report it."""
-    return "" if following is None else f": {following.state}, {rollouts.numbers(following)}"
+    if following is None:
+        return ""
+    if not following.asked:  # no server runs the revision yet, for example because a window is closed
+        return f": {following.state}, {following.reason or 'no server has been updated yet'}"
+    return f": {following.state}, {rollouts.numbers(following)}"
 
 
 def _dependent_groups(view: base.StatusView) -> Iterator[str]:

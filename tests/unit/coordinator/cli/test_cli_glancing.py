@@ -106,3 +106,11 @@ def test_whoever_runs_what_it_should_under_an_identity_that_is_off_is_named_too(
     rows = status_summary.server_rows(view)
     assert rows == [("c3", "converged", "s0", "", "certificate expired")] * status_summary.NAMED
     assert status_summary.unnamed(view) == "and 5 more; see `tiercast status --not-converged`"
+
+
+def test_a_rollout_that_has_reached_no_server_says_what_it_waits_for() -> None:
+    reason = "waiting for the maintenance window of north (opens at 22:00 UTC)"
+    following = base.NextRevision(names.Version(1, 43), "running", "converged", 0, 0, 0, reason)
+    view = msgspec.structs.replace(town([{"converged": 2}]), staged=43, next_revision=following)
+    line = f"staged rollout of revision 43: running, {reason}; see `tiercast rollout`"
+    assert line in status_summary.remarks(view, every=False)
