@@ -196,7 +196,7 @@ class ProcessRole:
         assert self._keeper is not None
         self._set_stop_timeout(timeout_s)
         try:
-            self._request_stop(exits.CHANGE)
+            self._request_stop(exits.FAILOVER)
             await self._keeper.until(machine.State.STOPPED)
         finally:
             self._set_stop_timeout(durations.seconds(self._program.params.stop.timeout))
@@ -208,7 +208,7 @@ class ProcessRole:
 
     def _kill_program(self) -> None:
         assert self._keeper is not None
-        self._request_stop(exits.CHANGE)
+        self._request_stop(exits.FAILOVER)
         self._tree.expire()
         self._keeper.signal(machine.SIGKILL)
 

@@ -14,7 +14,7 @@ import msgspec
 KEPT = 10
 SAID_BYTES = 500
 SUFFIX = ".exits"
-CRASH, CHANGE, PROBE, REQUEST, STOP, DONE, LOST = (
+CRASH, CHANGE, PROBE, REQUEST, STOP, DONE, LOST, FAILOVER = (
     "crash",
     "change",
     "probe",
@@ -22,11 +22,13 @@ CRASH, CHANGE, PROBE, REQUEST, STOP, DONE, LOST = (
     "stop",
     "done",
     "lost",
+    "failover",
 )
 """The reasons for an exit, in this order: it was not requested, the parameters changed, a probe failed, a user
-asked for a restart, the role was stopped, the program's work was complete, the exit was not observed.
+asked for a restart, the role was stopped, the program's work was complete, the exit was not observed, the program's part as
+the active instance or as a standby changed.
 """
-ASKED = frozenset({CHANGE, PROBE, REQUEST, STOP})
+ASKED = frozenset({CHANGE, PROBE, REQUEST, STOP, FAILOVER})
 NO_RESTART = frozenset({STOP, DONE})
 
 

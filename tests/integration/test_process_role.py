@@ -19,7 +19,7 @@ from coordinator.host import procfs
 from nodeagent import testing
 from nodeagent.roles import greeter_params, process_type
 from nodeagent.roles.programs import activity
-from nodeagent.supervision import active_state, orphans
+from nodeagent.supervision import active_state, exits, orphans
 from tests.integration import nodes, processes
 
 pytestmark = pytest.mark.integration
@@ -212,6 +212,24 @@ def test_a_program_that_has_no_standby_any_more_follows_no_decision(tmp_path: pa
         )
         time.sleep(3 * activity.LOOK_S)  # in which it would have ended
         assert node.report().health is role.Health.HEALTHY
+
+
+def test_an_instance_that_hands_over_does_not_blame_its_parameters(tmp_path: pathlib.Path) -> None:
+    with testing.Node(process_type.TYPE, tmp_path) as node:
+
+        def grant(mode: active_state.Mode) -> None:
+            active_state.write_grant(
+                node.layout.nodes, testing.ROLE, active_state.Grant(mode, boot_id=procfs.boot_id())
+            )
+
+        def reasons() -> list[str]:
+            return [one.why for one in exits.read(str(node.log)).exits]
+
+        grant(active_state.Mode.ACTIVE)
+        node.start({"command": ["sleep", "1000"], "standby": ["sleep", "2000"], "ready": {"after": "20ms"}})
+        grant(active_state.Mode.STOPPED)
+        anyio.run(processes.eventually, reasons)
+        assert reasons() == [exits.FAILOVER]
 
 
 @asynchronous
