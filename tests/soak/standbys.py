@@ -23,6 +23,8 @@ OFFLINE_S = 35.0
 """More than two leases."""
 LAST_WRITES = 3
 """The writes that asynchronous replication may lose when a server loses its power."""
+ROLLOUT_FAILED = 5
+"""The exit code of `apply`."""
 SEEDS_PER_ROUND = 500
 RELEASE = "60150e8"
 
@@ -53,11 +55,14 @@ def agent_processes(site: Site, server: str) -> list[int]:
     return [site.world.shells[server].pid, *workers]
 
 
+def _database_processes(site: Site, server: str) -> list[int]:
+    return [pid for pid, (name, _words) in processes(site, server).items() if name == site.database.process]
+
+
 def kill_database(site: Site, server: str) -> None:
-    for pid, (name, _words) in processes(site, server).items():
-        if name == site.database.process:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+    for pid in _database_processes(site, server):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
 
 
 def cut_power(site: Site, server: str) -> None:
@@ -175,6 +180,21 @@ def switchover(site: Site, active: str, standby: str) -> Writer:
     return check(writer, [active, standby])
 
 
+def failing_canary(site: Site, active: str, _standby: str) -> Writer:
+    """A staged rollout tries the change on the standby, and reverts it without touching the active instance."""
+    params, running = site.template["params"], _database_processes(site, active)
+    params["pre_start"] = ["false"]
+    document = site.document()
+    del params["pre_start"]
+    with Writer(site) as writer:
+        ran = site.world.run("apply", document, "--yes", "--stages", "1,rest", "--auto-revert")
+        assert ran.code == ROLLOUT_FAILED, ran
+        site.settle()
+        writer.wait_for(active)
+    assert min(running) in _database_processes(site, active), "the active instance was restarted"
+    return check(writer, [active])
+
+
 def crash_after_switchover(site: Site, active: str, standby: str) -> Writer:
     """The standby takes over from the crashed program, and the earlier request does not switch back."""
     switchover(site, active, standby)
@@ -264,8 +284,34 @@ def move_without_replication(site: Site, active: str, _standby: str) -> Writer:
     return check(writer, [active, target])
 
 
+def active_server_is_stranded(site: Site, active: str, _standby: str) -> Writer:
+    """`--strand` for an unrelated change does not declare the server dead. No lease can end, so nothing takes over.
+
+    The head office keeps its new address and the group keeps `lease: 0s`, so this drill comes last.
+    """
+    site.template["params"]["lease"] = "0s"
+    site.run("apply", site.document(), "--yes", "--wait", "all")
+    site.settle(site_votes=False)
+    address = f"{site.hosts[HEAD_OFFICE].rpartition('.')[0]}.200"
+    subprocess.run(
+        [*site.world.inside[HEAD_OFFICE], "ip", "addr", "add", f"{address}/24", "dev", "wire"], check=True
+    )
+    site.hosts[HEAD_OFFICE] = address
+    with Writer(site) as writer:
+        site.network.unplug(active)
+        until(lambda: "1 offline" in site.world.run("status").out, "the coordinator misses the server")
+        ran = site.run("apply", site.document(), "--yes", "--strand", active)
+        assert "steps" in ran.out + ran.talk, "the change was not a migration, so --strand had no effect"
+        time.sleep(OFFLINE_S)
+        writer.wait_for(active)
+        site.network.plug(active)
+        site.settle(site_votes=False)
+        writer.wait_for(active)
+    return check(writer, [active])
+
+
 DRILLS = {
-    2: (line_down, line_back, switchover, server_dies, server_is_isolated, promotion_offline, crash_after_switchover, forced_switchover),
+    2: (line_down, line_back, switchover, failing_canary, server_dies, server_is_isolated, promotion_offline, crash_after_switchover, forced_switchover, active_server_is_stranded),
     3: (server_dies_offline, server_is_isolated_offline, paused_agent, only_the_standby_returns, standby_moves, move_without_replication),
 }  # fmt: skip
 
