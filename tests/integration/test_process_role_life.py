@@ -211,6 +211,9 @@ async def test_a_hook_that_fails_keeps_the_program_from_starting(tmp_path: pathl
         ack = await node.reaches("accepted", "refused", "cannot_start")
         assert "pre_start exited with status 1: no licence" in ack.detail
         assert "runs" not in node.output("web1")
+        node.take(sh("echo runs; exec sleep 1000", pre_start=["sh", "-c", "exit 2"]))
+        await processes.eventually(lambda: "status 2" in node.acks[-1].detail)
+        assert "no licence" not in node.acks[-1].detail, "a silent hook does not quote earlier output"
 
 
 @pytest.mark.root

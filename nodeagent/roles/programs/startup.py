@@ -40,7 +40,8 @@ async def run_hook(target: program.Program, argv: tuple[str, ...], name: str, ti
 
     Raises `OSError` unless the command exits with status 0 in time.
     """
-    launcher = target.context.launcher
+    launcher, log = target.context.launcher, target.context.log_path
+    _, earlier_bytes = output.of_latest_run(log, 0)
     process = launcher.spawn(target.command(argv))
     ended: effects.Exit | None = None
     try:
@@ -53,5 +54,6 @@ async def run_hook(target: program.Program, argv: tuple[str, ...], name: str, ti
     if ended is None:
         raise OSError(f"{name} timed out after {timeout_s:g} s")
     if ended.status != 0:
-        text = output.last_line(pathlib.Path(target.context.log_path), TAIL_BYTES)
+        _, total_bytes = output.of_latest_run(log, 0)
+        text = output.last_line(pathlib.Path(log), min(TAIL_BYTES, total_bytes - earlier_bytes))
         raise OSError(f"{name} {machine.describe(ended.status)}" + (f": {text}" if text else ""))
