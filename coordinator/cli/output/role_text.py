@@ -12,6 +12,7 @@ uncoloured = session.uncoloured  # its location in release 0.2.0
 WHY = {
     "crash": "crash",
     "change": "its parameters changed",
+    "failover": "the active instance changed or lost its lease",
     "probe": "its probe failed",
     "request": "a restart was requested",
     "stop": "it was stopped",
