@@ -373,7 +373,7 @@ def _handover_state(record: records.Record, holder: standby.Instance, view: View
     if not _has_stopped(holder, view):
         return f"{holder} is stopping"
     problem = _unproven(record, view)
-    if problem and record.successor in view.seen:
+    if problem and record.successor is not None and record.successor in view.seen:
         reports = (view.seen[holder].told, view.seen[record.successor].told)
         if any((one.position or 0) < 0 and not (one.detail or one.stop_problem) for one in reports):
             return f"checking that {record.successor} has the last writes of {holder}"
