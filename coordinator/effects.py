@@ -81,7 +81,7 @@ class Command(msgspec.Struct, frozen=True):
     environment: Mapping[str, str]
     directory: str
     log_path: str
-    """What it says is appended here."""
+    """The file to which the program's output is appended."""
     bounds: Bounds = Bounds()
 
 
@@ -104,7 +104,9 @@ class Launcher(Protocol):
     """Starts programs in sessions of their own, signals them, and reports when they end."""
 
     def spawn(self, command: Command) -> ProcessId:
-        """Raises OSError (no such command, not executable, no such directory)."""
+        """Start a program. Raises `OSError` if the command or directory is missing, or if the command is not
+        executable.
+        """
         ...
 
     def alive(self, process: ProcessId) -> bool:

@@ -1,5 +1,7 @@
-"""`tiercast bench pages`: the pages of a large system in a browser: first data, elements, bytes, frames while servers
-change, keys typed in its document.
+"""`tiercast bench pages`: measures the web UI of a large system in a browser.
+
+It reports the time to the first data, the numbers of elements and bytes, the frames while servers change, and the
+cost of typing in the editor.
 """
 
 import asyncio

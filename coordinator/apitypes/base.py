@@ -1,7 +1,8 @@
-"""The verbs of MIC with their requests and answers, as WS and DC send them.
+"""Defines the core requests and responses of the coordinator's API.
 
-A request is sent as `Call` (msgpack) in an `Ask`; the answer is the JSON that the HTTP API returns, so WS does not
-translate it. An answer with a code is a `Problem` (JSON). MIC checks the token of every call itself.
+A web role sends each request as a `Call` (msgpack) inside an `Ask` frame. The response is the same JSON that the
+HTTP API returns, so the web role does not translate it. A response with an error code is a `Problem`. The
+coordinator checks the token of every call itself.
 """
 
 from collections.abc import Mapping
@@ -20,7 +21,9 @@ Verb = verbs.Verb
 
 
 class Call(msgspec.Struct, frozen=True, array_like=True):
-    """Envelope of every request: the caller, an id that makes a repetition safe, the request as JSON, a `traceparent`."""
+    """The envelope of every request: the caller, an id that makes retries safe, the request as JSON, and a
+    `traceparent`.
+    """
 
     token: str
     source: str
@@ -30,16 +33,18 @@ class Call(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Fault(faults.Finding, frozen=True):
-    """A finding with its line, for callers without the text."""
+    """A validation error or warning together with its source line, for callers that do not have the document's
+    text.
+    """
 
     text: str = ""
-    """The line, shortened; empty where there is none."""
+    """The source line, shortened, or an empty string if there is none."""
     caret: int = 0
     """The finding's column in `text`, from 1."""
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """A refused or failed request; becomes an RFC 9457 problem document."""
+    """A rejected or failed request. The HTTP API returns it as an RFC 9457 problem document."""
 
     code: str
     """A code of `coordinator.errors`, or `invalid` with findings."""
@@ -56,7 +61,7 @@ class File(msgspec.Struct, frozen=True):
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
-    """A document; exactly one field is set."""
+    """The source of a document. Exactly one field is set."""
 
     files: tuple[File, ...] = ()
     draft: str = ""
@@ -69,7 +74,7 @@ class Upload(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Uploaded(msgspec.Struct, frozen=True):
-    """A draft is saved whether valid or not, unless it cannot be parsed at all."""
+    """The result of saving a draft. An invalid draft is saved too, unless it cannot be parsed at all."""
 
     draft: str
     valid: bool
@@ -92,11 +97,11 @@ class Plan(apitypes_stages.Options, frozen=True, forbid_unknown_fields=True):
 
     source: Source
     full: bool = False
-    """The text lists everything, not only the first items."""
+    """Whether the text lists every item instead of shortening long lists."""
 
 
 class Planned(msgspec.Struct, frozen=True):
-    """`text` is the plan for people; `plan` the same as data."""
+    """A plan: `text` is formatted for reading, and `plan` has the same content as data."""
 
     verdict: str
     base: names.Version
@@ -106,27 +111,31 @@ class Planned(msgspec.Struct, frozen=True):
     plan: msgspec.Raw
     findings: tuple[Fault, ...] = ()
     left_out: int = 0
-    """Lines and items that `text` counts and does not show; `full` asks for them."""
+    """The number of lines and items that `text` omits. Set `full` in the request to get them."""
     steps: tuple[change_steps.Step, ...] = ()
-    """Where one step will not do, although `verdict` is `refused`: the steps in which `apply` makes the change."""
+    """The steps in which `apply` will make a change that is unsafe in a single step. `verdict` is then `refused`."""
     outdated: tuple[str, ...] = ()
-    """Join lines and contexts with an address that ends with the last step, each with what to type then."""
+    """The join tokens and contexts whose address stops working after the last step, each with the command to use
+    instead.
+    """
 
 
 class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     source: Source
     if_revision: int = 0
-    """Compare-and-set on the active revision; 0: on the one that the plan was made against."""
+    """Apply only if this is the active revision. 0 means the revision that the plan was based on."""
     if_generation: int = 0
-    """Generation of that revision, where the caller knows it; 0: any."""
+    """The generation of that revision, or 0 for any."""
     if_digest: str = ""
-    """Expected digest of the document, from a plan; empty: any."""
+    """The document's expected digest, from a plan. If empty, any document is accepted."""
     if_base_digest: str = ""
     """Expected digest of the active document: distinguishes two systems with the same revision number."""
     message: str = ""
     dry_run: bool = False
     allow_removals: int = -1
-    """At most so many servers and roles may go; -1: most of a large system may not."""
+    """The maximum number of servers and roles that may be removed. With -1, removing most of a large system is
+    rejected.
+    """
     steps: int = 0
     """0 rejects a change that needs a migration, -1 runs all of its steps, and a positive number pauses after that many."""
     strand: tuple[str, ...] = ()
@@ -159,9 +168,11 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     to: int = 0
-    """0: the last revision that is known to run, as `HistoryView.back` names it."""
+    """The revision to roll back to. 0 means the last revision that is known to work, which `HistoryView.back`
+    reports.
+    """
     if_revision: int = 0
-    """Compare-and-set on the active revision; 0: any."""
+    """Proceed only if this is the active revision. 0 accepts any revision."""
     if_generation: int = 0
     message: str = ""
     dry_run: bool = False
@@ -176,7 +187,9 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
 
 class Applied(msgspec.Struct, frozen=True):
-    """`unchanged`: it is already active; no rollout was started. `traceparent`: the rollout's, in the caller's trace."""
+    """The result of an apply. If `unchanged` is set, the document was already active and no rollout was started.
+    `traceparent` identifies the rollout in the caller's trace.
+    """
 
     version: names.Version
     digest: str
@@ -185,10 +198,12 @@ class Applied(msgspec.Struct, frozen=True):
     plan_text: str = ""
     warnings: tuple[str, ...] = ()
     left_out: int = 0
-    """Lines and items that `plan_text` counts and does not show."""
+    """The number of lines and items that `plan_text` omits."""
     traceparent: str = ""
     migration: str = ""
-    """The migration that makes the change in several steps; `version` is that of the first one."""
+    """The id of the migration, if the change needs several steps. `version` is then the version of the first
+    step.
+    """
     staged: bool = False
     """The revision is rolled out in stages or in a maintenance window. `rollout` is empty until it is active."""
     auto_revert: bool = False
@@ -198,14 +213,14 @@ class Applied(msgspec.Struct, frozen=True):
 class WaitRollout(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     rollout: str
     index: int = 0
-    """Answer once the view's index is above this, or after `wait_s`."""
+    """Wait until the response's index is greater than this value, but at most `wait_s` seconds."""
     wait_s: float = 0.0
     by_site: bool = False
     """Include the counts of every site."""
 
 
 class SiteProgress(msgspec.Struct, frozen=True):
-    """The state of one site; `sync` is the worst of its servers."""
+    """The state of one site. `sync` is the worst state among its servers."""
 
     site: str
     sync: str
@@ -222,11 +237,13 @@ class Blocking(msgspec.Struct, frozen=True):
     sync: str
     reason: str
     since_s: float
-    """Seconds ago."""
+    """How many seconds ago the server entered this state."""
 
 
 class RolloutView(msgspec.Struct, frozen=True):
-    """The present state of a rollout. `blocking` lists reachable servers, `absent` the others, both bounded."""
+    """The current state of a rollout. `blocking` lists the reachable servers that are not ready, and `absent` the
+    offline servers. Both lists may be truncated.
+    """
 
     id: str
     version: names.Version
@@ -243,26 +260,28 @@ class RolloutView(msgspec.Struct, frozen=True):
     absent: tuple[Blocking, ...]
     index: int
     by_site: tuple[SiteProgress, ...] = ()
-    """For the active revision's rollout, on request."""
+    """The progress of each site, if it was requested for the active revision's rollout."""
     outcome: str = ""
-    """As `RevisionView.outcome`: of a superseded rollout, how it had ended or stood before."""
+    """For a superseded rollout, its result or its state when it was superseded, as in `RevisionView.outcome`."""
     reached_after_ms: float | None = None
-    """How long it took until every reachable server ran the revision, while others were absent; None where that is not known."""
+    """How long it took until all reachable servers ran the revision while others were offline, or None if
+    unknown.
+    """
 
 
 class NextRevision(msgspec.Struct, frozen=True):
-    """The servers that run the next revision already, while it is let out in stages; `rollout` does not count them."""
+    """The servers that already run the next revision during a staged rollout. `rollout` does not count them."""
 
     version: names.Version
     state: str
-    """Of the rollout in stages: `running`, `paused`, or `stopped` at a failure."""
+    """The state of the staged rollout: `running`, `paused`, or `stopped` after a failure."""
     sync: str
-    """The worst of its servers."""
+    """The worst state among these servers."""
     ready: int
     reachable: int
     asked: int
     reason: str = ""
-    """Why it stopped, or what it waits for."""
+    """Why the rollout stopped, or what it is waiting for."""
     blocking: tuple[Blocking, ...] = ()
     absent: tuple[Blocking, ...] = ()
 
@@ -273,13 +292,13 @@ class Status(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     details: bool = False
     """List servers by name, not only counts per site."""
     index: int = 0
-    """Answer once the view's index is above this, or after `wait_s`."""
+    """Wait until the response's index is greater than this value, but at most `wait_s` seconds."""
     wait_s: float = 0.0
 
 
 class ServerView(msgspec.Struct, frozen=True):
-    """One server; `revision` is that of its last ack, `since_s` the time since `sync` has its value, unless it has
-    converged.
+    """The state of one server. `revision` is the revision of its last ack. Unless the server has converged,
+    `since_s` is the time since `sync` last changed.
     """
 
     server: str
@@ -294,13 +313,15 @@ class ServerView(msgspec.Struct, frozen=True):
     id: str = ""
     """Set for parked and expelled servers."""
     program: str = ""
-    """Version of its ServerShell; empty where it does not say so, as a program before 0.2.0."""
+    """The version of the server agent, or an empty string for release 0.1.0, which does not report it."""
     parent: str = ""
-    """The IC role over which it is linked; empty where it is linked to MIC itself, or not at all."""
+    """The site relay that the server is connected to. Empty if the server is offline or connected directly to the
+    coordinator.
+    """
 
 
 class SiteView(msgspec.Struct, frozen=True):
-    """`sync` is the worst of its servers."""
+    """The state of one site. `sync` is the worst state among its servers."""
 
     site: str
     sync: str
@@ -322,25 +343,27 @@ class StatusView(msgspec.Struct, frozen=True):
     """`active` or `needs recovery`."""
     index: int = 0
     left_out: int = 0
-    """Number of further servers and parked ones; `cfg.servers` lists all of them by page."""
+    """The number of servers that this response omits. `cfg.servers` lists all servers in pages."""
     expelled: tuple[ServerView, ...] = ()
-    """The servers expelled last."""
+    """The most recently expelled servers."""
     expelled_count: int = 0
     remarked: tuple[ServerView, ...] = ()
-    """Converged servers with a problem of identity or clock, the first by name."""
+    """The first converged servers, by name, that have a problem with their identity or clock."""
     remarked_count: int = 0
     programs: Mapping[str, int] = {}
-    """Linked servers by program version; empty for those that do not report it."""
+    """The number of connected servers for each Tiercast version. The key is empty for servers that do not report
+    a version.
+    """
     trial: apitypes_stages.Trial | None = None
     """A revision that needs a confirmation."""
     holds: tuple[apitypes_holds.Hold, ...] = ()
-    """Maintenance and freezes that are in force, the first to end first; at most 50."""
+    """The current maintenance periods and freezes, sorted by their end. At most 50 are listed."""
     migration: str = ""
-    """The change in several steps that is under way."""
+    """The id of the migration in progress."""
     staged: int = 0
-    """The revision that is let out in stages; 0: none."""
+    """The revision of the staged rollout in progress, or 0."""
     next_revision: NextRevision | None = None
-    """How that revision stands."""
+    """The progress of that revision."""
     compatibility: str = ""
     """`0.1` while the compatibility mode is on."""
     dependent_groups: Mapping[str, str] = {}
@@ -355,11 +378,11 @@ class Describe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ProgramView(msgspec.Struct, frozen=True):
-    """Of a role's program on this server."""
+    """The restart history of a role's program on this server."""
 
     restarts: int = 0
     ended: float = 0.0
-    """When it ended last, seconds since 1970; 0: never."""
+    """When the program last exited, as Unix time, or 0 if it never has."""
     why: str = ""
 
 
@@ -372,7 +395,7 @@ class RoleView(msgspec.Struct, frozen=True):
     code: str
     detail: str
     program: ProgramView | None = None
-    """Where a program of its own runs, or has run."""
+    """Set if the role runs a program or has run one."""
     refused: bool = False
     """The server has rejected the role's parameters. `health` reports that as `failed`."""
 
@@ -386,7 +409,9 @@ class NodeView(msgspec.Struct, frozen=True):
 
 
 class Described(msgspec.Struct, frozen=True):
-    """The server's own status, requested over its link; `nodes` is empty and `reason` set where it cannot be reached."""
+    """The status that a server reports about itself. If the server is unreachable, `nodes` is empty and `reason`
+    says why.
+    """
 
     server: ServerView
     address: str
@@ -405,7 +430,7 @@ class History(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     server: str = ""
     """Only revisions that changed something on this server."""
     index: int = 0
-    """Answer once the view's index is above this, or after `wait_s`."""
+    """Wait until the response's index is greater than this value, but at most `wait_s` seconds."""
     wait_s: float = 0.0
 
 
@@ -419,27 +444,27 @@ class RevisionView(msgspec.Struct, frozen=True):
     issued: float
     """Seconds since 1970."""
     outcome: str = ""
-    """How its rollout ended, or its state when the next one superseded it; empty where that is unknown. Of a revision that is
-    not active everywhere, the state of its rollout in stages.
+    """The result of the revision's rollout, or its state when it was superseded. For a revision that is not
+    active on all servers, this is the state of its staged rollout. Empty if unknown.
     """
     parent: int = 0
-    """The revision that it replaced; 0 where that is not kept."""
+    """The revision that this one replaced, or 0 if that is no longer stored."""
     changed: str = ""
-    """What it changed on the server that was asked for."""
+    """What the revision changed on the requested server."""
 
 
 class HistoryView(msgspec.Struct, frozen=True):
     revisions: tuple[RevisionView, ...]
     next: int
-    """Repeat the request with `before` set to this; 0: no more."""
+    """The value of `before` for the next page, or 0 if this is the last page."""
     back: int = 0
-    """Target of a rollback without a number; 0: none."""
+    """The revision that a rollback without a number would restore, or 0 if there is none."""
     index: int = 0
 
 
 class Show(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     revision: int = 0
-    """0: the active one."""
+    """The revision number, or 0 for the active revision."""
     draft: str = ""
     document: bool = False
 
@@ -462,12 +487,12 @@ class Shown(msgspec.Struct, frozen=True):
 
     revision: RevisionView | None
     files: tuple[File, ...]
-    """As uploaded, comments kept; only on request."""
+    """The files as they were uploaded, including comments. Returned only on request."""
     draft: DraftView | None = None
 
 
 class SchemaView(msgspec.Struct, frozen=True):
-    """The JSON Schema of the document, with the parameters of every role type that MIC knows."""
+    """The JSON Schema of the document, including the parameters of every role type that the coordinator knows."""
 
     schema: Mapping[str, Any]
 
@@ -486,7 +511,7 @@ class Enrolled(msgspec.Struct, frozen=True):
     admission: bytes
     cluster: str
     parents: tuple[tuple[str, str, int], ...]
-    """(server, address, port) of MIC."""
+    """The server name, address and port of each coordinator instance."""
 
 
 class Who(msgspec.Struct, frozen=True):
@@ -496,8 +521,8 @@ class Who(msgspec.Struct, frozen=True):
     domain: str = ""
     master_domain: str = ""
     scopes: tuple[str, ...] = ()
-    """Scopes of the token; without any, it allows all that the role does."""
+    """The token's scopes. A token without scopes has all rights of its role."""
     expires: float = 0.0
-    """Expiry of the token, seconds since 1970; 0: never."""
+    """When the token expires, as Unix time, or 0 if it never expires."""
     first: bool = False
     """The one-time secret of `server init`, which belongs to no account."""

@@ -1,6 +1,6 @@
-"""Programs of roles, seen from afar: one role with its last exits, its log by page, and its restart.
+"""The API types for the programs that roles run: a role with its recent exits, pages of its log, and restarts.
 
-Same rules as `coordinator.apitypes.base`.
+The conventions of `coordinator.apitypes.base` apply.
 """
 
 from collections.abc import Mapping
@@ -16,21 +16,23 @@ LAST_LINES = 1000
 
 
 class Exit(msgspec.Struct, frozen=True):
-    """One end of a program; `at` in seconds since 1970."""
+    """One exit of a program. `at` is Unix time."""
 
     at: float
     why: str
-    """`crash`, `probe`, `change`, `request`, `stop`, `done`, or `lost` where it ended with its node or machine."""
+    """`crash`, `probe`, `change`, `request`, `stop`, `done`, or `lost` if the program ended with its worker
+    process or machine.
+    """
     status: int | None = None
-    """Exit status; null where a signal ended it, or where it is not known."""
+    """The exit status, or null if the program was killed by a signal or the status is unknown."""
     signal: str = ""
     ran_s: float = 0.0
     said: tuple[str, ...] = ()
-    """Its last lines."""
+    """The last lines of the program's output."""
 
 
 class History(msgspec.Struct, frozen=True):
-    """Of one program, as its server tells it."""
+    """The history of one program, as its server reports it."""
 
     began: float = 0.0
     restarts: Mapping[str, int] = {}
@@ -44,40 +46,40 @@ class DescribeRole(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Instance(msgspec.Struct, frozen=True):
-    """One instance of a program of which one is active."""
+    """One instance of a standby group."""
 
     role: str
     server: str
     does: str
-    """`active`, `synced` (a standby that has everything), `standby`, `stopped` or `unknown`."""
+    """`active`, `synced` (a standby that has all data), `standby`, `stopped` or `unknown`."""
 
 
 class RoleDescribed(msgspec.Struct, frozen=True):
-    """A role as the active revision has it, and what its server says of it now."""
+    """A role's configuration in the active revision, and the state that its server currently reports."""
 
     role: str
     type: str
     enabled: bool
     server: str
-    """Empty where the document places it nowhere."""
+    """Empty if the document does not place the role."""
     site: str
     node: str
     version: names.Version
-    """The active one."""
+    """The active version."""
     state: base.RoleView | None
-    """None where its server does not say."""
+    """None if the server does not report the role's state."""
     reason: str
-    """Why it does not."""
+    """Why the role's state is not available."""
     began: float = 0.0
-    """When its program was started last, seconds since 1970; 0 where none runs."""
+    """When the program was last started, as Unix time, or 0 if it is not running."""
     restarts: Mapping[str, int] = {}
-    """How often its program was started again on this server, by why the run before had ended."""
+    """The number of restarts on this server, by the reason for the previous exit."""
     exits: tuple[Exit, ...] = ()
-    """The newest first."""
+    """The recent exits, newest first."""
     instances: tuple[Instance, ...] = ()
-    """Of a program with standbys: this one and those that it takes turns with."""
+    """All instances of the role's standby group, including this one."""
     waits: str = ""
-    """Why another one of them is not active yet."""
+    """Why another instance is not active yet."""
 
     failure: str = ""
     """Why the last switchover or move was abandoned."""
@@ -90,31 +92,33 @@ class RoleDescribed(msgspec.Struct, frozen=True):
 
 
 class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A page of what its program printed. `after` is the `next` of the page before; the rest says where the first begins."""
+    """Requests a page of a program's output. `after` is the previous page's `next`. The other fields select the
+    first page.
+    """
 
     role: str
     on: str = ""
-    """Of another server than the one where the role is now."""
+    """Read the log on this server instead of the role's current server."""
     tail: int = LAST_LINES
-    """So many of the last lines."""
+    """The number of most recent lines to return."""
     since: float = 0.0
-    """Nothing older, seconds since 1970."""
+    """Omit lines that are older than this Unix time."""
     previous: bool = False
-    """Of the run before the last start alone."""
+    """Return only the output of the run before the last start."""
     after: str = ""
     follow: bool = False
-    """Only whole lines; where there are none, wait for one."""
+    """Return only complete lines, and wait for one if there is none."""
     wait_s: float = 0.0
 
 
 class LogLine(msgspec.Struct, frozen=True):
     at: float | None
-    """When it came, seconds since 1970; null where that is not known."""
+    """When the line was written, as Unix time, or null if that is unknown."""
     text: str
 
 
 class LogPage(msgspec.Struct, frozen=True):
-    """As a server tells it."""
+    """A page of a log, as the server returns it."""
 
     lines: tuple[LogLine, ...]
     next: str
@@ -128,9 +132,9 @@ class LogView(msgspec.Struct, frozen=True):
     lines: tuple[LogLine, ...]
     next: str
     more: bool
-    """There is more at once."""
+    """Whether more lines are available immediately."""
     lost: bool
-    """Lines before these are not kept any more."""
+    """Whether lines before this page have been discarded."""
 
 
 class Restart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -138,7 +142,7 @@ class Restart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Restarted(msgspec.Struct, frozen=True):
-    """It is being stopped, and starts again with the parameters that it has."""
+    """An accepted restart: the role is stopping, and will start again with its current parameters."""
 
     role: str
     server: str

@@ -1,8 +1,9 @@
-"""The verbs of the API, one row each: MIC's dispatch and permissions, the HTTP routes and the OpenAPI document come
-from this table.
+"""The table of API operations, from which the coordinator's dispatch and permissions, the HTTP routes and the
+OpenAPI document are derived.
 
-A handler is named as `module:function` below `coordinator.mic` and imported by MIC alone, so that a web server and
-the command line stay small. Law: every HTTP endpoint is in this table; only MIC checks permissions.
+Every HTTP endpoint is in this table, and only the coordinator checks permissions. A handler is named as
+`module:function` under `coordinator.mic` and is imported only by the coordinator, which keeps the web role and
+the command line small.
 """
 
 import enum
@@ -40,10 +41,10 @@ _OF_REQUEST = ("",)
 
 
 class Permission(enum.StrEnum):
-    """The least role that may use a verb; each includes the one before."""
+    """The lowest role that may use an operation. Each role includes the ones below it."""
 
     ANYONE = "anyone"
-    """Without a token."""
+    """No token is required."""
     VIEWER = "viewer"
     OPERATOR = "operator"
     ADMINISTRATOR = "administrator"
@@ -54,7 +55,7 @@ class Body(enum.Enum):
 
     NONE = (0, False)
     IGNORED = (64 * 1024, False)
-    """The path has all parameters."""
+    """The body is ignored, because the path contains all parameters."""
     SMALL = (64 * 1024, True)  # many times the size of a certificate request or a message
     VALUES = (limits.KV_TXN_BYTES * 2, True)  # as base64, with keys and numbers
     DOMAIN = (limits.DOMAIN_FILE_BYTES, True)
@@ -71,7 +72,7 @@ class Body(enum.Enum):
 
 
 class Route(msgspec.Struct, frozen=True):
-    """One verb at one path."""
+    """One API operation at one path."""
 
     verb: base.Verb
     method: str
@@ -80,40 +81,46 @@ class Route(msgspec.Struct, frozen=True):
     request: type[msgspec.Struct]
     answer: type[msgspec.Struct]
     handler: str
-    """`module:function` below `coordinator.mic`; takes a request context, a `Caller` and the request, and returns the
-    answer.
+    """`module:function` under `coordinator.mic`. It takes a request context, a `Caller` and the request, and
+    returns the response.
     """
     summary: str
     mutates: bool = False
-    """It changes something: it is audited, refused while the store needs recovery, and after a lost answer its
-    outcome is unknown.
+    """Whether the operation changes something. If so, it is audited, it is rejected while the store needs
+    recovery, and its outcome is unknown if the response is lost.
     """
     body: Body = Body.NONE
     body_type: type[msgspec.Struct] | None = None
-    """The type of the body, where the path provides the other fields of the request."""
+    """The type of the body, if the path provides the request's other fields."""
     query: tuple[str, ...] = _OF_REQUEST
-    """Query parameters; for GET, by default all fields of the request that are not in the path."""
+    """The query parameters. For GET, the default is every field of the request that is not in the path."""
     aliases: Mapping[str, str] = {}
-    """Names of fields in path or query, where they differ."""
+    """The names that fields have in the path or query, if those differ from the field names."""
     page: int = 0
-    """Maximum number of entries in one answer."""
+    """The maximum number of entries in one response."""
     success: int = 200
     codes: tuple[str, ...] = ()
-    """Problem codes besides those of every route, of its body and of a change."""
+    """The error codes that this route can return in addition to the common ones."""
     cached: bool = False
-    """While no MIC answers, the last answer to the same request of the same caller is returned again, with its age."""
+    """Whether the last response to the same caller and request is served from the cache, with its age, while no
+    coordinator is reachable.
+    """
     streams: bool = False
-    """It answers with a stream of events."""
+    """Whether the response is a stream of events."""
     other_domains: bool = False
-    """Accounts of other domains than the master domain may use it too; the handler shows them only their own domain."""
+    """Whether accounts outside the master domain may use the operation. The handler shows them only their own
+    domain.
+    """
     any_scope: bool = False
-    """Every token may use it, whatever its scopes."""
+    """Whether every token may use the operation, regardless of its scopes."""
     from_servers: bool = False
-    """Every server may forward it, not only web servers."""
+    """Whether any server may forward the operation, rather than only web roles."""
     secret: bool = False
-    """The request contains a secret: its digest is not kept either, because the secret could be guessed from it."""
+    """Whether the request contains a secret. If so, its digest is not stored either, because the digest would
+    allow guessing the secret.
+    """
     frequent: bool = False
-    """Used so often that only refusals for lack of permission are audited."""
+    """Whether the operation is so frequent that only permission denials are audited."""
 
     def __post_init__(self) -> None:
         if self.query == _OF_REQUEST:
@@ -131,7 +138,7 @@ class Route(msgspec.Struct, frozen=True):
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """Problem codes of its answers."""
+        """Return all error codes that the route can respond with."""
         body = ("too_large", "media_type", "slow") if self.body is not Body.NONE else ()
         document = ("invalid",) if self.body is Body.DOCUMENT else ()
         change = ("unknown_outcome", "no_space") if self.mutates else ()
@@ -148,76 +155,76 @@ _ANYONE, _VIEWER, _OPERATOR, _ADMINISTRATOR = Permission
 ROUTES = (
     Route(_V.UPLOAD, "POST", CFG + "/revisions", _OPERATOR,
           base.Upload, base.Uploaded, "config.drafts:upload",
-          "Save a document as a draft; nothing becomes active.",
+          "Save a document as a draft without applying it.",
           mutates=True, body=Body.DOCUMENT, query=("name", "message"), success=201, codes=("reused_key",)),
     Route(_V.VALIDATE, "POST", CFG + "/validate", _OPERATOR,
           base.Validate, base.Validated, "config.drafts:validate",
-          "All findings of a document; nothing is stored.",
+          "Validate a document and return all errors and warnings. Nothing is stored.",
           body=Body.DOCUMENT, query=("name",)),
     Route(_V.PLAN, "POST", CFG + "/plan", _OPERATOR,
           base.Plan, base.Planned, "rollout.submit:plan",
-          "The changes that applying a document would make, and whether the rules allow them.",
+          "Show the changes that applying a document would make, and whether they are allowed.",
           body=Body.DOCUMENT, query=("name", "full"), codes=("not_found", "conflict")),
     Route(_V.APPLY, "POST", CFG + "/apply", _ADMINISTRATOR,
           base.Apply, base.Applied, "rollout.submit:apply",
-          "Make a document the active revision; 202 with the rollout's location, 200 if nothing changes.",
+          "Apply a document as the new active revision. Returns 202 with the location of the rollout, or 200 if nothing changes.",
           mutates=True, body=Body.DOCUMENT, query=("name", "message", "dry_run", "if_revision", "allow_removals"),
           success=202, codes=_OF_CHANGE),
     Route(_V.ROLLBACK, "POST", CFG + "/rollback", _ADMINISTRATOR,
           base.Rollback, base.Applied, "rollout.submit:rollback",
-          "A new revision equal to an old one, through the same plan.",
+          "Roll back by creating a new revision with the content of an earlier one.",
           mutates=True, body=Body.SMALL, success=202, codes=("invalid", *_OF_CHANGE)),
     Route(_V.ENROLL, "POST", ADMIN + "/servers", _ADMINISTRATOR,
           base.Enroll, base.Enrolled, "servers.enroll:enroll",
-          "Issue the identity of a server; it is parked until a revision names it.",
+          "Issue an identity for a new server. The server stays unassigned until a revision lists it.",
           mutates=True, body=Body.SMALL, success=201, codes=("conflict",), from_servers=True),
     Route(_V.ROLLOUT, "GET", CFG + "/rollouts/{rollout}", _VIEWER,
           base.WaitRollout, base.RolloutView, "views.status:rollout",
-          "The state of a rollout; waits until its index is above the given one.",
+          "Get the state of a rollout, optionally waiting for it to change.",
           codes=("not_found",), cached=True),
     Route(_V.TRACE, "GET", CFG + "/rollouts/{rollout}/trace", _VIEWER,
           traces.Trace, traces.TraceView, "monitoring.rollout_trace:trace",
-          "Where the time of a rollout went: of each tier, and of the server that everything waited for.",
+          "Get the timing of a rollout: for each tier, and for the slowest server.",
           codes=("not_found",)),
     Route(_V.STATUS, "GET", CFG + "/status", _VIEWER,
           base.Status, base.StatusView, "views.restricted_status:status",
-          "The whole system, rolled up by site.",
+          "Get the status of the whole system, summarised by site.",
           codes=("not_found",), cached=True, other_domains=True),
     Route(_V.DESCRIBE, "GET", CFG + "/servers/{server}", _VIEWER,
           base.Describe, base.Described, "views.restricted_status:describe",
-          "The nodes and roles that a server reports.",
+          "Get the worker processes and roles that a server reports.",
           codes=("not_found", "unreachable"), other_domains=True),
     Route(_V.HISTORY, "GET", CFG + "/revisions", _VIEWER,
           base.History, base.HistoryView, "config.drafts:history",
-          "Revisions, newest first, by page.",
+          "List the revisions in pages, newest first.",
           page=500, cached=True),
     Route(_V.SHOW, "GET", CFG + "/revisions/{revision}", _VIEWER,
           base.Show, base.Shown, "config.drafts:show",
-          "One revision (a number, a draft, or active).",
+          "Get a revision by its number, a draft by its id, or the active revision.",
           query=(), codes=("not_found",), cached=True),
     Route(_V.SHOW, "GET", CFG + "/revisions/{revision}/document", _VIEWER,
           base.Show, base.Shown, "config.drafts:show",
-          "Its document as it was uploaded, comments kept.",
+          "Get a revision's document as it was uploaded, including comments.",
           query=(), codes=("not_found",), cached=True),
     Route(_V.SCHEMA, "GET", CFG + "/schema", _VIEWER,
           kv.Nothing, base.SchemaView, "config.drafts:schema",
-          "JSON Schema of the document, with the parameters of every role type, for editors.",
+          "Get the JSON Schema of the document, including the parameters of every role type.",
           cached=True),
     Route(_V.WHOAMI, "GET", ADMIN + "/whoami", _VIEWER,
           kv.Nothing, base.Who, "config.drafts:whoami",
-          "The person or program of the token.",
+          "Get the account that the token belongs to.",
           cached=True, other_domains=True, any_scope=True),
     Route(_V.LINE_CREATE, "POST", ADMIN + "/tokens", _ADMINISTRATOR,
           servers.CreateLine, servers.LineMade, "servers.join:create",
-          "Create a join line; its secret is shown only once.",
+          "Create a join token. Its secret is returned only once.",
           mutates=True, body=Body.SMALL, success=201, codes=("conflict",)),
     Route(_V.LINES, "GET", ADMIN + "/tokens", _OPERATOR,
           servers.ListLines, servers.Lines, "servers.join:lines",
-          "Join lines, newest first, without their secrets.",
+          "List the join tokens without their secrets, newest first.",
           aliases={"all": "every"}),
     Route(_V.LINE_REVOKE, "POST", ADMIN + "/tokens/{token}/revoke", _ADMINISTRATOR,
           servers.RevokeLine, servers.LineView, "servers.join:revoke",
-          "End a join line.",
+          "Revoke a join token.",
           mutates=True, body=Body.IGNORED, aliases={"token": "id"}, codes=("conflict", "not_found")),
     Route(_V.ACCEPT, "POST", ADMIN + "/servers/{server}/accept", _ADMINISTRATOR,
           servers.Accept, servers.Seat, "servers.join:accept",
@@ -225,28 +232,28 @@ ROUTES = (
           mutates=True, body=Body.SMALL, body_type=servers.Naming, codes=("conflict", "not_found")),
     Route(_V.EXPEL, "POST", ADMIN + "/servers/{server}/expel", _ADMINISTRATOR,
           servers.Expel, servers.Seat, "servers.expel:expel",
-          "Revoke a server's identity at once and for good; its name is free afterwards.",
+          "Revoke a server's identity immediately and permanently. Its name can then be reused.",
           mutates=True, body=Body.SMALL, body_type=servers.Expelling,
           codes=("conflict", "not_found", "refused")),
     Route(_V.KV_GET, "GET", KV + "/keys", _VIEWER,
           kv.Range, kv.Ranged, "kv.operations:get",
-          "A key, or by page those that start with it, now or as of a revision of the store.",
+          "Read a key, or a page of the keys with a prefix, at the current or an earlier store revision.",
           codes=("conflict", "too_large"), other_domains=True),
     Route(_V.KV_WATCH, "GET", KV + "/watch", _VIEWER,
           kv.Watch, kv.Watched, "kv.operations:watch",
-          "Changes from a revision on, as soon as there is one.",
+          "Wait for changes to keys, starting at a store revision.",
           codes=("too_large",), other_domains=True),
     Route(_V.KV_DELIVERY, "GET", KV + "/delivery", _VIEWER,
           kv.AwaitDelivery, kv.Delivery, "kv.delivery:wait",
-          "Which servers have stored a change of a published key; waits until all reachable servers have.",
+          "Wait until all reachable servers have stored a change of a published key, and report which servers have it.",
           codes=("too_large",)),
     Route(_V.KV_USAGE, "GET", KV + "/usage", _VIEWER,
           kv.Nothing, kv.Usage, "kv.operations:usage",
-          "How much of their quota all keys take.",
+          "Get the quota usage of all keys.",
           other_domains=True),
     Route(_V.KV_LEASES, "GET", KV + "/leases", _VIEWER,
           kv.Nothing, kv.Leases, "kv.leases:listed",
-          "All leases, and what is left of each.",
+          "List the leases with their remaining time.",
           other_domains=True),
     Route(_V.KV_PUT, "POST", KV + "/put", _OPERATOR,
           kv.Put, kv.Done, "kv.operations:put",
@@ -255,17 +262,17 @@ ROUTES = (
           frequent=True),
     Route(_V.KV_DELETE, "POST", KV + "/delete", _OPERATOR,
           kv.Delete, kv.Done, "kv.operations:delete",
-          "Delete a key, or all that start with it.",
+          "Delete a key, or all keys with a prefix.",
           mutates=True, body=Body.SMALL, codes=("not_found", "conflict", "reused_key"), other_domains=True,
           frequent=True),
     Route(_V.KV_TXN, "POST", KV + "/txn", _OPERATOR,
           kv.Txn, kv.Done, "kv.operations:txn",
-          "Several operations at one revision, under conditions.",
+          "Run a transaction: several conditional operations that take effect atomically.",
           mutates=True, body=Body.VALUES, codes=("not_found", "conflict", "reused_key"), other_domains=True,
           frequent=True),
     Route(_V.KV_GRANT, "POST", KV + "/leases", _OPERATOR,
           kv.Grant, kv.Lease, "kv.leases:grant",
-          "A lease: keys put under it end with it.",
+          "Create a lease. Keys that are attached to the lease are deleted when it expires.",
           mutates=True, body=Body.SMALL, success=201, other_domains=True, frequent=True),
     Route(_V.KV_KEEPALIVE, "POST", KV + "/leases/{lease}/keepalive", _OPERATOR,
           kv.LeaseAsked, kv.Lease, "kv.leases:keep_alive",
@@ -273,39 +280,39 @@ ROUTES = (
           mutates=True, codes=("not_found",), other_domains=True, frequent=True),
     Route(_V.KV_REVOKE, "POST", KV + "/leases/{lease}/revoke", _OPERATOR,
           kv.LeaseAsked, kv.Ended, "kv.leases:revoke",
-          "End a lease at once, with its keys.",
+          "Revoke a lease and delete its keys.",
           mutates=True, codes=("not_found",), other_domains=True, frequent=True),
     Route(_V.DRAFTS, "GET", CFG + "/drafts", _VIEWER,
           views.Drafts, views.DraftsView, "config.drafts:drafts",
-          "Drafts that are kept, newest first.",
+          "List the saved drafts, newest first.",
           cached=True),
     Route(_V.SERVERS, "GET", CFG + "/servers", _VIEWER,
           views.Servers, views.ServersView, "views.lists:servers",
-          "Servers by site and name, the parked ones last, by page.",
+          "List the servers in pages, by site and name. Unassigned servers come last.",
           page=1_000, cached=True, other_domains=True),
     Route(_V.NODES, "GET", CFG + "/nodes", _VIEWER,
           views.Nodes, views.NodesView, "views.lists:nodes",
-          "Worker nodes of the active revision: counted by state, named by page.",
+          "List the worker processes of the active revision in pages, with counts by state.",
           page=1_000, cached=True, other_domains=True),
     Route(_V.ROLES, "GET", CFG + "/roles", _VIEWER,
           views.Roles, views.RolesView, "views.lists:roles",
-          "Roles of the active revision: counted by type and state, named by page.",
+          "List the roles of the active revision in pages, with counts by type and state.",
           page=1_000, cached=True, other_domains=True),
     Route(_V.ROLE, "GET", CFG + "/roles/{role}", _VIEWER,
           programs.DescribeRole, programs.RoleDescribed, "programs.describe:describe",
-          "A role, what its server says of it, and how its program ended the last times.",
+          "Get a role's configuration, its current state and the recent exits of its program.",
           codes=("not_found",), other_domains=True),
     Route(_V.LOG, "GET", CFG + "/roles/{role}/logs", _OPERATOR,
           programs.ReadLog, programs.LogView, "programs.logs:read",
-          "What the program of a role printed, by page; with `follow` and `wait` as soon as there is a new line.",
+          "Read a page of a role's log. With `follow` and `wait`, wait for new lines.",
           codes=("not_found", "refused", "unreachable", "protocol")),
     Route(_V.RESTART, "POST", CFG + "/roles/{role}/restart", _OPERATOR,
           programs.Restart, programs.Restarted, "programs.restart:restart",
-          "Stop a role and start it again with the parameters that it has; returns while it stops.",
+          "Restart a role with its current parameters. Returns as soon as the role begins to stop.",
           mutates=True, body=Body.IGNORED, codes=("not_found", "refused", "conflict", "unreachable", "protocol")),
     Route(_V.JOBS, "GET", CFG + "/jobs", _VIEWER,
           jobs.ListJobs, jobs.JobsView, "jobs.listing:listed",
-          "List the jobs with their last and next runs, by page.",
+          "List the jobs in pages, with their last and next runs.",
           page=1000, codes=("not_found",), other_domains=True),
     Route(_V.JOB_START, "POST", CFG + "/jobs/runs", _OPERATOR,
           jobs.StartRuns, jobs.RunsView, "jobs.runs:start",
@@ -325,31 +332,31 @@ ROUTES = (
           mutates=True, body=Body.VALUES, codes=("refused",)),
     Route(_V.SWITCHOVER, "POST", CFG + "/groups/{group}/switchover", _OPERATOR,
           programs.Switchover, programs.Switching, "programs.switchover:switch",
-          "Make a standby the active instance of its group; returns while the present one is stopped.",
+          "Promote a standby to the active instance of its group. Returns as soon as the switchover begins.",
           mutates=True, body=Body.SMALL, codes=("not_found", "refused", "conflict")),
     Route(_V.DIFF, "POST", CFG + "/diff", _OPERATOR,
           views.Diff, views.Differs, "views.events:differ",
-          "What differs between two documents; the active revision where none is named.",
+          "Compare two documents. A side that is omitted defaults to the active revision.",
           body=Body.DOCUMENT, codes=("not_found",)),
     Route(_V.EVENTS, "GET", CFG + "/events", _VIEWER,
           views.Events, views.Event, "views.events:events",
-          "Events as a server-sent event stream; resumes after Last-Event-ID, or sends `reset` where that event is not kept.",
+          "Stream events as server-sent events. The stream resumes after Last-Event-ID, or sends `reset` if that event is no longer available.",
           query=("after",), streams=True),
     Route(_V.PAST_EVENTS, "GET", CFG + "/past-events", _VIEWER,
           views.PastEvents, views.PastEventsView, "views.past_events:past",
-          "What has happened: revisions, how their rollouts ended, servers in trouble and out of it.",
+          "List past events: revisions, the results of their rollouts, and servers that failed or recovered.",
           page=1_000),
     Route(_V.STATE, "GET", MONITOR + "/system/state", _VIEWER,
           views.State, views.StateView, "views.lists:state",
-          "Deviations from the desired state only; an empty list means healthy.",
+          "List the deviations from the desired state. An empty list means that the system is healthy.",
           page=1_000),
     Route(_V.METRICS, "GET", MONITOR + "/system/metrics", _VIEWER,
           views.Metrics, views.MetricsView, "monitoring.metrics:metrics",
-          "Metrics of the system, or of one server, as data; `/metrics` has them as text.",
+          "Get the metrics of the system or of one server as JSON. `/metrics` serves them in Prometheus format.",
           codes=("not_found", "refused", "unreachable", "protocol")),
     Route(_V.LOGIN, "POST", ADMIN + "/login", _ANYONE,
           people.Login, people.Issued, "people.login:login",
-          "Log in by name and password; returns a token.",
+          "Log in with a name and password, and receive a token.",
           mutates=True, body=Body.SMALL, success=201, other_domains=True, any_scope=True, secret=True),
     Route(_V.CLAIM, "POST", ADMIN + "/login/first", _ADMINISTRATOR,
           people.Claim, people.Issued, "people.login:claim",
@@ -361,48 +368,48 @@ ROUTES = (
           mutates=True, codes=("refused",), other_domains=True, any_scope=True),
     Route(_V.PEOPLE, "GET", ADMIN + "/people", _VIEWER,
           people.ListPeople, people.PeopleView, "people.accounts:listed",
-          "People and programs: all for the master domain, their own for others.",
+          "List the accounts. Callers outside the master domain see only their own domain.",
           codes=("not_found",), other_domains=True),
     Route(_V.PERSON_ADD, "POST", ADMIN + "/people", _ADMINISTRATOR,
           people.AddPerson, people.Done, "people.accounts:add",
-          "Add a person or a program.",
+          "Add an account for a user or a program.",
           mutates=True, body=Body.SMALL, success=201, codes=("not_found", "conflict"), other_domains=True,
           secret=True),
     Route(_V.PERSON_REMOVE, "DELETE", ADMIN + "/people/{domain}/{name}", _ADMINISTRATOR,
           people.RemovePerson, people.Done, "people.accounts:remove",
-          "Remove a person with all their tokens; never the last administrator of the master domain.",
+          "Remove an account and revoke its tokens. The last administrator of the master domain cannot be removed.",
           mutates=True, codes=("not_found", "refused"), other_domains=True),
     Route(_V.PERSON_ROLE, "POST", ADMIN + "/people/{domain}/{name}/role", _ADMINISTRATOR,
           people.SetRole, people.Done, "people.accounts:set_role",
-          "Change a person's role; all their tokens follow.",
+          "Change an account's role. The change also applies to its existing tokens.",
           mutates=True, body=Body.SMALL, codes=("not_found", "refused"), other_domains=True),
     Route(_V.PERSON_PASSWORD, "POST", ADMIN + "/people/{domain}/{name}/password", _VIEWER,
           people.SetPassword, people.Done, "people.accounts:set_password",
-          "Set one's own password by the present one, or, as an administrator, another's.",
+          "Change your own password by giving the current one or, as an administrator, set another account's password.",
           mutates=True, body=Body.SMALL, codes=("not_found",), other_domains=True, secret=True),
     Route(_V.TOKENS, "GET", ADMIN + "/access/tokens", _ADMINISTRATOR,
           people.ListTokens, people.TokensView, "people.tokens:listed",
-          "Tokens without their secrets.",
+          "List the tokens without their secrets.",
           aliases={"person": "name"}, codes=("not_found",), other_domains=True),
     Route(_V.TOKEN_CREATE, "POST", ADMIN + "/access/tokens", _ADMINISTRATOR,
           people.CreateToken, people.Issued, "people.tokens:create",
-          "Create a token for a person or program, with an expiry and optional scopes; shown once.",
+          "Create a token with an expiry and optional scopes. The token is returned only once.",
           mutates=True, body=Body.SMALL, success=201, codes=("not_found", "refused"), other_domains=True),
     Route(_V.TOKEN_RENEW, "POST", ADMIN + "/access/tokens/renew", _VIEWER,
           people.RenewToken, people.Renewed, "people.program_certificates:renew",
-          "A longer life for the token that asks, and another certificate for its program.",
+          "Extend the lifetime of the calling token, and issue a new certificate for it.",
           mutates=True, body=Body.SMALL, codes=("refused",), other_domains=True, any_scope=True),
     Route(_V.TOKEN_REVOKE, "DELETE", ADMIN + "/access/tokens/{token}", _ADMINISTRATOR,
           people.RevokeToken, people.Done, "people.tokens:revoke",
-          "End a token at once.",
+          "Revoke a token immediately.",
           mutates=True, codes=("not_found", "refused"), other_domains=True),
     Route(_V.DOMAINS, "GET", ADMIN + "/domains", _VIEWER,
           people.ListDomains, people.DomainsView, "people.domains:listed",
-          "Domains with their sites, number of accounts, and entities attached to roles.",
+          "List the domains with their sites, their number of accounts, and the entities attached to roles.",
           other_domains=True),
     Route(_V.ATTACH, "POST", ADMIN + "/domains/{domain}/entities", _ADMINISTRATOR,
           people.Attach, people.Done, "people.domains:attach",
-          "Attach an entity of the domain to a role, which then stays on its server (D7).",
+          "Attach an entity of the domain to a role. The role can then no longer move to another server (rule D7).",
           mutates=True, body=Body.SMALL, codes=("not_found",), other_domains=True),
     Route(_V.DETACH, "DELETE", ADMIN + "/domains/{domain}/entities/{entity}", _ADMINISTRATOR,
           people.Detach, people.Done, "people.domains:detach",
@@ -410,7 +417,7 @@ ROUTES = (
           mutates=True, aliases={"entity": "name"}, codes=("not_found",), other_domains=True),
     Route(_V.DOMAIN_EXPORT, "POST", ADMIN + "/domains/{domain}/export", _ADMINISTRATOR,
           people.ExportDomain, people.Carried, "people.domain_export:export",
-          "Export accounts with their password hashes, and entities; no tokens.",
+          "Export a domain's accounts, password hashes and entities. Tokens are not exported.",
           mutates=True, codes=("not_found",), other_domains=True),
     Route(_V.DOMAIN_IMPORT, "POST", ADMIN + "/domains/{domain}/import", _ADMINISTRATOR,
           people.ImportDomain, people.Imported, "people.domain_export:take",
@@ -419,7 +426,7 @@ ROUTES = (
           secret=True),
     Route(_V.AUDIT, "GET", ADMIN + "/audit", _ADMINISTRATOR,
           people.ListAudit, people.AuditPage, "people.audit_query:listed",
-          "Show changes and refused requests; by page."),
+          "Read a page of the audit log, which records changes and rejected requests."),
     Route(_V.PREPARE, "POST", CFG + "/prepare", _ADMINISTRATOR,
           base.Apply, prepare.Prepared, "rollout.submit:prepare",
           "Distribute a document to every reachable server and check it there, without running it.",
@@ -431,7 +438,7 @@ ROUTES = (
           mutates=True, body=Body.SMALL, codes=("not_found", "conflict", "reused_key")),
     Route(_V.PREPARED, "GET", CFG + "/prepared", _VIEWER,
           prepare.Look, prepare.PreparedView, "rollout.views:look_at_prepared",
-          "The progress of the prepared revision, and the problems found.",
+          "Get the progress of the prepared revision and the problems that servers found.",
           codes=("not_found",)),
     Route(_V.STAGES, "GET", CFG + "/stages", _VIEWER,
           stages.Look, stages.StagesView, "rollout.views:look",
@@ -443,26 +450,26 @@ ROUTES = (
           mutates=True, body=Body.SMALL, body_type=stages.Steering, codes=("not_found", "conflict", "refused")),
     Route(_V.CONFIRM, "POST", CFG + "/confirm", _ADMINISTRATOR,
           stages.Confirm, stages.Trial, "rollout.steering:confirm",
-          "Keep a revision that needs a confirmation.",
+          "Confirm the active revision, so that it is not reverted automatically.",
           mutates=True, body=Body.SMALL, codes=("not_found", "conflict")),
     Route(_V.HOLDS, "GET", CFG + "/holds", _VIEWER,
           holds.ListHolds, holds.Holds, "holds.verbs:listed",
-          "Servers and sites in maintenance, and freezes."),
+          "List the current maintenance periods and freezes."),
     Route(_V.MAINTAIN, "POST", CFG + "/maintenance", _OPERATOR,
           holds.Maintain, holds.Holds, "holds.verbs:maintain",
-          "Begin the maintenance of servers and sites: they count as absent, and never as failed.",
+          "Put servers or sites into maintenance. They then count as offline, never as failed.",
           mutates=True, body=Body.SMALL, codes=("not_found",)),
     Route(_V.END_MAINTENANCE, "POST", CFG + "/maintenance/end", _OPERATOR,
           holds.EndMaintenance, holds.Holds, "holds.verbs:end_maintenance",
-          "End it before its time.",
+          "End a maintenance period early.",
           mutates=True, body=Body.SMALL, codes=("not_found",)),
     Route(_V.FREEZE, "POST", CFG + "/freeze", _ADMINISTRATOR,
           holds.Freeze, holds.Holds, "holds.verbs:freeze",
-          "Refuse changes, of one site or of everything, until a moment.",
+          "Freeze one site or the whole system: reject changes until a given time.",
           mutates=True, body=Body.SMALL, codes=("not_found",)),
     Route(_V.THAW, "POST", CFG + "/thaw", _ADMINISTRATOR,
           holds.Thaw, holds.Holds, "holds.verbs:thaw",
-          "End a freeze before its time.",
+          "End a freeze early.",
           mutates=True, body=Body.SMALL, codes=("not_found",)),
     Route(_V.COMPATIBILITY, "POST", CFG + "/compatibility", _ADMINISTRATOR,
           compatibility.SetCompatibility, compatibility.CompatibilitySet, "compatibility_mode:switch",
@@ -470,11 +477,11 @@ ROUTES = (
           mutates=True, body=Body.SMALL, codes=("refused",)),
     Route(_V.MIGRATION, "GET", CFG + "/migration", _VIEWER,
           migration.Look, migration.MigrationView, "rollout.views:look_at_migration",
-          "The change in several steps that is under way, or the last one; waits until its index is above the given one.",
+          "Get the current or most recent migration, optionally waiting for it to change.",
           codes=("not_found",), cached=True),
     Route(_V.MIGRATE, "POST", CFG + "/migration/{act}", _ADMINISTRATOR,
           migration.Act, migration.MigrationView, "rollout.steering:steer_migration",
-          "Pause, resume, retry or cancel the migration that is under way.",
+          "Pause, resume, retry or cancel the migration in progress.",
           mutates=True, body=Body.IGNORED, query=("id",), codes=("not_found", "conflict", "refused")),
     Route(_V.SECRETS, "GET", ADMIN + "/secrets", _VIEWER,
           secrets.Query, secrets.Listing, "secrets.usage:listed",
@@ -499,7 +506,7 @@ ROUTES = (
           "List the artifacts and the number of roles that run each."),
     Route(_V.ARTIFACT_STATUS, "GET", ADMIN + "/artifacts/status", _VIEWER,
           artifacts.Named, artifacts.ArtifactStatus, "artifacts.verbs:status",
-          "Show where an artifact runs and how far its downloads have come.", codes=("not_found",)),
+          "Show where an artifact runs, and the progress of its downloads.", codes=("not_found",)),
     Route(_V.ARTIFACT_UPLOAD, "POST", ADMIN + "/artifacts/uploads", _OPERATOR,
           artifacts.UploadPart, artifacts.Received, "artifacts.uploads:upload",
           "Upload a part of an artifact's pack.", mutates=True, frequent=True, body=Body.VALUES),
@@ -517,26 +524,26 @@ ROUTES = (
 # fmt: on
 
 BY_VERB: Mapping[base.Verb, Route] = {route.verb: route for route in reversed(ROUTES)}
-"""The first row of each verb, where one has several paths."""
+"""The route of each operation. If an operation has several paths, this is the first."""
 
 OPEN = {
-    "/": "Pages for a browser; for programs, where to go.",
-    "/livez": "Whether this process answers.",
-    "/readyz": "Whether there is a link to a coordinator.",
-    "/metrics": "Metrics for Prometheus: of this web server, and with a token of the system.",
+    "/": "The web UI for browsers, or a short guide for other clients.",
+    "/livez": "Check whether this process is running.",
+    "/readyz": "Check whether this web role is connected to a coordinator.",
+    "/metrics": "Get Prometheus metrics for this web server and, with a token, for the whole system.",
     "/api/openapi.json": "The OpenAPI document.",
 }
-"""Answered by the web server itself, without a token and without information about the system."""
+"""The paths that the web server handles itself. They need no token and reveal nothing about the system."""
 
 
 class PageRoute(msgspec.Struct, frozen=True):
-    """A route of the browser's pages. The web server itself answers it; MIC knows only the token of the session."""
+    """A route of the web UI, which the web server handles itself. The coordinator only sees the session's token."""
 
     permission: Permission
     summary: str
     success: int = 200
     codes: tuple[str, ...] = ()
-    """Problems besides those of every route."""
+    """The error codes that this route can return in addition to the common ones."""
 
     @property
     def problems(self) -> tuple[str, ...]:
@@ -544,13 +551,13 @@ class PageRoute(msgspec.Struct, frozen=True):
 
 
 PAGES = {
-    ("GET", "/metrics/servers"): PageRoute(_VIEWER, "The servers as targets, for Prometheus' `http_sd_configs`."),
-    ("GET", "/pages/{name}"): PageRoute(_ANYONE, "A file of the pages.", codes=("not_found",)),
-    ("GET", "/session"): PageRoute(_VIEWER, "The person of the session, and the token that changes from pages carry."),
+    ("GET", "/metrics/servers"): PageRoute(_VIEWER, "List the servers as scrape targets for Prometheus' `http_sd_configs`."),
+    ("GET", "/pages/{name}"): PageRoute(_ANYONE, "Get a file of the web UI.", codes=("not_found",)),
+    ("GET", "/session"): PageRoute(_VIEWER, "Get the session's account, and the anti-forgery token that changes from the web UI must include."),
     ("POST", "/session"): PageRoute(
-        _ANYONE, "Log a browser in, by name and password or by the code of a link.", 204,
+        _ANYONE, "Start a browser session with a name and password, or with the code of a login link.", 204,
         ("too_large", "media_type", "slow", "unknown_outcome"),
     ),
-    ("DELETE", "/session"): PageRoute(_VIEWER, "Log a browser out.", 204, ("refused", "unknown_outcome")),
-    ("POST", "/session/link"): PageRoute(_VIEWER, "A code that logs a browser in once, with the caller's token.", 201),
+    ("DELETE", "/session"): PageRoute(_VIEWER, "End the browser session.", 204, ("refused", "unknown_outcome")),
+    ("POST", "/session/link"): PageRoute(_VIEWER, "Create a one-time code that logs a browser in with the caller's token.", 201),
 }  # fmt: skip

@@ -13,7 +13,7 @@ from coordinator.config import model
 
 
 def kept(old: model.Document, new: model.Document) -> model.Document:
-    """`new`, with the addresses that its servers have in `old` as they are written there."""
+    """Return `new`, with each unchanged server address written as it is in `old`."""
     changed = {}
     for name, server in new.servers.items():
         before = old.servers.get(name)

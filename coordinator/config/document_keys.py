@@ -48,7 +48,9 @@ _OLD_STAGE_TIME = re.compile(r"[0-9]{1,5}[smh]")
 
 
 def newer(document: model.Document, protocol: int) -> tuple[str, ...]:
-    """The keys set in the document that a program of `protocol` does not know, each once, as `servers.notes`."""
+    """Return the document's keys that `protocol` does not know, each listed once in a form such as
+    `servers.notes`.
+    """
     unknown = _unknown(protocol)
     keys = tuple(dict.fromkeys(_used(document, "", unknown))) if unknown else ()
     stage_time = document.rollout.stage_time if document.rollout else ""

@@ -15,7 +15,9 @@ def basic_document(  # the smallest document needs all of them
     master_domain: str,
     fqdn: str,
 ) -> model.Document:
-    """One server that coordinates itself; there is no IC, so its ServerShell subscribes to MIC."""
+    """Return the document of a single server. It has no site relay, so its agent connects directly to the
+    coordinator.
+    """
     roles = {
         names.RoleName(f"{kind}1"): model.Role(type=kind, order=1)
         for kind in (core_params.MIC, core_params.DC, core_params.WS)

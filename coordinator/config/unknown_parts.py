@@ -20,7 +20,7 @@ class Doubt(msgspec.Struct, frozen=True):
     """The unknown parts of one document."""
 
     lost: tuple[findings.Path, ...]
-    """Paths at which the text has more than the document contains."""
+    """The paths at which part of the text could not be read into the document."""
     sites: frozenset[str]
     """Sites whose roles are not all known."""
     misnamed: frozenset[str]
@@ -38,7 +38,7 @@ class Doubt(msgspec.Struct, frozen=True):
 
 
 def of(expanded: expansion.Expanded, catalogue: role.Catalogue, lost: Sequence[findings.Path]) -> Doubt:
-    """The doubts about a document; `lost` are the parts of its text that could not be read."""
+    """Determine the unknown parts of a document. `lost` holds the paths that could not be read."""
     document = expanded.document
     unresolved = {site for site, servers in document.structure.items() if _unresolved(document, servers)}
     placed = {server for servers in document.structure.values() for server in servers}

@@ -62,11 +62,10 @@ def validate(
     lost: Sequence[findings.Path] = (),
     origin: Callable[[findings.Path], findings.Path] | None = None,
 ) -> tuple[findings.Finding, ...]:
-    """Errors, then warnings, each by rule and path; at most `limits.FINDINGS`. The document is valid where none is an
-    error.
+    """Return the errors and then the warnings, each sorted by rule and path, up to `limits.FINDINGS`.
 
-    `lost` are paths at which the text has more than the document contains; findings that only follow from that are
-    omitted. For a compiled document, `origin` maps a path back to the source.
+    The document is valid if there is no error. `lost` holds the paths that could not be read, and errors that
+    merely follow from those are omitted. For a compiled document, `origin` maps a path back to the source.
     """
     try:
         judged = rule_input.of(document, catalogue, lost)

@@ -14,9 +14,10 @@ _Edit = tuple[int, int, str]
 
 
 def changed(text: str, wanted: Mapping[str, Any]) -> str:
-    """The text of a map with the values of `wanted`, plain JSON data; texts that `wanted` lacks become empty.
+    """Edit the text of a map so that it has the values of `wanted`, which is plain JSON data.
 
-    Raises `ValueError` where that is impossible in place: an anchor used twice, a duplicate key.
+    Strings that `wanted` lacks become empty. Raises `ValueError` if the text cannot be edited in place, for
+    example because of a reused anchor or a duplicate key.
     """
     try:
         root = yaml.compose(text, Loader=yaml.SafeLoader)
@@ -55,7 +56,7 @@ def _edits(text: str, node: yaml.MappingNode, wanted: Mapping[str, Any]) -> Iter
 
 
 def _replaced(text: str, key: yaml.Node, value: yaml.Node, new: object) -> _Edit:
-    """JSON is valid YAML at any place; line ends within the old value stay."""
+    """Replace a value with JSON, which is valid YAML in any position. Line breaks within the old value are kept."""
     start, end = value.start_mark.index, _end(value)
     if isinstance(value, yaml.CollectionNode) and not value.flow_style:  # begins on a line of its own
         start = text.index(":", key.end_mark.index) + 1
@@ -65,7 +66,7 @@ def _replaced(text: str, key: yaml.Node, value: yaml.Node, new: object) -> _Edit
 
 
 def _added(text: str, node: yaml.MappingNode, new: Mapping[str, Any]) -> _Edit:
-    """Append keys after the present ones."""
+    """Append keys after the existing ones."""
     if node.flow_style:
         place = node.value[-1][1].end_mark.index if node.value else node.start_mark.index + 1
         items = ", ".join(f"{_json(name)}: {_json(value)}" for name, value in new.items())
@@ -97,7 +98,7 @@ def _block(new: Mapping[str, Any], column: int) -> str:
 
 
 def _json(value: object) -> str:
-    """A word without another meaning is written without quotes."""
+    """Format a value as JSON, but omit the quotes around a word that YAML can only read as a string."""
     if isinstance(value, str) and value.isascii() and value.isidentifier() and yaml.safe_load(value) == value:
         return value
     return msgspec.json.encode(value).decode()

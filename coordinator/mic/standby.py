@@ -17,7 +17,7 @@ class Standby:
     """The state machine that the driver of the hop runs."""
 
     def __init__(self, mics: Callable[[], tuple[objects.ParentAddress, ...]] = tuple) -> None:
-        """`mics` returns the addresses of all MICs in the present document."""
+        """`mics` returns the addresses of all coordinators in the current document."""
         self._mics = mics
         self._deadline = 0.0
 

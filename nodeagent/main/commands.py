@@ -233,7 +233,7 @@ def _show(result: dict[str, Any]) -> None:
             f"          {''.join(item if item.isprintable() else '?' for item in result['turned_away'])}"
         )
     if result["stale_since_s"] is not None:
-        click.echo(f"stale     no fresh state of MIC for {result['stale_since_s']:.0f} s")
+        click.echo(f"stale     no heartbeat from the coordinator for {result['stale_since_s']:.0f} s")
     if result["certificate_until"]:
         until = dt.datetime.fromtimestamp(result["certificate_until"], dt.UTC).date()
         word = "EXPIRED" if result["certificate_expired"] else "until"

@@ -36,7 +36,7 @@ class Node:
     """Connects the two halves: configurations go from the follower to the host, acks from the host to the follower."""
 
     def __init__(self, given: spec.Spec) -> None:
-        """Raises `SignatureError`. Create it inside the running event loop."""
+        """Set up the worker inside the running event loop. Raises `SignatureError`."""
         self._spec = given
         self._given_up = given.given_up
         self._layout = settings.Layout(given.server_directory)
@@ -166,7 +166,9 @@ class Node:
 
 
 def main(path: str) -> int:
-    """Exit status: 0 stopped on request, 1 crashed, 10 the spec file or its trust is damaged."""
+    """Run the worker. Returns 0 after a requested stop, 1 after a crash, or 10 if the spec file or its trust
+    record is damaged.
+    """
     os.umask(0o077)  # all files created here are private to this user
     child_setup.heed_signals()
     given = spec.read(path)

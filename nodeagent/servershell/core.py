@@ -140,14 +140,14 @@ class Shell:
         self, peer: names.ServerId, hello: messages.Hello, _proof: hop.Proof
     ) -> authorization.Verdict:
         if not peer.startswith(UNIX_PEER):
-            return publisher.Refuse("only over the local socket")
+            return publisher.Refuse("worker processes must connect over the local socket")
         own = self.admission
         server = names.ServerName("") if own is None else own.name
         if hello.kind is messages.ChildKind.LOCAL:
             return publisher.Admit(publisher.Scope.NOTHING, server)
         if hello.kind is messages.ChildKind.NODE and hello.name in self.nodes:
             return publisher.Admit(publisher.Scope.NODE, server)
-        return publisher.Refuse(f"no node of this server (got {hello.name[:64]})")
+        return publisher.Refuse(f"this server has no worker process named {hello.name[:64]}")
 
     # --- inputs ----------------------------------------------------------------------------------------------------
 

@@ -83,7 +83,7 @@ class Crew:
                 return self._handle_process_event(name, machine.Exited(ended), now)
 
     def stop(self) -> None:
-        """Stop every node, and then the ServerShell."""
+        """Stop every worker process, and then the server agent."""
         self._stopping = True
 
     def rest(self, *, on: bool) -> None:

@@ -1,4 +1,4 @@
-"""Which peer may send which request to a ServerShell: the table verb x kind of peer, deny by default. Pure."""
+"""The table of which kind of peer may send which request to the server agent. The default is to deny. Pure."""
 
 import enum
 
@@ -10,7 +10,7 @@ from nodeagent.servershell import events
 
 
 class Asker(enum.Enum):
-    """The kind of link over which a request came."""
+    """The kind of connection on which a request arrived."""
 
     PARENT = "parent"
     PEER = "peer"
@@ -18,7 +18,7 @@ class Asker(enum.Enum):
     LOCAL = "local"
     """A program of this machine."""
     OTHER = "other"
-    """A node of this server, or a closed link."""
+    """A worker process of this server, or a closed connection."""
 
 
 class Fate(enum.Enum):
@@ -27,23 +27,25 @@ class Fate(enum.Enum):
     STATUS = "status"
     RAISE_BOOT = "raise boot"
     LOOK = "look"
-    """The shell answers, which reaches the machine; of an order it verifies the signature."""
+    """The agent's I/O layer responds, because the request needs access to the machine. It verifies the signature
+    of an order.
+    """
     UPWARDS = "upwards"
-    """MIC answers."""
+    """The request is forwarded to the coordinator."""
     ACT = "act"
-    """The nodes are changed, see `LOCAL`."""
+    """The request changes the worker processes; see `LOCAL`."""
     RENEW = "renew"
     ORDER = "order"
-    """MIC's signature decides."""
+    """The request is carried out only if the coordinator has signed it."""
     DECIDE = "decide"
-    """As `ORDER`."""
+    """Like `ORDER`, for the coordinator's messages about active instances."""
     RESTART = "restart"
-    """A technician on this machine restarts a role."""
+    """A local user restarts a role."""
     REFUSE = "refuse"
 
 
 DOWNWARD = frozenset({"status"})
-"""Requests that a parent may send too: read-only."""
+"""The read-only requests that a parent may also send."""
 PROMOTE = "promote"
 MEASURED = frozenset({requests.METRICS, requests.COUNTS})
 LOCAL: dict[str, events.NodeInput] = {
@@ -53,7 +55,7 @@ LOCAL: dict[str, events.NodeInput] = {
     "refresh-all": events.Refresh(everything=True),
     requests.RETRY: events.Retry(),
 }
-"""Requests of a local program that change the nodes."""
+"""The requests from local programs that change the worker processes."""
 
 _TABLE: dict[Asker, dict[str, Fate]] = {
     Asker.PARENT: {
@@ -83,5 +85,5 @@ _TABLE: dict[Asker, dict[str, Fate]] = {
 
 
 def judge(request: requests.Asked, asker: Asker) -> Fate:
-    """The row of the table."""
+    """Look up how to handle a request from this kind of peer."""
     return _TABLE.get(asker, {}).get(request.verb, Fate.REFUSE)

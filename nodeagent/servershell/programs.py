@@ -1,6 +1,6 @@
-"""What a ServerShell tells of the programs of its roles: their logs and their last exits, read from its disk when asked.
+"""Serves requests for the logs and recent exits of the server's programs, reading them from disk on demand.
 
-Law: an answer is bounded, and no name that is asked for leads out of `logs/`.
+The size of a response is limited, and a requested name can never reach a file outside `logs/`.
 """
 
 import pathlib
@@ -31,11 +31,11 @@ class AskedLog(log_reader.Wanted, frozen=True, kw_only=True):
 
 class AskedExits(msgspec.Struct, frozen=True):
     role: str = ""
-    """Empty: of all roles, the last exit of each without its words."""
+    """If empty, return the last exit of every role, without its output."""
 
 
 class Programs:
-    """Those of one server; `nodes` are its nodes now."""
+    """The programs of one server. `nodes` holds the server's current worker processes."""
 
     def __init__(
         self, layout: settings.Layout, nodes: Callable[[], Mapping[names.NodeName, node.Node]]
@@ -44,7 +44,7 @@ class Programs:
         self._nodes = nodes
 
     async def answer(self, asked: requests.Asked) -> tuple[str, bytes]:
-        """(code, JSON)."""
+        """Return the error code and the JSON response."""
         try:
             if asked.verb == requests.EXITS:
                 return "", await self._exits(msgspec.json.decode(asked.data, type=AskedExits))
@@ -72,7 +72,7 @@ class Programs:
         return "", msgspec.json.encode(page)
 
     def _place(self, role: str) -> pathlib.Path | None:
-        """Its own log; of a role without a program, that of its node."""
+        """Return the role's own log or, for a role without a program, the log of its worker process."""
         if not _NAME.fullmatch(role):
             return None
         own = self._logs / f"{role}.log"
@@ -91,7 +91,7 @@ class Programs:
         return msgspec.json.encode(await self.histories())
 
     async def histories(self) -> Mapping[str, exits.History]:
-        """Of all roles that have a program, the last exit of each without its words."""
+        """Return the last exit of every role that has a program, without its output."""
         roles = [role for one in self._nodes().values() for role in one.roles][:ROLES]
         return await anyio.to_thread.run_sync(_brief, self._logs, roles)
 

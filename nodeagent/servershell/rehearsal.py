@@ -24,7 +24,7 @@ _LOG = logs.Log("servershell")
 
 
 class Stage(msgspec.Struct, frozen=True):
-    """The directories and means for the checks."""
+    """The directories and dependencies that the checks use."""
 
     server: names.ServerName
     layout: settings.Layout

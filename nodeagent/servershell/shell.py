@@ -1,8 +1,10 @@
-"""ServerShell, the root process of a server: performs the outputs of its state machine (`core`) on this machine.
+"""The server agent (ServerShell), the root process of a server. It carries out the outputs of its state machine,
+`core`.
 
-It starts worker nodes in their own sessions and records each on disk, so that a restarted ServerShell adopts the
-running nodes instead of restarting them. Law: outputs for one node are performed in order; slow work (searching all
-processes, deleting a directory) runs in a thread, and delays neither other nodes nor any link.
+The agent starts each worker process in its own session and records it on disk, so that a restarted agent adopts
+the running workers instead of restarting them. The outputs for one worker are carried out in order. Slow work,
+such as scanning all processes or deleting a directory, runs in a thread and delays neither other workers nor
+connections.
 """
 
 import contextlib
@@ -70,7 +72,7 @@ _BOOTS_PER_START = 1 << 20  # starts of nodes during one run of a ServerShell
 
 
 class Place(msgspec.Struct, frozen=True):
-    """The directory, identity and means of a ServerShell."""
+    """The directory, identity and dependencies of a server agent."""
 
     layout: settings.Layout
     identity: authority.Identity
@@ -98,13 +100,13 @@ def load(place: Place, book: ledger.Ledger) -> tuple[mirror.Content, encoding.Bo
     try:
         content = mirror.from_ledger({mirror.TRUST_KEY: place.trust, **stored.objects}, keyring)
     except errors.SignatureError as problem:
-        _LOG.error("ledger does not verify", reason=problem.message)
+        _LOG.error("the local configuration cache failed verification", reason=problem.message)
         return first, shelf, stored.accepted
     if content.target is None:
         return content, shelf, stored.accepted
     body = book.body(content.digest)
     if body is None or content.record is None:
-        _LOG.error("body of the accepted revision is lost", revision=content.version.revision)
+        _LOG.error("the document of the accepted revision is missing", revision=content.version.revision)
         return msgspec.structs.replace(content, target=None, record=None), shelf, stored.accepted
     shelf.add(content.digest, body)
     for pointer in effective.others(content.target.content):
@@ -117,7 +119,7 @@ class ServerShell:
     """The root process of a server."""
 
     def __init__(self, place: Place, book: ledger.Ledger) -> None:
-        """Create it inside the running event loop."""
+        """Set up the agent inside the running event loop."""
         self._place = place
         self._layout = place.layout
         self._book = book
@@ -145,7 +147,7 @@ class ServerShell:
             permissions.PROMOTE: self._promote,
             **dict.fromkeys(permissions.MEASURED, self._measure),
         }
-        """What answers a request that needs the machine, by its verb."""
+        """The handlers of the requests that need access to the machine, by operation."""
         self._store_orders = store_orders.StoreOrders(
             place.layout, self.machine, place.launcher, place.ground.clock
         )
@@ -172,8 +174,10 @@ class ServerShell:
         self._orders: dict[names.NodeName, anyio.Lock] = {}
 
     async def run(self, ready: Callable[[], None]) -> None:
-        """Run until every node is stopped on request, or until cancelled (then the nodes continue). Raises the error
-        that ends the driver.
+        """Run until all workers have been stopped on request, or until cancelled, which leaves the workers
+        running.
+
+        Raises the error that stops the driver.
         """
         await self.driver.listen_unix(self._layout.socket(SOCKET))
         try:
@@ -214,19 +218,21 @@ class ServerShell:
         self.driver.act(self.machine.ask(number, verb, data, now))
 
     def _shown(self) -> enrollment.Shown:
-        """Sent to machines without an identity."""
+        """Return what is sent to machines that have no identity yet."""
         own = self._place.ground.own
         identity = own.identity if isinstance(own, credentials.Credentials) else self._place.identity
         return enrollment.Shown(identity, self.machine.content.trust.content.roots)
 
     def _outlook(self) -> tuple[local_view.Outlook, bytes]:
-        """For programs on this machine."""
+        """Return the view and the document for local programs."""
         content = self.machine.running.content
         body = self.machine.intake.shelf.get(content.digest) if content.target is not None else None
         return local_view.of(self.machine.admission, content, self.machine.expanded), body or b""
 
     async def _check(self, request: requests.Asked) -> None:
-        """Report how far the prepared revision has come here, and which parts of it cannot work."""
+        """Report this server's progress with the prepared revision, and the parts of the revision that cannot
+        work here.
+        """
         own, body = self.machine.admission, self.machine.prepared
         content = (
             self.machine.intake.holding.status()
@@ -246,7 +252,7 @@ class ServerShell:
         self.driver.act(self.machine.answer(request.link, request.id, "", answer, now_s))
 
     async def _report_programs(self, request: requests.Asked) -> None:
-        """Send logs or exits of programs, or follow an order about MIC's store."""
+        """Send the logs or exits of programs, or carry out an order about the coordinator's store."""
         answers = self._store_orders.answer if request.verb == requests.STORE else self._programs.answer
         code, answer = await answers(request)
         now_s = self._place.ground.clock.monotonic()
@@ -269,13 +275,13 @@ class ServerShell:
         self.driver.act(self.machine.answer(request.link, request.id, code, answer, now))
 
     async def _ports(self, request: requests.Asked) -> None:
-        """Say which ports of this machine are held."""
+        """Report which ports of this machine are in use."""
         code, answer = await anyio.to_thread.run_sync(port_check.answer, request.data)
         now_s = self._place.ground.clock.monotonic()
         self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
 
     async def _measure(self, request: requests.Asked) -> None:
-        """Send this server's metrics, or what MIC adds up of them."""
+        """Send this server's metrics, or the counts that the coordinator aggregates."""
         clock = self._place.ground.clock
         histories = await self._programs.histories()
         now = self.machine.status(clock.monotonic())
@@ -287,7 +293,7 @@ class ServerShell:
         self.driver.act(self.machine.answer(request.link, request.id, "", answer, clock.monotonic()))
 
     async def _respond(self, request: requests.Asked | events.Decided) -> None:
-        """Answer what needs this machine."""
+        """Respond to a request that needs access to this machine."""
         if isinstance(request, events.Decided):
             await self._decide(request)
         else:
@@ -320,7 +326,7 @@ class ServerShell:
         return role_types.load()
 
     def stop(self) -> None:
-        """Stop every node, then this process."""
+        """Stop every worker process, and then this process."""
         self.driver.feed(events.StopNodes())
 
     async def _watch_driver(self) -> None:
@@ -342,7 +348,7 @@ class ServerShell:
         return self._layout.nodes / name
 
     def _adopt(self) -> tuple[pathlib.Path, ...]:
-        """Adopt the running nodes that an earlier ServerShell started; returns the directories to clean up."""
+        """Adopt the running workers that an earlier agent started, and return the directories to clean up."""
         self._layout.nodes.mkdir(mode=0o700, exist_ok=True)
         gone = []
         for directory in sorted(self._layout.nodes.iterdir()):
@@ -357,7 +363,7 @@ class ServerShell:
         return tuple(gone)
 
     def _order(self, name: names.NodeName) -> anyio.Lock:
-        """The lock is granted in the order of the requests."""
+        """Return a worker's lock, which is granted in the order in which it is requested."""
         return self._orders.setdefault(name, anyio.Lock())
 
     def _perform(self, output: object) -> None:
@@ -391,7 +397,10 @@ class ServerShell:
                 raise AssertionError(f"unknown output {output!r}")
 
     def _store(self, output: events.RaiseBoot | events.TrialBegan) -> None:
-        """Where the begin of a trial cannot be stored, a restart of this process ends the trial."""
+        """Store a raised boot counter, or the start time of an unconfirmed revision.
+
+        If the start time cannot be stored, a restart of the agent reverts the revision.
+        """
         if isinstance(output, events.RaiseBoot):
             self.driver.act(self.machine.booted(self._book.raise_boot(output.known + 1)))
             return
@@ -399,14 +408,16 @@ class ServerShell:
         try:
             self._book.begin_trial(began)
         except OSError as problem:
-            _LOG.error("begin of an unconfirmed revision not stored", reason=redaction.reason(problem))
+            _LOG.error(
+                "could not store the start time of an unconfirmed revision", reason=redaction.reason(problem)
+            )
 
     async def _remove(self, name: names.NodeName) -> None:
         async with self._order(name):
             await anyio.to_thread.run_sync(node_folder.remove, self._directory(name))
 
     async def _clear(self, directory: pathlib.Path) -> None:
-        """After the end of a node: ask its remaining processes to end, and kill them after the timeout."""
+        """After a worker has exited, ask its remaining processes to stop, and kill them after the timeout."""
         request = set(orphans.recorded(directory))  # the kernel has signalled them when the node ended
         await orphans.ask(directory, None, machine.SIGTERM, limits.STOP_TIMEOUT_S, request)
         await anyio.to_thread.run_sync(orphans.end, directory)
@@ -424,7 +435,7 @@ class ServerShell:
         self.driver.feed(events.RestartNodes(nodes))
 
     async def _prepare_folder(self, name: names.NodeName) -> None:
-        """Raises `OSError`."""
+        """Prepare a worker's folder. Raises `OSError`."""
         planned = {node.name: node for node in self._planned()}
         if (node := planned.get(name)) is not None:
             roles = [placed.name for placed in node.roles]
@@ -435,7 +446,9 @@ class ServerShell:
             )
 
     async def _spawn(self, wanted: events.SpawnNode, version: names.Version) -> None:
-        """`version` was accepted when the start was decided; `given_up` refers to it."""
+        """Start a worker. `version` is the version that was accepted when the start was decided, to which
+        `given_up` refers.
+        """
         async with self._order(wanted.name):
             await self._start(wanted, version)
 
@@ -448,7 +461,7 @@ class ServerShell:
             process = self._place.launcher.spawn(self._command(wanted, version))
             self._record(directory, process)
         except OSError as problem:
-            _LOG.error("node not started", node=name, reason=redaction.reason(problem))
+            _LOG.error("could not start the worker process", node=name, reason=redaction.reason(problem))
             self.driver.feed(events.NodeNotStarted(name, redaction.reason(problem)))
             return
         _LOG.info("node started", node=name, pid=process.pid)
@@ -483,7 +496,9 @@ class ServerShell:
         )
 
     def _record(self, directory: pathlib.Path, process: effects.ProcessId) -> None:
-        """Raises `OSError`; the process is killed then, because an unrecorded one could not be found again."""
+        """Record a process on disk. If that raises `OSError`, the process is killed, because it could not be
+        found again.
+        """
         fresh = directory / f"{PROCESS_FILE}.new"
         try:
             fresh.write_bytes(msgspec.json.encode(process))

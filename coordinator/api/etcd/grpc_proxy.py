@@ -42,7 +42,9 @@ class GrpcSocket:
     """The Unix socket that gRPC listens on. Its path is removed once it is bound, so that only this process can connect."""
 
     def __init__(self) -> None:
-        """Raises `OSError` where there is no temporary directory, or its path is too long for a socket."""
+        """Create the socket. Raises `OSError` if there is no temporary directory, or if its path is too long for
+        a socket.
+        """
         self._directory = tempfile.TemporaryDirectory(prefix=_PREFIX)
         self._path = pathlib.Path(self._directory.name, "grpc")
         self._held = -1
@@ -114,7 +116,7 @@ class AlpnSwitch(connections.ProtocolSwitch):
 
 
 async def _first_record(connected: socket.socket) -> bytes:
-    """The client's first TLS record, left in the socket; incomplete where the client has closed."""
+    """Peek at the client's first TLS record. The result is incomplete if the client has closed the connection."""
     size = client_hello.record_bytes(await tcp.peeked(connected, client_hello.RECORD_HEAD_BYTES))
     return await tcp.peeked(connected, size) if size else b""
 

@@ -41,7 +41,7 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class _Followed:
-    """One watch, and the progress that its client knows."""
+    """One watch, and the progress that has been reported to its client."""
 
     def __init__(self, number: int, request: Any, wanted: spans.Span, start: int) -> None:
         self.number = number
@@ -49,7 +49,7 @@ class _Followed:
         self.request = request
         self.scope = anyio.CancelScope()
         self.quiet_since = start
-        """Its range has had no event since this revision."""
+        """The watch's range has had no event since this revision."""
         self.sent = start - 1
         """Every event up to this revision was sent."""
         self.sending = False
@@ -92,7 +92,7 @@ class _Watches:
         self._write = write
         self._turn = anyio.Lock()
         self._header = rpc_pb2.ResponseHeader()
-        """From the last status; an event alone does not require a new one."""
+        """The header from the last status request. An event alone does not require a new one."""
         self._newest = 0
         """The revision of the last event sent."""
         self._asked = False
@@ -180,7 +180,7 @@ class _Watches:
         self._tasks.start_soon(self._follow, made)
 
     def _number(self, request: int) -> int:
-        """Raises `UsageError`, `TooLargeError`."""
+        """Choose or validate the id of a new watch. Raises `UsageError` or `TooLargeError`."""
         if len(self._open) >= limits.KV_ETCD_WATCHES:
             raise errors.TooLargeError(f"too many watches on one stream (limit {limits.KV_ETCD_WATCHES})")
         if not 0 <= request < WATCH_IDS:
@@ -266,7 +266,9 @@ class _Watches:
         return True
 
     async def _unchanged(self, followed: _Followed, oldest: int) -> int:
-        """The revision up to which its range is known to be unchanged since `sent`; 0 if it may have changed."""
+        """Return the revision up to which the watch's range is known to be unchanged since `sent`, or 0 if it may
+        have changed.
+        """
         reached = self._access.space.quiet.reach(followed.range, followed.sent + 1)
         if reached >= oldest - 1 or followed.wanted.end:
             return reached

@@ -74,7 +74,7 @@ class Kept:
         self._newest = names.NO_VERSION
 
     def keep(self, token: str, verb: str, question: bytes, data: bytes, now: float) -> None:
-        """Store an answer of MIC."""
+        """Cache a response from the coordinator."""
         caller = _caller(token)
         self._callers[caller, verb] = now
         self._callers.move_to_end((caller, verb))
@@ -111,7 +111,7 @@ class Kept:
             self._bytes -= len(gone.data)
 
     def recall(self, token: str, verb: str, question: bytes, now: float) -> Answer | None:
-        """The cached answer for this caller; None where there is none."""
+        """Return the cached response for this caller, or None if there is none."""
         caller = _caller(token)
         if now - self._callers.get((caller, verb), now - AGE_S) >= AGE_S:
             return None

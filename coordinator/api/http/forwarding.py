@@ -53,7 +53,7 @@ class Asking(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """MIC's answer, or a cached one."""
+    """The coordinator's response, or a cached one."""
 
     code: str
     data: bytes
@@ -77,7 +77,7 @@ class _Indexed(msgspec.Struct, frozen=True):
 
 
 class Upward:
-    """Sends requests over one link to MIC."""
+    """Sends requests over one connection to the coordinator."""
 
     def __init__(self, upstream: Upstream, clock: effects.Clock, memory: answer_cache.Kept) -> None:
         self.clock = clock
@@ -86,7 +86,7 @@ class Upward:
         self.waiting = 0
         """The number of pending long polls."""
         self.on_ending: Callable[[], None] = _nothing
-        """Called after each verb of `ENDING` that MIC has carried out."""
+        """Called after the coordinator has carried out one of the operations in `ENDING`."""
 
     async def ask(self, route: routes.Route, asking: Asking, request: msgspec.Struct | None) -> Answer:
         """Send the request. If the caller wants to wait longer than one poll may last, repeat it. Raises

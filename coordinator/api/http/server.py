@@ -251,7 +251,7 @@ async def _given(route: routes.Route, request: web.Request) -> parameters.Given:
 
 
 def _repeatable(request: web.Request) -> str:
-    """The client's idempotency key, by which MIC recognises a repetition."""
+    """Return the client's idempotency key, which lets the coordinator detect a retry."""
     key = request.headers.get(IDEMPOTENCY_KEY, "")
     if key and not _KEY.fullmatch(key):
         raise errors.UsageError("invalid Idempotency-Key", hint="use 1 to 128 visible ASCII characters")

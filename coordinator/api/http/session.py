@@ -25,7 +25,7 @@ COOKIE = "__Host-tiercast"
 FORGERY = "X-CSRF-Token"
 LINK_S = 60.0
 LINKS = 100
-"""Links not used yet; the oldest gives way."""
+"""The maximum number of unused login links. The oldest is dropped first."""
 CODE_BYTES = 16
 _BEARER = re.compile(r"bearer +([\x21-\x7e]+) *", re.ASCII | re.IGNORECASE)
 _OWN, _LENT = "own.", "lent."

@@ -32,8 +32,8 @@ class _Shown(msgspec.Struct, frozen=True):
 
 
 def meaning(route: routes.Route, body: bytes) -> Meaning:
-    """Status and headers of a successful answer. Raises `msgspec.DecodeError` where it does not have the type of the
-    route.
+    """Return the status and headers of a successful response. Raises `msgspec.DecodeError` if the body has the
+    wrong type.
     """
     if route.answer is base.Applied:
         return _applied(msgspec.json.decode(body, type=base.Applied))

@@ -1,7 +1,6 @@
-"""Plans and differences shortened to fit an answer: the first items of every kind, and the number left out.
+"""Shortens plans and diffs to fit a response, keeping the first items of every kind and counting the rest. Pure.
 
-Pure. Laws: a value that fits is returned unchanged, byte for byte; items that need action by a person take
-precedence.
+A value that fits is returned unchanged. Items that need the user's action take precedence.
 """
 
 import itertools
@@ -36,11 +35,11 @@ class _Short(_Difference, frozen=True, kw_only=True):
 
 
 class Told(msgspec.Struct, frozen=True):
-    """An answer as text and as JSON, each within its bound of `limits`."""
+    """A response as text and as JSON, each within its size limit."""
 
     text: str
     left_out: int
-    """Lines and items that the text counts and does not show."""
+    """The number of lines and items that the text omits."""
     data: msgspec.Raw
 
 
@@ -115,7 +114,7 @@ class _Cut:
         return fitting
 
     def texts(self, changes: Sequence[text_changes.Shared]) -> tuple[text_changes.TextChange, ...]:
-        """As many as fit into their share of the room."""
+        """Return as many text changes as fit into their share of the space."""
         report, share = list[text_changes.TextChange](), self._room // TEXTS_SHARE
         for change in changes:
             item = change.told()

@@ -19,12 +19,12 @@ Region = tuple[int, int, int, int]
 
 
 def unified(old: Sequence[str], new: Sequence[str]) -> tuple[str, ...]:
-    """Hunks with their `@@` lines; no lines of file names."""
+    """Return the hunks with their `@@` lines, but without the file name header."""
     return tuple(line for hunk in _hunks(regions(old, new)) for line in _printed(old, new, hunk))
 
 
 def regions(old: Sequence[str], new: Sequence[str]) -> list[Region]:
-    """The regions that differ, in their order; no two of them touch."""
+    """Return the regions that differ, in order. No two regions are adjacent."""
     result: list[Region] = []
     waiting = [((0, len(old), 0, len(new)), DEPTH)]
     while waiting:
@@ -62,7 +62,7 @@ def _add(items: list[Region], region: Region) -> None:
 
 
 def _trimmed(old: Sequence[str], new: Sequence[str], region: Region) -> Region:
-    """Without the lines that both sides begin and end with."""
+    """Return the region without the leading and trailing lines that both sides share."""
     a1, a2, b1, b2 = region
     while a1 < a2 and b1 < b2 and old[a1] == new[b1]:
         a1, b1 = a1 + 1, b1 + 1
@@ -72,7 +72,7 @@ def _trimmed(old: Sequence[str], new: Sequence[str], region: Region) -> Region:
 
 
 def _anchors(old: Sequence[str], new: Sequence[str], region: Region) -> list[tuple[int, int]]:
-    """Lines that stand once on each side: the longest run of them that rises on both."""
+    """Return the longest sequence of lines that occur exactly once on each side and in the same order."""
     a1, a2, b1, b2 = region
     once = {line for line, count in collections.Counter(old[a1:a2]).items() if count == 1}
     counts = collections.Counter(new[b1:b2])
@@ -84,7 +84,7 @@ def _anchors(old: Sequence[str], new: Sequence[str], region: Region) -> list[tup
 
 
 def _rising(pairs: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
-    """The longest subsequence whose second numbers rise."""
+    """Return the longest subsequence whose second numbers increase."""
     tails: list[int] = []
     last: list[int] = []
     before: list[int] = []
@@ -105,7 +105,7 @@ def _rising(pairs: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
 
 
 def _hunks(items: Sequence[Region]) -> Iterator[list[Region]]:
-    """Regions whose context would meet stand in one hunk."""
+    """Group the regions into hunks, merging those whose context lines would meet."""
     hunk: list[Region] = []
     for region in items:
         if hunk and region[0] - hunk[-1][1] > 2 * CONTEXT:
@@ -130,6 +130,6 @@ def _printed(old: Sequence[str], new: Sequence[str], hunk: Sequence[Region]) -> 
 
 
 def _range(start: int, end: int) -> str:
-    """Numbers count from 1; an empty range names the line before it."""
+    """Format a line range. Lines are numbered from 1, and an empty range refers to the line before it."""
     count = end - start
     return str(start + 1) if count == 1 else f"{start + 1 if count else start},{count}"

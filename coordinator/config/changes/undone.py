@@ -14,25 +14,25 @@ import msgspec
 _SECTIONS = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
 Place = tuple[str, ...]
-"""Keys from the document down."""
+"""A path of keys from the root of the document."""
 
 
 class Found(msgspec.Struct, frozen=True):
-    """What becomes of one change in the new document; both are empty where it stands there whole."""
+    """What the new document does to one earlier change. Both fields are empty if it keeps the whole change."""
 
     undone: tuple[Place, ...]
-    """What stood there before the change stands there again."""
+    """The paths that have their value from just before the change again."""
     replaced: tuple[Place, ...]
-    """Something else does: new, or what an older revision had."""
+    """The paths that have some other value, either a new one or one from an older revision."""
 
 
 def told(place: Place) -> str:
-    """The path, for people."""
+    """Format a path for a message."""
     return ".".join(place)
 
 
 def places(before: bytes, after: bytes, active: bytes, target: bytes) -> Found:
-    """Where `target` has no longer what the change from `before` to `after` made, and `active` still has."""
+    """Find the parts of the change from `before` to `after` that `active` still has but `target` does not."""
     bodies = tuple(_SECTIONS.decode(body) for body in (before, after, active, target))
     found = [one for name in _names(bodies) for one in _in_section(name, bodies)]
     return Found(
@@ -42,7 +42,10 @@ def places(before: bytes, after: bytes, active: bytes, target: bytes) -> Found:
 
 
 def holding(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place]) -> frozenset[Place]:
-    """Those of the places where `target` has what an older document had, or its lines where others changed them since."""
+    """Return those of the wanted paths at which `target` has an older document's value.
+
+    If others have since edited the same text, its lines are compared instead.
+    """
     bodies = tuple(_SECTIONS.decode(body) for body in (older, active, target))
     found = set[Place]()
     for place in wanted:
@@ -59,7 +62,7 @@ def touches(before: bytes, after: bytes, wanted: Iterable[Place]) -> bool:
 
 
 def _at(sections: Mapping[str, msgspec.Raw], place: Place) -> object:
-    """None where nothing stands there."""
+    """Return the value at a path, or None if there is none."""
     found: Any = sections.get(place[0])
     for index, key in enumerate(place[1:], 1):
         if isinstance(found, msgspec.Raw):  # large maps are read entry by entry
@@ -72,7 +75,7 @@ _Bodies = tuple[Mapping[str, Any], ...]
 
 
 def _names(bodies: _Bodies) -> list[str]:
-    """Keys that the change touched and that the target has otherwise than the active document."""
+    """Return the keys that the change touched and in which the target differs from the active document."""
     before, after, active, target = bodies
     keys = before.keys() | after.keys()
     return sorted(
@@ -81,7 +84,7 @@ def _names(bodies: _Bodies) -> list[str]:
 
 
 def _in_section(name: str, bodies: _Bodies) -> Iterator[tuple[Place, bool]]:
-    """Large maps are read entry by entry: most entries are the same bytes on both sides."""
+    """Compare a section entry by entry, because most entries of a large map have the same bytes on both sides."""
     raws = [body.get(name) for body in bodies]
     if all(raw is None or bytes(raw).startswith(b"{") for raw in raws):
         entries = tuple({} if raw is None else _SECTIONS.decode(raw) for raw in raws)
@@ -96,7 +99,7 @@ def _plain(raw: msgspec.Raw | None) -> object:
 
 
 def _taken_back(place: Place, values: list[Any]) -> Iterator[tuple[Place, bool]]:
-    """Places with whether they are undone."""
+    """Yield each affected path, and whether it is reverted."""
     before, after, active, target = values
     if before == after or active == target:
         return
@@ -111,7 +114,7 @@ def _taken_back(place: Place, values: list[Any]) -> Iterator[tuple[Place, bool]]
 
 
 def _lines_taken_back(values: list[Any]) -> bool:
-    """Of a text or a list in which others changed other lines meanwhile."""
+    """Return whether the change's lines are reverted in a text or list whose other lines have since been edited."""
     if not (all(isinstance(one, str) for one in values) or all(isinstance(one, list) for one in values)):
         return False
     before, after, active, target = (_lines(value) for value in values)

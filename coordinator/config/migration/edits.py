@@ -8,18 +8,18 @@ from coordinator import limits, names
 from coordinator.config import core_params, expansion, model, topology
 
 SUFFIX = "-next"
-"""Of a role that takes the place of another one during a migration."""
+"""The name suffix of a temporary role that stands in for another one during a migration."""
 
 _Servers = Mapping[names.ServerName, tuple[names.RoleName, ...]]
 
 
 def unplaced(document: model.Document, server: names.ServerName) -> model.Document:
-    """The document without this server in its structure."""
+    """Remove a server from the document's structure."""
     return _structure(document, lambda servers: {name: at for name, at in servers.items() if name != server})
 
 
 def emptied(document: model.Document, server: names.ServerName, active: expansion.Expanded) -> model.Document:
-    """The document without this server in its structure, and with the roles that would come to it where they are active."""
+    """Remove a server from the structure. Roles that would move to it stay where the active document places them."""
     sites = topology.places(document)
     if server not in sites:
         return document
@@ -41,7 +41,7 @@ def role_at(
     spot: tuple[names.SiteName, names.ServerName],
     source: model.Document,
 ) -> model.Document:
-    """The document with the role on this server alone. What it lacks of both is taken from `source`."""
+    """Place a role on this server only. Missing definitions of the role and the server are taken from `source`."""
     site, server = spot
     structure = dict(document.structure)
     for other, servers in document.structure.items():
@@ -67,7 +67,7 @@ def role_at(
 def placed(
     document: model.Document, spot: tuple[names.SiteName, names.ServerName], source: model.Document
 ) -> model.Document:
-    """The document with this server in its structure, as `source` describes it."""
+    """Add a server to the structure, with its definition from `source`."""
     site, server = spot
     structure = {**document.structure, site: {server: (), **document.structure.get(site, {})}}
     servers = {server: source.servers[server], **document.servers}
@@ -75,7 +75,7 @@ def placed(
 
 
 def with_site(document: model.Document, site: names.SiteName, active: expansion.Expanded) -> model.Document:
-    """The document with this active site and its ics; without an effect where it has the site."""
+    """Add an active site and its relays to the document, unless the document already has the site."""
     if site in document.sites:
         return document
     served = {domain for other in document.sites.values() for domain in other.domains}
@@ -90,12 +90,12 @@ def with_site(document: model.Document, site: names.SiteName, active: expansion.
 
 
 def with_role(document: model.Document, name: names.RoleName, role: model.Role) -> model.Document:
-    """The document with this definition of a role."""
+    """Set the definition of a role."""
     return msgspec.structs.replace(document, roles={**document.roles, name: role})
 
 
 def without_role(document: model.Document, name: names.RoleName) -> model.Document:
-    """The document without this role."""
+    """Remove a role from the document."""
     bare = _structure(
         document,
         lambda servers: {at: tuple(role for role in roles if role != name) for at, roles in servers.items()},
@@ -105,14 +105,14 @@ def without_role(document: model.Document, name: names.RoleName) -> model.Docume
 
 
 def free_name(document: model.Document, name: names.RoleName) -> names.RoleName:
-    """A name for a second role beside this one; the same for the same document each time."""
+    """Return an unused name for a temporary copy of a role. The result is always the same for the same document."""
     base = name[: limits.NAME_CHARACTERS - len(SUFFIX) - 2]
     tries = (f"{base}{SUFFIX}{number or ''}" for number in range(len(document.roles) + 1))
     return next(names.RoleName(one) for one in tries if one not in document.roles)
 
 
 def next_order(document: model.Document) -> int:
-    """An `order` after those of all roles."""
+    """Return an `order` that is higher than that of every role."""
     return 1 + max((role.order or 0 for role in document.roles.values()), default=0)
 
 

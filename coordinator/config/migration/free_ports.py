@@ -17,12 +17,15 @@ Places = Mapping[names.ServerName, frozenset[endpoints.Endpoint]]
 
 
 def fact(server: names.ServerName, place: endpoints.Endpoint) -> str:
-    """The name of the fact that says why nothing can listen there."""
+    """Return the name of the fact that explains why this endpoint is unavailable."""
     return f"ports.{server}={place}"
 
 
 def needed(active: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> Places:
-    """By server, where roles will listen at ports that no role has there yet. The store sees to those of mic itself."""
+    """Return the endpoints that new roles will listen on and that no role uses yet, by server.
+
+    The coordinator's ports are excluded, because the store checks those itself.
+    """
     result: dict[names.ServerName, frozenset[endpoints.Endpoint]] = {}
     for server, placed in new.by_server.items():
         before = active.by_server.get(server, ())
@@ -52,7 +55,7 @@ def _listens(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> Iterato
 
 
 def gates(places: Places, observed: kinds.Observed) -> tuple[kinds.Gate, ...]:
-    """A closed gate for each port that is held; what holds it is asked each time."""
+    """Return an unmet precondition for each port that is in use, according to the latest observation."""
     held = (
         (server, place, observed.facts.get(fact(server, place), ""))
         for server, some in sorted(places.items())

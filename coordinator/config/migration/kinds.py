@@ -20,29 +20,31 @@ Servers = frozenset[names.ServerName]
 
 
 class Observed(msgspec.Struct, frozen=True):
-    """The state of the system, as far as gates and rules look at it."""
+    """The state of the system that preconditions and change rules evaluate."""
 
     catalogue: role.Catalogue
     live: tuple[transition.Live, ...]
-    """The active document first, then older ones that a server may still hold, but for stranded ones."""
+    """The active document, followed by older ones that a server may still hold. Skipped offline servers are
+    ignored.
+    """
     absent: Servers = frozenset()
-    """Servers without a link."""
+    """The servers that are offline."""
     unenrolled: Servers = frozenset()
     unready: Mapping[names.ServerName, str] = {}
-    """Linked servers that do not run the active revision yet, with the reason."""
+    """The connected servers that do not run the active revision yet, each with the reason."""
     members: Servers | None = None
-    """Servers with a member of the store; None where unknown."""
+    """The servers that have a store member, or None if they are unknown."""
     stranded: Servers = frozenset()
-    """Servers of which the administrator has accepted that they must join again."""
+    """The offline servers that the administrator has chosen to skip, accepting that they must join again."""
     abandoned: tuple[transition.Live, ...] = ()
-    """The documents that the stranded ones may hold."""
+    """The documents that the skipped servers may hold."""
     facts: Mapping[str, str] = {}
-    """What else a kind looks at, by a name that begins with the kind's: `stateful.redis1` is `synced`."""
+    """Further observations, each named after the kind that uses it. For example, `stateful.redis1` is `synced`."""
     older: Mapping[names.ServerName, int] = {}
-    """Linked servers whose programs speak an older protocol."""
+    """The connected servers that use an older protocol."""
     today: dt.date | None = None
     entry: document_pair.Entry = document_pair.Entry()
-    """How the request for the migration reached MIC."""
+    """How the request for the migration reached the coordinator."""
 
     @property
     def holders(self) -> Servers:
@@ -51,16 +53,18 @@ class Observed(msgspec.Struct, frozen=True):
 
 
 class Gate(msgspec.Struct, frozen=True):
-    """A condition before a step, looked at each time."""
+    """A precondition of a step, which is evaluated again on every attempt."""
 
     text: str
-    """What must hold, as in `waits until <text>`: `every server has taken this document`."""
+    """The condition, worded to follow `waits until`."""
     servers: tuple[names.ServerName, ...] = ()
-    """Servers that are waited for."""
+    """The servers that the step is waiting for."""
     closed: str = ""
-    """Why it does not hold, where no server is to blame; a gate without servers and without this is open."""
+    """Why the condition is not met, if no server is the cause. The gate is open if both this and `servers` are
+    empty.
+    """
     asks: tuple[str, ...] = ()
-    """Addresses of the administration API; a request of an administrator to one of them opens it."""
+    """Addresses of the admin API. The gate opens when an administrator sends a request to one of them."""
     halts: bool = False
     """Whether waiting cannot open the gate, so that the migration stops until an administrator resumes it."""
 
@@ -70,18 +74,19 @@ class Gate(msgspec.Struct, frozen=True):
 
 
 class Action(msgspec.Struct, frozen=True):
-    """Something that MIC does beside a document, by a handler of `coordinator.mic.migration.actions`.
+    """Work that the coordinator does outside the documents, through a handler in
+    `coordinator.mic.migration.actions`.
 
-    It is repeated until the kind stops proposing it, so its handler must be safe to repeat.
+    The action is repeated until the kind stops proposing it, so its handler must be idempotent.
     """
 
     name: str
-    """Name of the handler, as `store.members`."""
+    """The name of the handler, such as `store.members`."""
     text: str
-    """For people: `the store moves to c2`."""
+    """A description for users, such as `the store is copied to c2`."""
     arguments: Mapping[str, Any] = {}
     effects: Mapping[str, Any] = {}
-    """Fields of `Observed` after its success, with which the plan goes on."""
+    """The fields of `Observed` after the action has succeeded, which are used to plan the later steps."""
 
 
 class Turn(msgspec.Struct, frozen=True):
@@ -103,11 +108,11 @@ class Proposal(msgspec.Struct, frozen=True):
     actions: tuple[Action, ...] = ()
     """The first one is carried out once the documents of all kinds are active."""
     notes: tuple[str, ...] = ()
-    """What this step does, in a few words each: `n1 answers at 10.2.0.99 and still at 10.2.0.11`."""
+    """Short descriptions of what this step does, such as `n1 stops listening on 10.2.0.11`."""
     leaves: Mapping[names.ServerName, str] = {}
-    """Notes on servers that are taken out, where no later kind keeps them."""
+    """Descriptions for the servers that this step removes. Each is shown only if no later kind keeps the server."""
     final: str = ""
-    """Why there is no way back after this step; empty where there is one."""
+    """Why this step cannot be undone, or an empty string if it can."""
 
 
 class Kind(Protocol):
@@ -117,11 +122,13 @@ class Kind(Protocol):
 
 
 def settled(observed: Observed) -> tuple[Gate, ...]:
-    """The gate of most second steps: every server has taken the active document, and the linked ones run it."""
+    """Return the usual precondition of a second step: every server has the active document, and the connected
+    ones run it.
+    """
     waited = sorted(observed.holders | observed.unready.keys())
     return (Gate("every server has applied the previous step", tuple(waited)),)
 
 
 def running(observed: Observed) -> tuple[Gate, ...]:
-    """The gate between parts of a step: every linked server runs the active document."""
+    """Return the precondition between the parts of a step: every connected server runs the active document."""
     return (Gate("every connected server is ready on the previous step", tuple(sorted(observed.unready))),)

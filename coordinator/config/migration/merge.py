@@ -26,7 +26,7 @@ class Merged(msgspec.Struct, frozen=True):
 
 
 class DisagreementError(Exception):
-    """The change touches places that the migration changes."""
+    """The change modifies paths that the migration also modifies."""
 
     def __init__(self, places: tuple[str, ...]) -> None:
         super().__init__(", ".join(places))
@@ -34,7 +34,9 @@ class DisagreementError(Exception):
 
 
 def merge(active: model.Document, goal: model.Document, base: model.Document, new: model.Document) -> Merged:
-    """The change that `new` means. Raises `DisagreementError`, `msgspec.ValidationError`."""
+    """Apply the change that `new` represents to both documents. Raises `DisagreementError` or
+    `msgspec.ValidationError`.
+    """
     made, places = merged(active, goal, base, new)
     if places:
         raise DisagreementError(places)
@@ -44,7 +46,7 @@ def merge(active: model.Document, goal: model.Document, base: model.Document, ne
 def merged(
     active: model.Document, goal: model.Document, base: model.Document, new: model.Document
 ) -> tuple[Merged, tuple[str, ...]]:
-    """As `merge`, with the places that the migration changes too, which keep their value. Raises `msgspec.ValidationError`."""
+    """Like `merge`, but return the conflicting paths, which keep their values. Raises `msgspec.ValidationError`."""
     plain = [_plain(document) for document in (active, goal, base, new)]
     places: list[str] = []
     now = _onto(plain[1], plain[3], plain[0], "", places)
@@ -59,7 +61,9 @@ def _plain(document: model.Document) -> Any:  # noqa: ANN401 JSON
 
 
 def _onto(old: Any, new: Any, other: Any, path: str, places: list[str]) -> Any:  # noqa: ANN401 JSON
-    """`other` with the change from `old` to `new`; where all three differ, `other`, and the path is added to `places`."""
+    """Apply the change from `old` to `new` to `other`. If all three differ, keep `other` and add the path to
+    `places`.
+    """
     if new in (old, other):
         return other
     if other == old:

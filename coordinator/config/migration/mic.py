@@ -16,14 +16,18 @@ from coordinator.config.migration import edits, kinds
 
 ACTION = "store.members"
 FACT = "mic.members"
-"""`c1=10.1.0.11,c2=10.1.0.12`: the store's members, or those that it may have at this moment; without addresses where they are not used."""
+"""The fact that lists the store's members, or those that it is ready to move to, as in
+`c1=10.1.0.11,c2=10.1.0.12`.
+
+Addresses are omitted if the store does not use them.
+"""
 MASTERS = frozenset({"master", "master_communication"})
 
 Places = Mapping[names.ServerName, str]
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Keep mic where it is until the store's next members have everything."""
+    """Keep the coordinator where it is until the store's new members have all data."""
     old, new = places(turn.active), places(turn.goal)
     if old and new and _has(turn.observed, new) and not new.keys() <= topology.places(draft).keys():
         return kinds.Proposal(_kept(turn, draft))  # a server of mic changes its site first
@@ -48,19 +52,19 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def _linked(turn: kinds.Turn, new: Places) -> tuple[kinds.Gate, ...]:
-    """The gate before the store is copied: each new member has a link."""
+    """Return the precondition for copying the store: every new member is connected."""
     away = new.keys() & turn.observed.absent - (turn.observed.members or frozenset())
     return (kinds.Gate("each new member of the store is connected", tuple(sorted(away))),) if away else ()
 
 
 def places(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
-    """The address of each server that runs mic."""
+    """Return the address of each server that runs a coordinator."""
     found = topology.instances(expanded, core_params.MIC)
     return {placed.server: placed.address for placed in found if placed.server is not None}
 
 
 def told(members: Places) -> str:
-    """The text of the fact."""
+    """Format the members as the value of `FACT`."""
     return ",".join(
         sorted(f"{server}={address}" if address else server for server, address in members.items())
     )
@@ -75,7 +79,7 @@ def _has(observed: kinds.Observed, wanted: Places) -> bool:
 
 
 def _kept(turn: kinds.Turn, draft: model.Document) -> model.Document:
-    """The draft with mic, and what goes with it, as the active document has them."""
+    """Return the draft with the coordinator, and everything tied to it, as in the active document."""
     active, goal = turn.active, turn.goal
     sites, before = topology.places(draft), topology.places(active.document)
     renamed = document_pair.renamed_sites(active, goal, before, topology.places(goal.document))
@@ -110,7 +114,7 @@ def _is_spare(placed: expansion.PlacedRole, active: expansion.Expanded, sites: P
 
 
 def _in_order(draft: model.Document, active: expansion.Expanded) -> model.Document:
-    """New roles come after those that stay and have the same `order` on their site."""
+    """Renumber new roles so that they follow the remaining roles that have the same `order` on their site."""
     expanded = expansion.expand(draft)
     for kind in (core_params.DC, core_params.WS):
         placed = topology.instances(expanded, kind)
@@ -129,7 +133,7 @@ def _master(document: model.Document) -> names.SiteName:
 def _sites(
     draft: model.Document, active: model.Document, renamed: Mapping[names.SiteName, names.SiteName]
 ) -> model.Document:
-    """The master site stays the master: types and domains are those of the active document."""
+    """Keep the master site as the master, by taking the sites' types and domains from the active document."""
     own = active.general.master_domain
     sites = {
         name: msgspec.structs.replace(
@@ -147,7 +151,7 @@ def _sites(
 
 
 def _answering(draft: model.Document, active: expansion.Expanded) -> model.Document:
-    """The servers of mic answer at their old addresses until the store uses the new ones."""
+    """Keep the coordinator's servers listening on their old addresses until the store uses the new ones."""
     servers = dict(draft.servers)
     for name in places(active):
         before = active.document.servers[name]

@@ -12,7 +12,7 @@ from coordinator.config.migration import edits, kinds
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Keep each moving instance where it is until another one runs at its new place."""
+    """Keep each moving instance where it is until a temporary instance runs at its destination."""
     notes, ready = [], False
     for name in sorted(turn.active.roles.keys() & turn.goal.roles.keys()):
         old, new = turn.active.roles[name], turn.goal.roles[name]
@@ -49,7 +49,9 @@ def _beside(
     old: tuple[names.RoleName, names.SiteName, names.ServerName],
     new: expansion.PlacedRole,
 ) -> tuple[model.Document, names.RoleName]:
-    """The draft with the role at its old place and a second one at the new place, and the name of that one."""
+    """Return the draft with the role on its old server and a temporary instance on the new one, and that
+    instance's name.
+    """
     assert new.server is not None
     assert new.site is not None
     name, site, server = old

@@ -13,11 +13,11 @@ SUPPOSED = (
     "this plan assumes that every server is connected and runs the old document, that the store is on the coordinator's servers, "
     "and that programs with a standby are ready; omit --offline to use the real state"
 )
-"""What only the system knows."""
+"""The assumptions that replace what only a running system knows."""
 
 
 def way(old: model.Document, new: model.Document, catalogue: role.Catalogue, today: dt.date) -> steps.Way:
-    """Every step from the one document to the other."""
+    """Return all steps from the old document to the new one."""
     members = mic.places(expansion.expand(old))
     observed = kinds.Observed(
         catalogue,
@@ -30,5 +30,5 @@ def way(old: model.Document, new: model.Document, catalogue: role.Catalogue, tod
 
 
 def refused(made: transition.Plan, found: steps.Way) -> transition.Plan:
-    """The plan with the refusals that no steps solve."""
+    """Return the plan with only those rejections that a migration cannot resolve."""
     return msgspec.structs.replace(made, refusals=steps.standing(found, made.refusals))

@@ -14,7 +14,7 @@ _ASKED = frozenset({core_params.MIC, core_params.WS})
 
 
 def contexts(old: model.Document, new: model.Document) -> Iterator[str]:
-    """For each address of the administration API that ends, the command that gives a context the next one."""
+    """For each admin API address that is removed, yield the command that points a context to its successor."""
     before, after = admin_access.ways(_bare(old)), admin_access.ways(_bare(new))
     known = {way.url for way in after}
     for way in before:
@@ -30,7 +30,9 @@ def contexts(old: model.Document, new: model.Document) -> Iterator[str]:
 
 
 def join_address(old: model.Document, new: model.Document) -> str:
-    """Where to join with a line that was made under `old`; empty where an address that it names stays."""
+    """Return the address to use with a join token created under `old`, or an empty string if one of its addresses
+    remains.
+    """
     before = [_written(parent) for parent in topology.coordinator_parents(_bare(old))]
     after = [_written(parent) for parent in topology.coordinator_parents(_bare(new))]
     return after[0] if after and not {*before} & {*after} else ""
@@ -41,7 +43,7 @@ def _written(parent: topology.Parent) -> str:
 
 
 def _bare(document: model.Document) -> expansion.Expanded:
-    """The document with the roles alone that are asked from outside; a large one has few of them."""
+    """Reduce the document to the few roles that outside clients connect to, which is much cheaper to expand."""
     kinds = {name: template.type for name, template in document.templates.items()}
     roles = {
         name: role

@@ -40,18 +40,18 @@ class _Named(msgspec.Struct):
 
 
 class Reduction(msgspec.Struct, frozen=True):
-    """What was left out of several documents."""
+    """The parts that were removed from several documents."""
 
     roles: Mapping[names.RoleName, model.Role] = {}
     lists: Mapping[names.ServerName, tuple[names.RoleName, ...]] = {}
-    """By server, its whole list of roles."""
+    """The full list of roles of each server."""
     servers: Mapping[names.ServerName, model.Server] = {}
-    """Servers that were left out as a whole."""
+    """The servers that were removed entirely."""
     places: Mapping[names.ServerName, names.SiteName] = {}
-    """Their sites."""
+    """The sites of the removed servers."""
 
     def reduced(self, document: model.Document) -> model.Document:
-        """The document without these roles."""
+        """Return the document without the removed parts."""
         if not self.lists:
             return document
         roles = {name: role for name, role in document.roles.items() if name not in self.roles}
@@ -60,7 +60,7 @@ class Reduction(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(document, roles=roles, servers=servers, structure=structure)
 
     def restored(self, document: model.Document) -> model.Document:
-        """The document with these roles where they were."""
+        """Return the document with the removed parts put back."""
         if not self.lists:
             return document
         structure = _lists(document, self._whole)
@@ -106,10 +106,11 @@ def _lists(
 
 
 def of(documents: Sequence[model.Document], *, servers_too: bool = False) -> Reduction:
-    """What none of the changes between these documents concerns. The first one counts for what all have.
+    """Find the parts that no change between these documents affects. The shared parts are taken from the first
+    document.
 
-    `servers_too`: servers without a core role are left out as a whole, which is right only while no server is absent:
-    an absent one may look for any other.
+    With `servers_too`, servers without a core role are removed entirely. That is only correct while no server is
+    offline, because an offline server may try to reconnect through any other.
     """
     first, *others = documents
     if any((one.templates, one.aliases, one.requirements) != _shared(first) for one in others):
@@ -166,7 +167,7 @@ def _is_same(
 def _spare(
     document: model.Document, placed: Sequence[names.RoleName], needed: frozenset[str], named: _Named
 ) -> Iterator[tuple[names.RoleName, model.Role]]:
-    """Roles that no rule about the whole document reads."""
+    """Yield the roles that no document-wide rule reads."""
     for name in placed:
         role = document.roles.get(name)
         template = None if role is None else document.templates.get(role.like or "")

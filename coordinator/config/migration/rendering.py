@@ -10,7 +10,7 @@ INDENT = "    "
 
 
 def page(way: steps.Way, *, full: bool, room: int = rendering.UNBOUNDED) -> rendering.Rendered:
-    """Each step with what it waits for, what differs, and how far one can go back."""
+    """Format each step with its preconditions and changes, followed by how the migration can be undone."""
     lines, left_out = [f"in {count(len(way.steps))}:"], 0
     for number, step in enumerate(way.steps, 1):
         rendered = difference(step, full=full, room=room // len(way.steps))
@@ -22,12 +22,12 @@ def page(way: steps.Way, *, full: bool, room: int = rendering.UNBOUNDED) -> rend
 
 
 def text(step: steps.Step) -> str:
-    """What a step does."""
+    """Describe what a step does."""
     return wording.listing(step.notes, 10, separator="; ") or "all changes without preconditions"
 
 
 def waits(step: steps.Step) -> tuple[str, ...]:
-    """Each gate before it, with the servers that keep it closed at present."""
+    """Describe each precondition of a step, with the servers that it is currently waiting for."""
     return tuple(
         gate.text + (f" (waits for {servers(gate.servers)})" if gate.servers else "")
         + (f" ({gate.closed})" if gate.closed else "")
@@ -36,19 +36,19 @@ def waits(step: steps.Step) -> tuple[str, ...]:
 
 
 def servers(names: tuple[str, ...]) -> str:
-    """The first by name, and the number of others."""
+    """List the first servers by name, and count the rest."""
     return wording.listing(names)
 
 
 def difference(step: steps.Step, *, full: bool, room: int) -> rendering.Rendered:
-    """What a step changes on each server; nothing for an action."""
+    """Describe what a step changes on each server. An action changes nothing."""
     if step.plan is None:
         return rendering.Rendered("", 0)
     return rendering.plan_page(step.plan, full=full, room=room)
 
 
 def back(way: steps.Way) -> str:
-    """The last point from which one can go back."""
+    """Describe up to which step the migration can be undone."""
     last = next((number for number, step in enumerate(way.steps, 1) if step.final), 0)
     if last:
         return f"step {last} cannot be undone: {way.steps[last - 1].final}"
@@ -56,5 +56,5 @@ def back(way: steps.Way) -> str:
 
 
 def count(number: int) -> str:
-    """`1 step`, `3 steps`."""
+    """Return `1 step` or `3 steps`."""
     return wording.count(number, "step")

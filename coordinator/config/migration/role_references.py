@@ -1,7 +1,8 @@
-"""What programs name and is on no site between two steps, since a server changes its site.
+"""Handles references to roles and servers that belong to no site between two steps, while a server moves to
+another site.
 
-Programs with `{address:redis1}` keep the value which they have, so none of them restarts for it; one with `standby_on` runs
-without its standby meanwhile.
+A program that uses `{address:redis1}` keeps the current value, so it does not restart. A program with
+`standby_on` runs without its standby during the move.
 """
 
 from collections.abc import Mapping
@@ -14,7 +15,9 @@ from coordinator.config.migration import kinds
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Write the value in place of each reference that has none in the draft, and leave out a standby without its server."""
+    """Replace each reference that the draft cannot resolve with its value, and omit standbys whose server is
+    missing.
+    """
     goal = turn.goal.roles.values()
     if not any(placed.references or "standby_on" in placed.params for placed in goal):
         return kinds.Proposal(draft)
@@ -34,13 +37,13 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def _value(turn: kinds.Turn, placed: expansion.PlacedRole, reference: str) -> str:
-    """The present value, or that of the goal where the role is new."""
+    """Return the reference's current value, or its value in the goal if the role is new."""
     found = (expansion.value_of(known.roles, placed.name, reference) for known in (turn.active, turn.goal))
     return next((value for value in found if value), "")
 
 
 def _written(role: model.Role, before: Mapping[str, Any], after: Mapping[str, Any]) -> model.Role:
-    """The role with the parameters that differ, as its own."""
+    """Return the role with the changed parameters set directly on it."""
     params = dict(role.params)
     for key, value in after.items():
         if value == before[key]:

@@ -13,7 +13,9 @@ from coordinator.config.migration import edits, kinds
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Take out servers that the active document has on another site; place one once it has left."""
+    """Remove the servers that the active document has on another site, and place each one once it has left that
+    site.
+    """
     before, after = topology.places(turn.active.document), topology.places(turn.goal.document)
     held = [(live.servers, topology.places(live.document)) for live in turn.observed.live[1:]]
     notes, waited, placed = list[str](), set[names.ServerName](), False
@@ -39,7 +41,7 @@ def _led(draft: model.Document) -> frozenset[names.SiteName]:
 
 
 def _with_old_ics(turn: kinds.Turn, draft: model.Document) -> model.Document:
-    """The draft with the active ics of each site that would have none."""
+    """Keep the active relays of each site that would otherwise have none."""
     led = _led(draft)
     for placed in topology.instances(turn.active, core_params.IC):
         assert placed.server is not None
@@ -51,7 +53,7 @@ def _with_old_ics(turn: kinds.Turn, draft: model.Document) -> model.Document:
 
 
 def _without_sites_to_come(turn: kinds.Turn, draft: model.Document) -> model.Document:
-    """The draft without new sites that have no ic yet."""
+    """Omit the new sites that have no relay yet."""
     there = turn.active.document.sites.keys() | set(turn.renamed.values())
     for site in sorted(draft.sites.keys() - there - _led(draft)):
         for server in draft.structure.get(site, {}):

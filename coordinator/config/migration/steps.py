@@ -30,7 +30,7 @@ from coordinator.config.rules import change_rules
 
 LESS = "split the change into smaller changes"
 STEPS = 64
-"""More than any way needs; a plan that is longer runs in a circle."""
+"""The maximum number of steps. No migration needs this many, so a longer plan is looping."""
 
 KINDS: Mapping[str, kinds.Kind] = {
     "takeovers": takeovers.propose,
@@ -43,30 +43,33 @@ KINDS: Mapping[str, kinds.Kind] = {
     "ways_in": ways_in.propose,
     "role_references": role_references.propose,
 }
-"""In the order in which they change the draft: what places roles comes before what reads the places; mic comes after them, since it
-puts back what the others have moved with it, and then ways_in and role_references, which look at what would be left.
+"""The kinds of change, in the order in which they edit the draft.
+
+Kinds that place roles come before those that read placements. `mic` follows them, because it reverts what they
+moved together with the coordinator. `ways_in` and `role_references` come last, because they inspect what would
+remain.
 """
 
 
 class Step(msgspec.Struct, frozen=True):
-    """What is done next: a document that becomes active, or an action where `action` is set."""
+    """The next step: a document to activate or, if `action` is set, an action to run."""
 
     document: model.Document
     notes: tuple[str, ...] = ()
     gates: tuple[kinds.Gate, ...] = ()
-    """What was waited for before it."""
+    """The preconditions of the step."""
     action: kinds.Action | None = None
     plan: transition.Plan | None = None
     """The effects of the document."""
     final: str = ""
-    """Why there is no way back after it; empty where there is one."""
+    """Why the step cannot be undone, or an empty string if it can."""
 
 
 class Wait(msgspec.Struct, frozen=True):
     """The next step is not possible yet."""
 
     gates: tuple[kinds.Gate, ...]
-    """Those that are closed."""
+    """The preconditions that are not met."""
 
 
 class Done(msgspec.Struct, frozen=True):
@@ -74,7 +77,7 @@ class Done(msgspec.Struct, frozen=True):
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """No step leads on."""
+    """No further step is possible."""
 
     refusals: tuple[transition.Refusal, ...]
 
@@ -83,11 +86,11 @@ Outcome = Step | Wait | Done | Refused
 
 
 class Way(msgspec.Struct, frozen=True):
-    """All steps to the goal, as far as they can be foreseen; every gate is assumed to open."""
+    """All foreseeable steps to the goal, assuming that every precondition is eventually met."""
 
     steps: tuple[Step, ...]
     refusals: tuple[transition.Refusal, ...] = ()
-    """Why the goal cannot be reached; empty where it can."""
+    """Why the goal cannot be reached. Empty if it can."""
 
 
 def next_step(
@@ -121,7 +124,7 @@ def way(
 def _reduced(
     active: model.Document, goal: model.Document, observed: kinds.Observed
 ) -> tuple[reduction.Reduction, kinds.Observed]:
-    """What no document in force concerns, and the observed state without it."""
+    """Return the parts that no live document changes, and the observed state without those parts."""
     held = (observed.live, observed.abandoned)
     documents = (active, goal, *(live.document for some in held for live in some))
     left_out = reduction.of(documents, servers_too=not observed.absent)
@@ -133,8 +136,8 @@ def _reduced(
 
 
 def standing(way: Way, refusals: tuple[transition.Refusal, ...]) -> tuple[transition.Refusal, ...]:
-    """Why a change cannot be made: of the reasons against one step those that no steps solve, and what keeps the steps from
-    the goal.
+    """Return why a change is impossible: the rejections that a migration cannot resolve, and the migration's own
+    obstacles.
     """
     rules, (solved,) = {refusal.rule for refusal in way.refusals}, change_rules.IN_STEPS
     unsolved = [one for one in refusals if one.rule in rules and solved not in one.steps]
@@ -176,12 +179,12 @@ def _way(
 
 
 def _settled(observed: kinds.Observed) -> kinds.Observed:
-    """The state once every server has come back and taken the active document."""
+    """Return the state after every server has reconnected and applied the active document."""
     return msgspec.structs.replace(observed, live=observed.live[:1], unready={}, absent=frozenset())
 
 
 def _opened(outcome: Outcome, wait: Wait) -> Outcome:
-    """The step after the gates that are closed at present, which stand among its gates."""
+    """Return the step that follows the wait, with the unmet preconditions added to its own."""
     if not isinstance(outcome, Step):
         return outcome
     closed = {gate.text for gate in wait.gates}
@@ -195,7 +198,7 @@ class _Pair(msgspec.Struct, frozen=True):
 
 
 def _after(step: Step, observed: kinds.Observed) -> kinds.Observed:
-    """The state after a step that every linked server has taken."""
+    """Return the state after every connected server has applied a step."""
     if step.action is not None:
         return msgspec.structs.replace(observed, **step.action.effects)
     before = observed.live[0]
@@ -208,7 +211,7 @@ def _after(step: Step, observed: kinds.Observed) -> kinds.Observed:
 
 
 def _next(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind], *, ideal: bool) -> Outcome:
-    """`ideal`: a closed gate counts as open."""
+    """Compute the next outcome. If `ideal` is set, unmet preconditions count as met."""
     places = (topology.places(pair.active.document), topology.places(pair.goal.document))
     renamed = document_pair.renamed_sites(pair.active, pair.goal, *places)
     turn = kinds.Turn(pair.active, pair.goal, observed, renamed)
@@ -271,7 +274,7 @@ def _plan(draft: model.Document, observed: kinds.Observed) -> transition.Plan:
 def _findings(
     draft: model.Document, goal: model.Document, observed: kinds.Observed
 ) -> tuple[transition.Refusal, ...]:
-    """Why a document on the way is not valid; the goal itself was judged when it was read."""
+    """Return why an intermediate document is invalid. The goal itself was validated when it was read."""
     if draft == goal:
         return ()
     found = [item for item in validation.validate(draft, observed.catalogue) if item.severity == "error"]
@@ -280,7 +283,7 @@ def _findings(
 
 
 def _shared(draft: model.Document, goal: model.Document) -> Iterator[transition.Refusal]:
-    """Servers that would have an address together: the one that comes, and the one that goes once its roles have moved."""
+    """Reject an address that a new server would share with a server that stays until its roles have moved."""
     private = networks.private_servers(draft)
     leaving = {
         (private.get(name), address): name
@@ -313,7 +316,7 @@ def _invalid(finding: findings.Finding) -> transition.Refusal:
 
 
 def _unsolved(refusal: transition.Refusal) -> transition.Refusal:
-    """With another way out than the steps, which end here."""
+    """Return the rejection with a remedy other than a migration, which cannot continue from here."""
     ways = tuple(way for way in refusal.steps if way not in change_rules.IN_STEPS)
     if not ways and refusal.rule == "D4":
         ways = (

@@ -15,22 +15,22 @@ from coordinator.config.migration import edits, kinds
 
 ANSWERED = "answered"
 FOLLOWED = "ways_in.followed"
-"""The fact that clients may follow the change at a former address; its value names the present one."""
+"""The fact that clients may still follow the change through a former address. Its value is the current address."""
 LEARN_S = 10.0
-"""A client that follows a change asks again within seconds after its `ws` has restarted."""
+"""How long to wait for such clients, which poll again within seconds after their web role has restarted."""
 _KNOWN = "waiting clients have learned"
 
 Ways = tuple[admin_access.Way, ...]
 
 
 def fact(place: tuple[str, int]) -> str:
-    """The name of the fact that an administrator has been answered at this address and port."""
+    """Return the name of the fact that an administrator has reached this address and port."""
     return f"ways_in.{place[0]}:{place[1]}"
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Keep a way in that works until another one has been used, and a former address while a client may follow the change
-    there.
+    """Keep a working admin endpoint until another one has been used, and keep a former address while clients may
+    still use it.
     """
     made = _kept_open(turn, draft)
     url = turn.observed.facts.get(FOLLOWED)
@@ -68,7 +68,7 @@ def _kept_open(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def _leaving(turn: kinds.Turn, draft: model.Document, staying: Ways, going: Ways) -> kinds.Proposal:
-    """The draft, once one of those that stay has been used."""
+    """Propose the draft, on the condition that one of the remaining endpoints has been used."""
     notes = tuple(f"{way.role} stops listening on {way.url}" for way in going)
     there = (way for way in staying if way.server not in turn.observed.absent)
     if any(turn.observed.facts.get(fact(way.place)) == ANSWERED for way in there):
@@ -84,7 +84,7 @@ def _leaving(turn: kinds.Turn, draft: model.Document, staying: Ways, going: Ways
 
 
 def _beside(turn: kinds.Turn, after: expansion.Expanded, old: Ways, new: Ways) -> kinds.Proposal:
-    """The draft with the old ones where they are, and one at a new place beside them."""
+    """Propose a draft that keeps the old endpoints and adds one at a new address."""
     draft = after.document
     target = admin_access.linked(new, turn.observed.absent)[0]
     sites, wanted = topology.places(draft), draft.roles[target.role]
@@ -105,7 +105,7 @@ def _beside(turn: kinds.Turn, after: expansion.Expanded, old: Ways, new: Ways) -
 def _kept(
     turn: kinds.Turn, draft: model.Document, after: expansion.Expanded, old: expansion.PlacedRole
 ) -> model.Document:
-    """The draft, which began as `after`, with this role as it runs, with the administration API."""
+    """Put this role back into the draft as it currently runs, with the admin API. `after` is the original draft."""
     assert old.server is not None
     assert old.site is not None
     active = turn.active.document
@@ -129,7 +129,9 @@ def _urls(some: Ways) -> str:
 
 
 def place(expanded: expansion.Expanded, through: document_pair.Through) -> tuple[str, int] | None:
-    """The address and port of the `ws` that carried a request; None where the document has it elsewhere."""
+    """Return the address and port of the web role that carried a request, or None if the document places it
+    elsewhere.
+    """
     placed = expanded.roles.get(through.role)
     if placed is None or placed.server != through.server or placed.type != core_params.WS:
         return None

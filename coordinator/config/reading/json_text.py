@@ -70,8 +70,8 @@ def hint(error: json.JSONDecodeError) -> str:
 
 
 def parse(text: str) -> dict[str, Any]:
-    """The object in a text. Raises `json.JSONDecodeError` on invalid JSON, `NotStrictError` where the strict reader
-    refuses it.
+    """Parse a JSON object. Raises `json.JSONDecodeError` for invalid JSON, or `NotStrictError` if the strict
+    reader rejects it.
     """
     try:
         value: dict[str, Any] = json.loads(
@@ -154,7 +154,7 @@ class _Marker:
         return result, positions.Mark(*place, *key, below), end
 
     def end(self, position: int) -> None:
-        """Raises `json.JSONDecodeError` where anything but white space follows."""
+        """Raise `json.JSONDecodeError` if anything other than white space follows."""
         position = self._after(position)
         if position < len(self._text):
             raise json.JSONDecodeError("Extra data", self._text, position)

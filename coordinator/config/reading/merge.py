@@ -15,7 +15,7 @@ from coordinator.config import findings
 from coordinator.config.reading import document_stream, json_text, positions, yaml_text, yaml_values
 
 _WHOLE = frozenset(("schema", "general", "roles", "structure"))
-"""Sections of which parts of one document have only some."""
+"""A file with all of these sections is a complete document rather than a part of one."""
 
 
 class Part:
@@ -30,14 +30,16 @@ class Part:
         self._made: positions.Mark | None = None
 
     def written(self, path: findings.Path) -> str:
-        """A number, true or false at a path as written in the text; empty where there is none."""
+        """Return the number or boolean at a path as it is spelled in the text, or an empty string if there is
+        none.
+        """
         if self.depth(path) < len(path) or not path:
             return ""
         self._made = self._made or self._make()
         return positions.nearest(self._made, path)[0].written
 
     def place(self, path: findings.Path, *, key: bool = False) -> positions.Place:
-        """Where a path stands in the file."""
+        """Return the position of a path in the file."""
         if not path:
             return positions.Place(self._text.file, 1 + self._text.lines_before)
         self._made = self._made or self._make()

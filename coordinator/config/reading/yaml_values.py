@@ -21,7 +21,7 @@ class _OddError(Exception):
 
 
 def parse(text: str) -> dict[str, Any] | None:
-    """The map in a text; None where `yaml_text` must read it."""
+    """Return the map in a text, or None if `yaml_text` must parse it."""
     if not text.isascii() and any(char in text for char in _BREAKS):
         return None
     try:

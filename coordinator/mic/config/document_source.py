@@ -103,7 +103,9 @@ async def read(ctx: context.RequestContext, files: Sequence[base.File]) -> readi
 
 
 def _check_names(called: Sequence[str]) -> None:
-    """Raises `UsageError` on invalid file names: files are stored and findings are reported by name."""
+    """Raise `UsageError` for invalid file names. Names matter because files are stored and errors are reported by
+    name.
+    """
     if len(called) > FILES:
         raise errors.UsageError(
             f"too many files: {len(called)} (limit {FILES})", hint="combine some of the files"

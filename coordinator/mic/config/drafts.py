@@ -1,4 +1,4 @@
-"""Verbs for drafts and history: upload, validate, history, show, whoami."""
+"""The API operations for drafts and the revision history: `upload`, `validate`, `history`, `show` and `whoami`."""
 
 from collections.abc import Sequence
 
@@ -22,7 +22,7 @@ PAGE = 500  # the maximum of the API and the command line
 async def upload(
     ctx: context.RequestContext, caller: context.Caller, arguments: base.Upload
 ) -> base.Uploaded:
-    """Save a draft. Raises `InvalidError` where the text contains no document, and what a commit raises."""
+    """Save a draft. Raises `InvalidError` if the text contains no document, or any error of the commit."""
     ctx.may_change()
     read = await document_source.read(ctx, arguments.files)
     result = document_source.faults(read.findings, read.texts)
@@ -43,8 +43,9 @@ async def upload(
 
 
 def _repeated(ctx: context.RequestContext, caller: context.Caller, request: str) -> records.Draft | None:
-    """The draft that the same request of the same caller created before. Raises `ReusedKeyError` where it was another
-    request.
+    """Return the draft that this caller's request already created, if the request is a retry.
+
+    Raises `ReusedKeyError` if the request id was used for a different request.
     """
     if not caller.request:
         return None
@@ -57,7 +58,7 @@ def _repeated(ctx: context.RequestContext, caller: context.Caller, request: str)
 
 
 def _draft_id(ctx: context.RequestContext) -> names.DraftId:
-    """A short id, because people type it; longer where short ones are taken."""
+    """Generate a draft id. It is short because users type it, and is made longer if the short ids are taken."""
     size = DRAFT_BYTES
     while (draft_id := names.DraftId(f"d-{ctx.deps.random.token(size)}")) in ctx.state.drafts:
         size += 1
@@ -70,7 +71,7 @@ def _saved(
     draft: records.Draft,
     items: tuple[tuple[records.Text, ...], bytes],
 ) -> context.Change:
-    """`items` is the uploaded text and its canonical form."""
+    """Build the change that stores a draft. `items` holds the uploaded text and its canonical form."""
     texts, body = items
     drafts = {**ctx.state.drafts, draft.id: draft}
     oldest = sorted(ctx.state.drafts.values(), key=lambda item: item.saved)
@@ -123,7 +124,9 @@ async def _with_summary(ctx: context.RequestContext, revision: base.RevisionView
 async def _history_of(
     ctx: context.RequestContext, server: str, revisions: Sequence[int], limit: int
 ) -> base.HistoryView:
-    """Revisions that changed something on a server. Raises `NotFoundError` where no server has or had that name."""
+    """Return the revisions that changed something on a server. Raises `NotFoundError` if no server has ever had
+    that name.
+    """
     shown: list[base.RevisionView] = []
     following = 0
     for number in revisions:
@@ -163,8 +166,9 @@ def _in_stages(ctx: context.RequestContext, version: names.Version) -> str:
 
 
 def _state(ctx: context.RequestContext, version: names.Version) -> str:
-    """The state of a revision in one word; one that was prepared and withdrawn, or lost by a recovery, may have no
-    newer revision.
+    """Return the state of a revision in one word.
+
+    A revision that was withdrawn or lost in a recovery is inactive even if no newer revision exists.
     """
     if version == ctx.state.version:
         return "active"
@@ -207,7 +211,7 @@ def _draft(draft: records.Draft) -> base.DraftView:
 
 
 async def _files(ctx: context.RequestContext, revision: int) -> tuple[base.File, ...]:
-    """The uploaded files; the canonical form of a document that was not uploaded."""
+    """Return the uploaded files, or the canonical form if the document was not uploaded."""
     is_active = revision == ctx.state.version.revision
     files = await (kept_source.current(ctx) if is_active else kept_source.of_revision(ctx, revision))
     if files:

@@ -21,7 +21,7 @@ class _Past(msgspec.Struct, frozen=True):
 
 
 class QuietRanges:
-    """The ranges of all watches of one MIC."""
+    """The ranges of all watches on one coordinator."""
 
     def __init__(self) -> None:
         self._open: dict[Range, dict[object, Callable[[], tuple[int, int]]]] = {}

@@ -1,6 +1,6 @@
 """Metrics of the whole system, from the state in memory, and those of one server, asked of it.
 
-Law: no metric of the system has a label per server, so that their number grows only with the sites, the role types and
+No system metric has a label per server, so the number of series grows only with the sites, the role types and
 the scheduled jobs.
 """
 
@@ -39,13 +39,15 @@ ROLE_STATES_BY_WORD = {
     "reverted": "failed",
     **dict.fromkeys(("pending", "unknown", "lost", "stranded", "stale", "parked", "maintenance"), "unknown"),
 }
-"""The states of `tiercast roles` as one of `_ROLE_STATES`; what is missing is starting."""
+"""Maps the states of `tiercast roles` to `_ROLE_STATES`. Any other state counts as starting."""
 
 
 async def metrics(
     ctx: context.RequestContext, caller: context.Caller, request: views.Metrics
 ) -> views.MetricsView:
-    """Those of the system, or of the server that is named. Raises `NotFoundError`, `UnreachableError`, `RefusedError`."""
+    """Return the metrics of the system or of the requested server. Raises `NotFoundError`, `UnreachableError` or
+    `RefusedError`.
+    """
     if request.server:
         return views.MetricsView(await _of_server(ctx, names.ServerName(request.server)))
     await _count(ctx)
@@ -71,9 +73,7 @@ async def _of_server(ctx: context.RequestContext, name: names.ServerName) -> tup
     server = places.server(ctx, name)
     code, data = await ctx.ask(server, requests.METRICS)
     if code in places.AWAY:
-        raise errors.UnreachableError(
-            f"{name} does not answer now ({code})", hint=f"tiercast describe {name}"
-        )
+        raise errors.UnreachableError(f"{name} is not responding ({code})", hint=f"tiercast describe {name}")
     if code:
         runs = places.version(ctx, server) or "0.1.0"
         raise errors.RefusedError(
@@ -82,12 +82,12 @@ async def _of_server(ctx: context.RequestContext, name: names.ServerName) -> tup
     try:
         families = msgspec.json.decode(data, type=tuple[measurements.Family, ...])
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        raise errors.ProtocolError(f"the answer of {name} cannot be read") from wrong
+        raise errors.ProtocolError(f"the response from {name} cannot be read") from wrong
     return tuple(family for family in families if family.usable)
 
 
 async def _count(ctx: context.RequestContext) -> None:
-    """Ask servers whose acks have changed how often programs were restarted there, as many as there is time for."""
+    """Poll the servers whose acks have changed for their restart counts, as far as time allows."""
     facts, totals = ctx.master.convergence.facts, ctx.counts
     room = anyio.CapacityLimiter(COUNTED_AT_ONCE)
 
@@ -115,12 +115,18 @@ async def _count(ctx: context.RequestContext) -> None:
 
 
 def _of_mic(ctx: context.RequestContext) -> Iterator[measurements.Family]:
-    yield _values("mic_info", "The active MIC", "program", {program.VERSION: 1})
+    yield _values("mic_info", "The active coordinator", "program", {program.VERSION: 1})
     yield _value(
-        "mic_term", "Rises when another MIC becomes active", 0 if ctx.office is None else ctx.office.term
+        "mic_term",
+        "The leadership term, which increases when another coordinator becomes active",
+        0 if ctx.office is None else ctx.office.term,
     )
-    yield _value("mic_needs_recovery", "Whether MIC refuses changes until a recovery", bool(ctx.recovery))
-    yield _values("queue_length", "Requests that wait in the active MIC", "queue", ctx.queues)
+    yield _value(
+        "mic_needs_recovery",
+        "Whether the coordinator rejects changes until the store is recovered",
+        bool(ctx.recovery),
+    )
+    yield _values("queue_length", "Number of requests waiting in the active coordinator", "queue", ctx.queues)
 
 
 def _of_servers(ctx: context.RequestContext) -> Iterator[measurements.Family]:
@@ -128,7 +134,7 @@ def _of_servers(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     counts = Counter(picture.facts[server].sync for server in picture.asked)
     counts[convergence.Sync.PARKED] = len(unplaced.admissions(ctx))
     states: dict[str, float] = {str(sync): counts[sync] for sync in convergence.Sync}
-    yield _values("servers", "Servers by state, as in `tiercast status`", "state", states)
+    yield _values("servers", "Number of servers by state, as in `tiercast status`", "state", states)
     asked: dict[str, float] = {}
     ready: dict[str, float] = {}
     contact: dict[str, float] = {}
@@ -138,14 +144,14 @@ def _of_servers(ctx: context.RequestContext) -> Iterator[measurements.Family]:
             asked[site] = len(facts)
             ready[site] = sum(one.sync is convergence.Sync.CONVERGED for one in facts)
             contact[site] = min(0.0 if _is_heard(one) else max(0.0, now - one.since) for one in facts)
-    yield _values("site_servers", "Servers of a site", "site", asked)
-    yield _values("site_servers_ready", "Servers of a site that run what they should", "site", ready)
-    text = "Time since MIC heard the last server of a site; 0 while one is linked or in maintenance"
+    yield _values("site_servers", "Number of servers in a site", "site", asked)
+    yield _values("site_servers_ready", "Number of converged servers in a site", "site", ready)
+    text = "Time since the coordinator last heard from a site; 0 while one of its servers is connected or in maintenance"
     yield _values("site_contact_age_seconds", text, "site", contact)
 
 
 def _is_heard(facts: convergence.Facts) -> bool:
-    """Or excused."""
+    """Return whether the server is connected or in maintenance."""
     return bool(facts.links) or facts.sync is convergence.Sync.MAINTENANCE
 
 
@@ -153,9 +159,9 @@ def _of_rollout(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     picture, target = ctx.master.convergence, ctx.state.version
     linked = (picture.facts[server] for server in picture.asked)
     known = [one.ack.version.revision for one in linked if one.links and one.ack is not None]
-    yield _value("revision_active", "The active revision: what servers should run", target.revision)
+    yield _value("revision_active", "The active revision, which all servers should run", target.revision)
     running = min(known, default=target.revision)
-    yield _value("revision_running", "The oldest revision that a linked server follows", running)
+    yield _value("revision_running", "The oldest revision that a connected server follows", running)
     held = ctx.state.rollouts.get(ctx.state.rollout)
     if held is None:
         return
@@ -165,7 +171,7 @@ def _of_rollout(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     text = "Time from the activation to the last ack, or until now"
     yield _value("rollout_duration_seconds", text, request_rollout.elapsed_s(ctx, held))
     numbers: dict[str, float] = {"ready": shown.ready, "reachable": shown.reachable, "asked": shown.asked}
-    yield _values("rollout_servers", "Servers of the active revision's rollout", "count", numbers)
+    yield _values("rollout_servers", "Number of servers in the active revision's rollout", "count", numbers)
 
 
 def _of_roles(roles: views.RolesView) -> measurements.Family:
@@ -178,28 +184,28 @@ def _of_roles(roles: views.RolesView) -> measurements.Family:
 
 
 def _of_programs(ctx: context.RequestContext) -> Iterator[measurements.Family]:
-    text = "Restarts of roles' programs by reason, since this MIC is active"
+    text = "Program restarts by reason, since this coordinator became active"
     yield _values("program_restarts_total", text, "reason", dict(ctx.counts.restarts))
     ends = {"authority": certificates.validity(ctx.deps.authority.ca_pem)[1]}
     if first := ctx.counts.certificate_until(ctx.master.convergence.asked):
         ends["server"] = first
-    text = "When the authority's certificate ends, and the first of the servers'"
+    text = "Expiry time of the certificate authority's certificate, and of the server certificate that expires first"
     yield _values("certificate_end_timestamp_seconds", text, "certificate", ends)
 
 
 def _of_store(ctx: context.RequestContext, store: port.StoreStatus) -> Iterator[measurements.Family]:
-    """Without what the engine does not tell."""
-    yield _value("store_alarms", "Problems that `tiercast store status` names", len(store.alarms))
-    yield _value("store_revision", "Rises with every write", store.revision)
+    """Yield the store's metrics, omitting those that its backend does not report."""
+    yield _value("store_alarms", "Number of problems that `tiercast store status` reports", len(store.alarms))
+    yield _value("store_revision", "The store's revision, which increases with every write", store.revision)
     if not store.hidden:
-        yield _value("store_members", "Members of the store", len(store.members))
-        yield _value("store_size_bytes", "Keys and values in the store", store.size_bytes)
+        yield _value("store_members", "Number of store members", len(store.members))
+        yield _value("store_size_bytes", "Size of the keys and values in the store", store.size_bytes)
     matched = [one.matched for one in store.members if one.matched is not None]
     if matched:
-        text = "Entries that the last member lacks"
+        text = "Number of entries by which the slowest member lags behind"
         yield _value("store_lag_entries", text, max(0, store.committed - min(matched)))
         silent = max(one.silent_s or 0.0 for one in store.members)
-        yield _value("store_silence_seconds", "Time since the most silent member answered", silent)
+        yield _value("store_silence_seconds", "Longest time since a member last responded", silent)
     if ctx.kv is not None:
-        yield _value("kv_size_bytes", "Users' keys and values", ctx.kv.usage.size_bytes)
-        yield _value("kv_quota_bytes", "Room for users' keys and values", limits.KV_QUOTA_BYTES)
+        yield _value("kv_size_bytes", "Size of the users' keys and values", ctx.kv.usage.size_bytes)
+        yield _value("kv_quota_bytes", "Quota for the users' keys and values", limits.KV_QUOTA_BYTES)

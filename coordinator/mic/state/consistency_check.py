@@ -1,7 +1,7 @@
-"""Checks that MIC can have written the content of its store: every signature, digest and value.
+"""Verifies every signature, digest and value in the coordinator's store.
 
-Pure: it gets all keys and returns findings; it repairs nothing. Law: MIC can load a store without findings, at any of
-its revisions.
+The check is pure: it takes all keys, returns the problems that it finds, and repairs nothing. If it finds none,
+the coordinator can load the store at any of its revisions.
 """
 
 import hashlib
@@ -42,7 +42,7 @@ _VALUES: tuple[tuple[bytes, Callable[[bytes], object]], ...] = (
 
 
 class Inspected(msgspec.Struct, frozen=True):
-    """The result of a check; no `findings` means that the store is sound."""
+    """The result of a check. The store is consistent if `findings` is empty."""
 
     keys: int
     signed: int
@@ -73,10 +73,10 @@ def inspect(items: Sequence[port.KeyValue], cluster: names.ClusterId) -> Inspect
 def _signed(
     held: dict[bytes, port.KeyValue], cluster: names.ClusterId, items: list[str]
 ) -> tuple[mirror.AnySigned, ...]:
-    """Every signed object that verifies."""
+    """Return the signed objects whose signatures are valid."""
     trust = held.get(state_keys.TRUST)
     if trust is None:
-        items.append("there is no trust in it, so no signature can be verified")
+        items.append("the store has no trust record, so no signature can be verified")
         return ()
     keyring = _tried(state_keys.TRUST, items, lambda: signing.Keyring.trusting(trust.value, cluster))
     if keyring is None:
@@ -91,7 +91,7 @@ def _signed(
 
 
 def _verified(item: port.KeyValue, keyring: signing.Keyring) -> mirror.AnySigned:
-    """Raises `SignatureError`, also for a valid object stored under another object's key."""
+    """Verify a signed object. Raises `SignatureError` if it is invalid or stored under another object's key."""
     signed = mirror.verify(item.value, keyring)
     match signed:
         case mirror.SignedTarget():
@@ -103,7 +103,7 @@ def _verified(item: port.KeyValue, keyring: signing.Keyring) -> mirror.AnySigned
         case _:
             place = state_keys.TRUST
     if place != item.key:
-        raise errors.SignatureError(f"it belongs at {place.decode()}")
+        raise errors.SignatureError(f"the object must be stored under {place.decode()}")
     return signed
 
 
@@ -118,18 +118,18 @@ def _version(signed: Iterable[mirror.AnySigned], items: list[str]) -> names.Vers
         None,
     )
     if target is None:
-        items.append("there is no target in it")
+        items.append("the store has no target record, which identifies the active revision")
         return names.NO_VERSION
     record = records.get(target.version.revision)
     if record is None:
-        items.append(f"the target names revision {target.version.revision}, which has no record")
+        items.append(f"the target refers to revision {target.version.revision}, which has no record")
     elif record.digest != target.active.digest:
-        items.append(f"target and record name different documents (revision {record.revision})")
+        items.append(f"the target and the record of revision {record.revision} refer to different documents")
     prepared = target.prepared
     waiting = None if prepared is None else records.get(prepared.revision)
     if prepared is not None and (waiting is None or waiting.digest != prepared.digest):
         items.append(
-            f"the target prepares revision {prepared.revision}, which has no record of that document"
+            f"the target refers to the prepared revision {prepared.revision}, but no record matches its document"
         )
     return target.version
 
@@ -143,7 +143,9 @@ def _bodies(items: Sequence[port.KeyValue], values: list[str]) -> frozenset[str]
         if body is None:
             continue
         if hashlib.sha256(body).hexdigest() != digest:
-            values.append(f"{prefix.decode(errors='replace')}: the document has another digest than its name")
+            values.append(
+                f"{prefix.decode(errors='replace')}: the document does not match the digest in its key"
+            )
         else:
             good.append(digest)
     return frozenset(good)
@@ -169,7 +171,7 @@ def _values(items: Sequence[port.KeyValue], values: list[str]) -> None:
 
 
 def _tried(key: bytes, items: list[str], act: Callable[[], Any]) -> Any:  # noqa: ANN401 whatever the act gives
-    """The result of `act`; after an error None, with a finding."""
+    """Return the result of `act`. If it fails, record the problem and return None."""
     try:
         return act()
     except errors.TiercastError as problem:

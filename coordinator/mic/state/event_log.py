@@ -1,10 +1,12 @@
-"""Derives numbered events from the difference between the last observed state and the present one, and keeps the
-latest.
+"""Derives numbered events by comparing successive observations of the system, and keeps the most recent ones.
+Pure.
 
-Pure. Without readers nothing is recorded: an event says what has changed since the event before, and intermediate
-states may be missing. Laws: numbers rise by one within a term; a reader either gets every event after its own, or is
-told to start anew; one observation makes at most `SERVERS_AT_ONCE` events about servers, further ones are counted by
-site.
+Nothing is recorded while there are no readers. An event describes what changed since the previous event, so
+intermediate states may be missing.
+
+Invariants: event numbers are consecutive within a term. A reader either receives every event after its last one
+or is told to start again. One observation produces at most `SERVERS_AT_ONCE` server events; larger changes are
+summarised by site.
 """
 
 from collections import Counter, deque
@@ -40,7 +42,7 @@ class Look(msgspec.Struct, frozen=True):
     rollout: names.RolloutId
     state: str
     numbers: tuple[int, int, int]
-    """Ready, reachable and asked servers."""
+    """The numbers of ready, reachable and targeted servers."""
     servers: Mapping[names.ServerId, Server]
 
 
@@ -71,7 +73,7 @@ class Journal:
         self._kept.append(msgspec.structs.replace(event, id=self.last))
 
     def after(self, last: str) -> tuple[views.Event, ...] | None:
-        """Every event after that one; None where it is not kept any more."""
+        """Return all events after `last`, or None if that event is no longer kept."""
         term, _, number = last.partition(".")
         if term != str(self._term) or not number.isdecimal() or len(number) > 15:
             return None
@@ -83,7 +85,7 @@ class Journal:
 
 
 class Book:
-    """The journal of one MIC, and the time of its last entry."""
+    """One coordinator's journal, and the time of its last entry."""
 
     def __init__(self) -> None:
         self.journal: Journal | None = None
@@ -130,7 +132,7 @@ def _servers(before: Look, now: Look, reasons: Mapping[names.ServerId, str]) -> 
 
 
 def _sites(before: Look, now: Look, moved: list[names.ServerId]) -> Iterator[views.Event]:
-    """Too many changes to list by server: the counts of each site concerned."""
+    """Yield the counts of each affected site, for a change that involves too many servers to list."""
     concerned = {
         item.site for look in (before, now) for server in moved if (item := look.servers.get(server))
     }

@@ -1,9 +1,10 @@
-"""Decides whether this MIC may issue revisions from its store, by comparing it with the high-water mark, the server's
+"""Decides whether the coordinator may issue revisions, by comparing its store with the high-water mark, the
 ledger and the seed.
 
-The mark is kept outside the store, so that a store that was lost, emptied or restored from an old copy is detected:
-from such a store a revision number would be issued twice (I1). Recovery is never automatic. Law: the mark never
-falls; the seed is adopted only where nothing shows that anything was ever issued.
+The mark is kept outside the store to detect a store that was lost, emptied or restored from an old copy. Such a
+store would issue a revision number twice (invariant I1). Recovery is never automatic.
+
+The mark never decreases, and the seed is adopted only if there is no evidence that a revision was ever issued.
 """
 
 import threading
@@ -27,7 +28,7 @@ class Mark(msgspec.Struct, frozen=True, array_like=True):
     version: names.Version
     target: names.Serial
     reason: str = ""
-    """Why nothing may be issued from a store at `version`, where that is not its age."""
+    """Why a store at `version` must not issue revisions, if the reason is not that the store is outdated."""
 
 
 @runtime_checkable
@@ -42,7 +43,9 @@ class Staging(Protocol):
 
 
 class HighWater:
-    """The file of the mark. Threads may use it at the same time: a need of recovery is stored while a change is prepared."""
+    """The file that holds the mark. It is thread-safe, because the need for recovery may be stored while a change
+    is prepared.
+    """
 
     def __init__(self, disk: effects.Disk) -> None:
         """Raises `NewerError`."""
@@ -60,12 +63,12 @@ class HighWater:
         try:
             return msgspec.json.decode(data, type=Mark)
         except (msgspec.DecodeError, UnicodeDecodeError):
-            _LOG.error("high-water mark damaged", size=len(data))
+            _LOG.error("the high-water mark file is damaged", size=len(data))
             self.damaged = True
             return None
 
     def raise_to(self, mark: Mark) -> None:
-        """Durable when it returns; blocks for an fsync. A lower mark has no effect."""
+        """Raise the mark durably, blocking for an fsync. A lower mark is ignored."""
         with self._writing:
             mark = self._raised(mark)
             if mark == self.mark and not self.damaged:
@@ -76,7 +79,7 @@ class HighWater:
             self.mark, self.damaged = mark, False
 
     def _swapped(self) -> bool:
-        """Let the staged file take effect; false where a cleaner of temporary files has removed it."""
+        """Move the staged file into place. Returns False if a cleaner of temporary files has removed it."""
         assert isinstance(self._disk, Staging)
         try:
             self._disk.swap(NAME)
@@ -85,16 +88,19 @@ class HighWater:
         return True
 
     def is_prepared(self, mark: Mark) -> bool:
-        """Whether `prepare` has nothing to do. What was written long ago does not count on a disk that is read-only by now."""
+        """Return whether `prepare` has nothing to do. An old staged file does not count, because the disk may
+        have become read-only.
+        """
         mark = self._raised(mark)
         if mark == self.mark or not isinstance(self._disk, Staging):
             return True
         return mark == self._staged and self._disk.is_staged(NAME)
 
     def prepare(self, mark: Mark) -> None:
-        """Before something is issued: `raise_to` this mark will succeed on a disk that is full by then.
+        """Stage the mark before a revision is issued, so that `raise_to` succeeds even if the disk fills up in
+        between.
 
-        Blocks for an fsync. Raises `NoSpaceError`; then nothing may be issued.
+        Blocks for an fsync. Raises `NoSpaceError`, in which case the revision must not be issued.
         """
         with self._writing:
             if self.is_prepared(mark):
@@ -122,13 +128,13 @@ def mark_of(content: mirror.Content) -> Mark:
 
 
 def outdated(content: mirror.Content, version: names.Version, reason: str) -> Mark:
-    """The mark after which a store with this content counts as older than what was issued."""
+    """Return a mark that makes a store with this content count as outdated."""
     have = content.numbers.target
     return Mark(version, names.Serial(have.generation, have.seq + 1), reason)
 
 
 class TakeSeed(msgspec.Struct, frozen=True):
-    """Nothing was ever issued from here: start with the seed."""
+    """Nothing was ever issued from this store, so it starts with the seed."""
 
 
 class Sound(msgspec.Struct, frozen=True):
@@ -147,7 +153,7 @@ def judge(
     ledger: mirror.Content | None,
     seed: mirror.Content | None,
 ) -> TakeSeed | Sound | Recover:
-    """`stored` is None where the store is empty, `ledger` is what this server has accepted."""
+    """Decide how to start. `stored` is None if the store is empty, and `ledger` is what this server has accepted."""
     known = names.NO_SERIAL if ledger is None else ledger.numbers.target
     if stored is None:
         return _empty(mark, known, seed)
@@ -177,7 +183,7 @@ def _empty(mark: HighWater, known: names.Serial, seed: mirror.Content | None) ->
 
 
 def refuse(reason: str) -> errors.NeedsRecoveryError:
-    """The error for every change until recovery."""
+    """Return the error that every change receives until the store is recovered."""
     return errors.NeedsRecoveryError(
         f"nothing can be changed: {reason}",
         hint="see `tiercast store recover`; programs keep running in the meantime",

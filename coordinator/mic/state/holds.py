@@ -1,6 +1,7 @@
-"""Which maintenance and which freezes are in force, and what they concern. Pure.
+"""Determines which maintenance periods and freezes (together called holds) are in force, and which servers they
+cover. Pure.
 
-Law: a hold is in force until the second that it names, and not after it, whether or not it has been removed.
+A hold expires at its end time, whether or not its record has been removed.
 """
 
 import datetime as dt
@@ -14,14 +15,14 @@ MAINTENANCE, FREEZE = "maintenance", "freeze"
 
 
 def in_force(held: Iterable[records.Hold], wall: float, kind: str = "") -> tuple[records.Hold, ...]:
-    """Those that have not ended."""
+    """Return the holds that have not expired."""
     return tuple(one for one in held if one.until > wall and kind in {"", one.kind})
 
 
 def maintained(
     held: Iterable[records.Hold], asked: Mapping[names.ServerId, convergence.Asked], wall: float
 ) -> frozenset[names.ServerId]:
-    """The servers in maintenance, by their own name or by that of their site."""
+    """Return the servers that are in maintenance, either individually or through their site."""
     current = in_force(held, wall, MAINTENANCE)
     if not current:
         return frozenset()
@@ -30,13 +31,15 @@ def maintained(
 
 
 def over(held: Iterable[records.Hold], item: convergence.Asked, wall: float) -> records.Hold | None:
-    """The maintenance of a server, its own before that of its site."""
+    """Return the maintenance period that covers a server. The server's own period takes precedence over its
+    site's.
+    """
     current = in_force(held, wall, MAINTENANCE)
     own = (one for one in current if one.server == item.name)
     return next(own, next((one for one in current if not one.server and one.site == item.site), None))
 
 
 def told(one: records.Hold) -> str:
-    """`until 2026-12-18 18:00:00Z by ann: why`."""
+    """Describe a hold, for example `until 2026-12-18 18:00:00Z by ann: reason`."""
     why = f": {one.message}" if one.message else ""
     return f"until {dt.datetime.fromtimestamp(one.until, dt.UTC):%Y-%m-%d %H:%M:%SZ} by {one.author}{why}"

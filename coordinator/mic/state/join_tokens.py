@@ -1,7 +1,8 @@
-"""Join lines in the store: creator, bound name, expiry, and the key that has used the line.
+"""Stores join tokens: who created each one, the name that it is bound to, its expiry, and the key that used it.
 
-A stolen copy of the store does not reveal the secret of a line: it is derived from the authority's key, which the
-store does not contain. Law: a line is used by one key; any other use is refused with the reason.
+A stolen copy of the store does not reveal a token's secret, because the secret is derived from the certificate
+authority's key, which is not in the store. Only one key can use a token; any other attempt is rejected with the
+reason.
 """
 
 import msgspec
@@ -15,16 +16,16 @@ KEPT_S = 30 * 86400.0  # how long the state of an unusable line can be reported
 
 
 class Join(msgspec.Struct, frozen=True, array_like=True):
-    """One line. New fields come last with a default."""
+    """One join token. New fields must be added last and have a default."""
 
     id: str
     server: names.ServerName
-    """The name it is bound to; empty if none."""
+    """The server name that the token is bound to, or an empty string."""
     author: str
     made: float
     expires: float
     key_digest: str = ""
-    """Digest of the key that has used it."""
+    """The digest of the key that used the token."""
     server_id: names.ServerId = names.ServerId("")
     used: float = 0.0
     revoked: bool = False
@@ -55,14 +56,14 @@ async def read(store: port.Store, line_id: str) -> Join | None:
 
 
 async def scan(store: port.Store) -> list[Join]:
-    """All, newest first."""
+    """Return all join tokens, newest first."""
     result = [ENTRY.decode(item.value) for item in (await store.scan(PREFIX)).items]
     return sorted(result, key=lambda join: (-join.made, join.id))
 
 
 def pruned(every: list[Join], wall: float) -> tuple[commands.Operation, ...]:
-    """Remove lines that are no longer reported, so that there is space for a new one. Raises `NoSpaceError` where all
-    are still usable.
+    """Return the operations that remove old tokens to make space for a new one. Raises `NoSpaceError` if all are
+    still usable.
     """
     over = [join for join in every if join.state(wall) != "open"]
     gone = [join for join in over if wall - max(join.expires, join.used) > KEPT_S]
@@ -71,7 +72,7 @@ def pruned(every: list[Join], wall: float) -> tuple[commands.Operation, ...]:
         gone += [join for join in reversed(over) if join not in gone][:missing]
     if len(every) - len(gone) >= KEPT:
         raise errors.NoSpaceError(
-            f"there are too many join lines that can still be used (got {KEPT})",
-            hint="revoke some: `tiercast token list`, `tiercast token revoke ID`",
+            f"too many join tokens are still usable (limit {KEPT})",
+            hint="list them with `tiercast token list`, and revoke some with `tiercast token revoke ID`",
         )
     return tuple(commands.delete(join.key) for join in gone)

@@ -1,9 +1,11 @@
-"""What has happened, as it is kept: revisions, how their rollouts ended, servers that got into trouble and out of it.
+"""The persistent event log: revisions, the results of their rollouts, and servers that failed or recovered. Pure.
 
-Pure. A look is compared with what the log itself says of every server, so another MIC goes on where the one before ended.
-States on the way (`applying`, `held`, `leaving`) are no events: an apply that goes well is told in two lines.
-Laws: the log, read from its beginning, ends in the settled picture, as far as it reaches back; it never holds more than
-`limits.EVENTS_KEPT` events for longer than one more batch.
+Each observation is compared with the log's own last entry for every server, so a new coordinator continues where
+the previous one stopped. Transient states (`applying`, `held`, `leaving`) produce no events, so a successful
+apply takes two lines.
+
+Invariants: replaying the log yields the current settled state, as far back as the log reaches. The log exceeds
+`limits.EVENTS_KEPT` events only until the next batch is written.
 """
 
 from collections import Counter, deque
@@ -28,11 +30,11 @@ _SETTLED = frozenset(
 _RUNNING = str(convergence.RolloutState.RUNNING)
 
 Batch = tuple[int, tuple[records.Event, ...]]
-"""The number of its first event, and all of them."""
+"""The number of the batch's first event, and the events."""
 
 
 class Log:
-    """Batches as they stand in the store, oldest first."""
+    """The batches in the store, oldest first."""
 
     def __init__(self, kept: Iterable[Batch]) -> None:
         self.batches: deque[Batch] = deque()
@@ -52,12 +54,12 @@ class Log:
         return first + len(events)
 
     def events(self) -> Iterator[tuple[int, records.Event]]:
-        """With their numbers, newest first."""
+        """Yield the events with their numbers, newest first."""
         for first, events in reversed(self.batches):
             yield from ((first + index, events[index]) for index in reversed(range(len(events))))
 
     def take(self, batch: Batch) -> None:
-        """It is in the store now, and the batches that `expired` named are not."""
+        """Record that the batch was committed and that the batches returned by `expired` were deleted."""
         for event in batch[1]:
             match event.kind:
                 case "server":
@@ -73,7 +75,7 @@ class Log:
         self.batches.append(batch)
 
     def expired(self, coming: int) -> tuple[int, ...]:
-        """The numbers of the batches that go when so many events come."""
+        """Return the numbers of the batches to delete before `coming` events are added."""
         total, gone = coming + sum(len(events) for _, events in self.batches), list[int]()
         for first, events in self.batches:
             if total - len(events) < limits.EVENTS_KEPT:
@@ -88,20 +90,21 @@ class Log:
 
     @property
     def unwell(self) -> AbstractSet[str]:
-        """The names of the servers that have not converged as far as the log says; `look` needs all others only while
-        they have not.
+        """Return the names of the servers that have not converged according to the log.
+
+        `look` needs any other server only while that server has not converged.
         """
         return self._unwell
 
     @property
     def revision(self) -> names.Version:
-        """The last one that is told of."""
+        """Return the most recent revision in the log."""
         return self._revision
 
     def look(
         self, now: event_log.Look, reasons: Mapping[names.ServerId, str], changed: str
     ) -> tuple[records.Event, ...]:
-        """What is new. `changed` says what the active revision changed."""
+        """Return the new events for an observation. `changed` describes what the active revision changed."""
         found: list[records.Event] = []
         if now.version != self._revision:
             found.append(
@@ -119,7 +122,9 @@ class Log:
         return tuple(found)
 
     def _ended(self, now: event_log.Look) -> bool:
-        """Whether that is told: once it has converged, what follows is told of the servers alone."""
+        """Return whether the end of the rollout is logged. After a rollout has converged, only server events
+        follow.
+        """
         version, state = self._rollout
         return version == now.version and state in {now.state, _WELL}
 
@@ -143,7 +148,7 @@ class Log:
     def _of_sites(
         self, now: event_log.Look, moved: Mapping[names.ServerId, event_log.Server]
     ) -> Iterator[records.Event]:
-        """So many at once are counted by site; each server is remembered all the same."""
+        """Summarise many simultaneous changes by site. The state of each server is still remembered."""
         counts: dict[names.SiteName, Counter[str]] = {}
         for one in moved.values():
             counts.setdefault(one.site, Counter())[one.sync] += 1
@@ -154,7 +159,9 @@ class Log:
 
 
 def writes(log: Log, happened: tuple[records.Event, ...]) -> tuple[commands.Operation, ...]:
-    """Of a batch of events, and what makes room for it. Once they are committed, the log takes the batch."""
+    """Return the operations that write a batch and delete expired ones. After the commit, pass the batch to
+    `Log.take`.
+    """
     if not happened:
         return ()
     written = commands.put(keys.events(log.next), msgspec.msgpack.encode(happened))

@@ -1,6 +1,6 @@
-"""The keys of MIC's store, and the encoding of numbers as sortable keys.
+"""Defines the keys in the coordinator's store, and encodes numbers as sortable keys.
 
-Children may read what is below `/config/`, and never anything below `/private/`.
+Children may read keys under `/config/`, but never keys under `/private/`.
 """
 
 from coordinator import names
@@ -13,15 +13,15 @@ ROLLOUTS = b"/rollouts/"
 SEEN = b"/seen/"
 AUDIT = b"/audit/"
 EVENTS = b"/events/"
-"""What has happened, in batches by the number of their first event. Programs of 0.1.0 neither read nor write them."""
+"""The event log, in batches keyed by the number of their first event. Release 0.1.0 ignores these keys."""
 CHANGES = b"/private/changes/"
-"""What each revision changed; as above."""
+"""What each revision changed. Release 0.1.0 ignores these keys."""
 TRACES = b"/private/traces/"
-"""Where the time of each revision's rollout went; as above."""
+"""The trace of each revision's rollout. Release 0.1.0 ignores these keys."""
 MEMBERS = b"/members/"
-"""Servers that may run MIC, where the store is in an external engine."""
+"""The servers that may run a coordinator if the store is external."""
 MOVE = b"/private/move"
-"""The members to which the store moves, while it does."""
+"""The move of the store that is in progress, if any."""
 TERM = b"/private/term"
 LEASE = b"/private/lease"
 AUDIT_NEXT = b"/private/audit-next"
@@ -29,17 +29,17 @@ DRAFTS = b"/private/drafts/"
 PREPARATIONS = b"/private/preparations"
 """Recent preparations and withdrawals, to detect repeated requests."""
 HOLDS = b"/private/holds"
-"""Maintenance and freezes. Programs of 0.1.0 neither read nor write them."""
+"""Maintenance periods and freezes. Release 0.1.0 ignores this key."""
 ROLLOUT = b"/private/rollout"
 """The most recent rollout that was more than a plain apply. `MIGRATION`, `STAGED` and `TRIAL` summarise it for 0.2.0."""
 MIGRATION = b"/private/migration"
-"""The change in several steps that is under way, or the last one. Programs of 0.1.0 neither read nor write it."""
+"""The current or most recent migration. Release 0.1.0 ignores this key."""
 MIGRATION_DOCUMENTS = b"/private/migration-documents/"
-"""Its goal, the document before it, and the uploaded files of the goal."""
+"""A migration's goal document, its original document, and the uploaded files of the goal."""
 STAGED = b"/private/staged"
-"""The rollout in stages that is under way, or the last one; as above."""
+"""The current or most recent staged rollout. Release 0.1.0 ignores this key."""
 TRIAL = b"/private/trial"
-"""The revision that needs a confirmation, or the last one; as above."""
+"""The current or most recent revision that needs confirmation. Release 0.1.0 ignores this key."""
 COMPATIBILITY = b"/private/compatibility"
 """Whether the compatibility mode is on. A system that was never in that mode may lack the key."""
 TRIES = b"/private/tries"
@@ -49,12 +49,12 @@ KV_LEASES = b"/private/kv-leases/"
 KV_REQUESTS = b"/private/kv-requests/"
 
 ACTIVE = b"/private/active/"
-"""By set of instances, the one that is active. Programs of 0.1.0 neither read nor write them."""
+"""The active instance of each standby group. Release 0.1.0 ignores these keys."""
 VOTES = b"/private/votes/"
 """The coordinator's vote for each set of instances. Releases up to 0.2.0 neither read nor write these keys."""
 
 NOWHERE = "-"
-"""In place of a site, for servers without one."""
+"""The site name that is used for servers without a site."""
 
 
 def record(revision: int) -> bytes:
@@ -79,7 +79,7 @@ def seen(site: str) -> bytes:
 
 
 def active(name: str) -> bytes:
-    """The active one of a set of instances."""
+    """Return the key of a standby group's active instance."""
     return ACTIVE + name.encode()
 
 
@@ -89,7 +89,7 @@ def document(revision: int) -> bytes:
 
 
 def events(number: int) -> bytes:
-    """A batch of events, by the number of the first."""
+    """Return the key of the event batch that starts with this number."""
     return EVENTS + _number(number)
 
 
@@ -112,12 +112,14 @@ def draft_text(draft_id: str) -> bytes:
 
 
 def kv_lease(lease: int) -> bytes:
-    """Exists as long as the lease; only leases with such a key can be ended by users."""
+    """Return the key that marks a user's lease. It exists as long as the lease, and users can revoke only leases
+    that have one.
+    """
     return KV_LEASES + _number(lease)
 
 
 def kv_request(digest: str) -> bytes:
-    """The result of a repeatable request."""
+    """Return the key of a stored result, which makes retries of a request safe."""
     return KV_REQUESTS + digest.encode()
 
 
@@ -141,7 +143,9 @@ def public_key(server: names.ServerId) -> bytes:
 
 
 def sealed(server: names.ServerId) -> bytes:
-    """The authority's keys, encrypted to the server of a member of MIC."""
+    """Return the key under which the certificate authority's keys are stored, encrypted for one coordinator's
+    server.
+    """
     return b"/private/authority/" + server.encode()
 
 

@@ -126,7 +126,9 @@ class Office:
 
     @property
     def guard(self) -> commands.Compare:
-        """The condition that the term is unchanged; part of every transaction of this MIC (I7)."""
+        """Return the condition that the term is unchanged, which every transaction of this coordinator includes
+        (invariant I7).
+        """
         return commands.compare_value(keys.TERM, self._value)
 
     # --- the lease ------------------------------------------------------------------------------------------------

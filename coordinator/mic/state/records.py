@@ -34,7 +34,7 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     request_digest: str = ""
     """The digest of the whole request. A different request with the same id is rejected."""
     overtaken: str = ""
-    """Its state when the next rollout superseded it."""
+    """The rollout's state when the next rollout superseded it."""
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):
@@ -220,7 +220,7 @@ class AuditEntry(msgspec.Struct, frozen=True, array_like=True):
     version: names.Version
     """The version that was active at that moment."""
     digest: str = ""
-    """sha256 of the request; empty where the request contained a secret."""
+    """The SHA-256 digest of the request, or an empty string if the request contained a secret."""
 
 
 class Event(msgspec.Struct, frozen=True, array_like=True):
@@ -259,7 +259,7 @@ class Trace(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Term(msgspec.Struct, frozen=True, array_like=True):
-    """The term of MIC's leadership; its last writer is the leader."""
+    """The coordinator's leadership term. The last coordinator to write it is the leader."""
 
     term: int
     server: names.ServerId

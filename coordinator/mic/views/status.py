@@ -1,7 +1,7 @@
-"""Answers of `status`, `describe` and rollout requests, from the state in memory; their size is bounded by the
-document.
+"""Builds the responses to `status`, `describe` and rollout requests from the state in memory.
 
-Law: a server that is absent or not ready is listed by name, never shown as good.
+The document limits the size of a response. A server that is offline or not ready is listed by name and is never
+shown as healthy.
 """
 
 import collections
@@ -34,7 +34,7 @@ _WELL = str(convergence.Sync.CONVERGED)
 
 
 class _ShellStatus(msgspec.Struct, frozen=True):
-    """The status that a ServerShell reports of itself."""
+    """The status that a server agent reports about itself."""
 
     accepted: str = ""
     parent: str = ""
@@ -48,7 +48,7 @@ class _ShellStatus(msgspec.Struct, frozen=True):
 async def rollout(
     ctx: context.RequestContext, _caller: context.Caller, request: base.WaitRollout
 ) -> base.RolloutView:
-    """The rollout, once its index is above the given one, or after `wait_s`. Raises `NotFoundError`."""
+    """Return the rollout once the index exceeds the given one, or after `wait_s`. Raises `NotFoundError`."""
     if request_rollout.is_active(
         ctx, request_rollout.find(ctx, request.rollout)
     ):  # other rollouts do not change any more
@@ -75,7 +75,7 @@ def _progress(ctx: context.RequestContext) -> Iterator[base.SiteProgress]:
 
 
 def by_site(ctx: context.RequestContext) -> dict[names.SiteName, list[names.ServerId]]:
-    """All asked servers by site; sites without servers too."""
+    """Return the targeted servers by site, including sites that have none."""
     sites: dict[names.SiteName, list[names.ServerId]] = {site: [] for site in ctx.state.document.structure}
     for server, item in ctx.master.convergence.asked.items():
         sites.setdefault(item.site, []).append(server)
@@ -83,7 +83,7 @@ def by_site(ctx: context.RequestContext) -> dict[names.SiteName, list[names.Serv
 
 
 def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView:
-    """The present state of a rollout."""
+    """Return the current state of a rollout."""
     now = request_rollout.now(ctx, held)
     blocking, absent = _missing(ctx, ahead=False) if request_rollout.is_active(ctx, held) else ((), ())
     return base.RolloutView(
@@ -108,8 +108,10 @@ def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView
 def _missing(
     ctx: context.RequestContext, *, ahead: bool
 ) -> tuple[tuple[base.Blocking, ...], tuple[base.Blocking, ...]]:
-    """Reachable servers that are not ready, and unreachable ones; the worst first. `ahead`: of those that should run the
-    next revision already, else of all others.
+    """Return the reachable servers that are not ready, and the offline servers, each with the worst first.
+
+    If `ahead` is set, only servers that should already run the next revision are considered; otherwise only the
+    others.
     """
     picture = ctx.master.convergence
     here: dict[convergence.Sync, list[names.ServerId]] = {}
@@ -124,7 +126,9 @@ def _missing(
 def _named(
     ctx: context.RequestContext, waited: dict[convergence.Sync, list[names.ServerId]]
 ) -> tuple[base.Blocking, ...]:
-    """The first by name among the worst; sorting all of them would take longer than everything else."""
+    """Return the first servers by severity and name, without sorting all of them, which would dominate the
+    request's cost.
+    """
     request = ctx.master.convergence.asked
     result: list[names.ServerId] = []
     for sync in convergence.WORST_FIRST:
@@ -135,7 +139,7 @@ def _named(
 
 
 def since_s(ctx: context.RequestContext, server: names.ServerId) -> float:
-    """How long it has been in its state, or without a link, under this revision."""
+    """Return how long the server has been in its state, or offline, under this revision."""
     picture = ctx.master.convergence
     facts = picture.facts[server]
     since = max(facts.since, picture.activated) if facts.links else facts.since
@@ -176,7 +180,7 @@ def confirmation(ctx: context.RequestContext, record: rollout_record.Record) -> 
 
 
 def _next_revision(ctx: context.RequestContext) -> base.NextRevision | None:
-    """Of the rollout in stages that is under way."""
+    """Describe the revision of the staged rollout in progress, if any."""
     record = ctx.state.latest_rollout.in_progress
     if record is None or record.activated or not record.steps:
         return None
@@ -205,9 +209,9 @@ async def status(
     *,
     only: frozenset[names.SiteName] | None = None,
 ) -> base.StatusView:
-    """The whole system, or only the sites in `only`, once its index is above the given one.
+    """Return the status of the system, or of the sites in `only`, once the index exceeds the given one.
 
-    Raises `NotFoundError` on an unknown site.
+    Raises `NotFoundError` for an unknown site.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
     past, sites = ctx.state, by_site(ctx)
@@ -256,7 +260,7 @@ async def status(
 def _programs(
     ctx: context.RequestContext, wanted: Iterable[str], sites: dict[names.SiteName, list[names.ServerId]]
 ) -> dict[str, int]:
-    """Program versions with the number of servers that report them."""
+    """Return the number of servers for each Tiercast version."""
     facts = ctx.master.convergence.facts
     linked = (
         facts[server] for site in wanted for server in sites[names.SiteName(site)] if facts[server].links
@@ -267,7 +271,9 @@ def _programs(
 
 
 def _remarked(ctx: context.RequestContext, sites: frozenset[str]) -> list[names.ServerId]:
-    """Converged servers of these sites with a remark, by name; no other part of the answer lists them."""
+    """Return the converged servers of these sites that have a warning, by name. No other part of the response
+    lists them.
+    """
     picture = ctx.master.convergence
     result = [
         server
@@ -316,12 +322,12 @@ def _site(
 
 
 def good(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    """Whether it runs what it should, without remarks on its identity."""
+    """Return whether the server has converged and has no warning about its identity."""
     return ctx.master.convergence.is_good(server)
 
 
 def _expelled(ctx: context.RequestContext) -> tuple[objects.Admission, ...]:
-    """Servers that were removed for good, the last one first."""
+    """Return the expelled servers, most recent first."""
     admissions = [admission.content for admission in ctx.state.content.admissions.values()]
     out = [admission for admission in admissions if admission.state is objects.AdmissionState.EXPELLED]
     return tuple(sorted(out, key=lambda admission: admission.serial, reverse=True))
@@ -342,7 +348,7 @@ def _expelled_view(admission: objects.Admission) -> base.ServerView:
 
 
 def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.ServerView:
-    """One asked server."""
+    """Describe one targeted server."""
     picture = ctx.master.convergence
     facts, request = picture.facts[server], picture.asked[server]
     ack, linked = facts.ack, bool(facts.links)
@@ -363,7 +369,9 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
 
 
 def _parent(ctx: context.RequestContext, links: Iterable[names.LinkId]) -> str:
-    """The IC behind the newest link over which the server is heard; empty where it is linked to MIC itself."""
+    """Return the site relay of the server's newest connection, or an empty string if the server is connected
+    directly.
+    """
     children = ctx.master.publisher.children
     found = [children[link].hello for link in links if link in children]
     return found[-1].name if found and found[-1].kind is messages.ChildKind.IC else ""
@@ -375,7 +383,7 @@ def _parent(ctx: context.RequestContext, links: Iterable[names.LinkId]) -> str:
 async def describe(
     ctx: context.RequestContext, _caller: context.Caller, request: base.Describe
 ) -> base.Described:
-    """The server's own status, requested over its link. Raises `NotFoundError`."""
+    """Request the server's own status over its connection. Raises `NotFoundError`."""
     name = names.ServerName(request.server)
     shown, server = _find(ctx, name)
     code, data = await ctx.ask(server, "status") if membership.enrolled(server) else ("unreachable", b"")
@@ -400,7 +408,7 @@ async def describe(
 async def _with_programs(
     ctx: context.RequestContext, server: names.ServerId, nodes: tuple[base.NodeView, ...]
 ) -> tuple[base.NodeView, ...]:
-    """How often they were started again; a server of an older release does not say it."""
+    """Add the restart counts of the programs. Servers of older releases do not report them."""
     known = await histories.asked(ctx, server)
     replace = msgspec.structs.replace
     return tuple(

@@ -95,7 +95,7 @@ def _source(word: str) -> sources.Named:
 
 
 def _before(client: api_client.Client) -> int:
-    """What the active revision replaced."""
+    """Return the revision that the active one replaced."""
     view = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions?limit=50")).as_(base.HistoryView)
     active = next((item for item in view.revisions if item.state == "active"), None)
     if active is not None and active.parent:

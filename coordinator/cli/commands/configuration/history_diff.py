@@ -11,7 +11,7 @@ from coordinator.cli.output import plan_text, printing
 
 
 def say(console: session.Session, client: api_client.Client, answer: api_client.Answer, form: str) -> int:
-    """`answer` is the page of the history."""
+    """Print each revision with its changes. `answer` is a page of the history."""
     view = answer.as_(base.HistoryView)
     if form in {"json", "yaml"}:
         result = [_difference(client, entry) for entry in _with_parents(view.revisions) if entry.parent]
@@ -29,7 +29,9 @@ def say(console: session.Session, client: api_client.Client, answer: api_client.
 
 
 def _with_parents(revisions: Sequence[base.RevisionView]) -> Sequence[base.RevisionView]:
-    """A system of version 0.1.0 does not say what each revision replaced: the one that ran before it, if that is listed."""
+    """Fill in the revision that each one replaced, which release 0.1.0 does not report, from the previous listed
+    one that ran.
+    """
     if any(item.parent for item in revisions):
         return revisions
     result, parent = list[base.RevisionView](), 0

@@ -16,14 +16,15 @@ from coordinator.config.migration import offline
 from coordinator.config.migration import rendering as way_rendering
 
 STEPS = "steps"
-"""The verdict of a change that several steps make, where one will not do."""
+"""The verdict for a change that needs a migration of several steps."""
 
 
 def show(
     shown: session.Session, documents: tuple[Sequence[str], Sequence[str]], form: str, again: str
 ) -> str:
-    """Print the plan from the first document to the second one; `again` is the command for everything, or empty where
-    everything was asked for. The verdict.
+    """Print the plan from the first document to the second, and return the verdict.
+
+    `again` is the command that prints the full plan, or an empty string if the full plan was requested.
     """
     known, (base, source) = shown.catalogue(), documents
     old = _document(reading.read(sources.read(tuple(base))))

@@ -68,5 +68,8 @@ def test_what_is_missing_or_misplaced_is_told() -> None:
         port.KeyValue(item.key, target.value, 1, 1, 1) if item.key == keys.record(1) else item
         for item in held
     ]
-    assert any("belongs at" in one for one in consistency_check.inspect(swapped, mic_world.CLUSTER).findings)
+    assert any(
+        "must be stored under" in one
+        for one in consistency_check.inspect(swapped, mic_world.CLUSTER).findings
+    )
     assert consistency_check.inspect(held, names.ClusterId("other")).findings
