@@ -212,8 +212,8 @@ class Shell:
     @property
     def prepared(self) -> bytes | None:
         """The document of the prepared revision, if it is stored here."""
-        held = self.intake.holding
-        return self.intake.shelf.get(held.digest) if held.stage is prepared_body.Stage.HELD else None
+        holding = self.intake.holding
+        return self.intake.shelf.get(holding.digest) if holding.stage is prepared_body.Stage.HELD else None
 
     def drained(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
         """Note that all data written to this connection has been sent."""
@@ -426,7 +426,7 @@ class Shell:
             role = asked.data.decode(errors="replace") if is_local else self._orders.taken(*proof)
         except errors.TiercastError as refused:
             return self._answered(asked, refused.code, b"", now)
-        node_ = next((one for one in self.nodes.values() if role in one.roles), None)
+        node_ = next((worker for worker in self.nodes.values() if role in worker.roles), None)
         if node_ is None or node_.link is None:
             return self._answered(asked, requests.NO_NODE, b"", now)
         owner = requests.Owner(asked.link, asked.id)

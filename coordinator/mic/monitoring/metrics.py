@@ -1,4 +1,4 @@
-"""Metrics of the whole system, from the state in memory, and those of one server, asked of it.
+"""Builds the system's metrics from the state in memory, and fetches a single server's metrics from that server.
 
 No system metric has a label per server, so the number of series grows only with the sites, the role types and
 the scheduled jobs.
