@@ -28,7 +28,10 @@ def listing(stored: Sequence[artifacts.Artifact]) -> list[str]:
 def sites(uses: Sequence[artifacts.SiteUse]) -> list[str]:
     """Return the table of an artifact's sites. Sites that still wait for the artifact come first."""
     ordered = sorted(uses, key=lambda use: (not use.waiting, use.site))
-    rows = [(use.site, _counted(use.counts), _counted(use.waiting), use.detail) for use in ordered]
+    rows = [
+        (use.site, _counted(use.counts, name_states=True), _counted(use.waiting), use.detail)
+        for use in ordered
+    ]
     return printing.table(("SITE", "RUNNING", "NOT RUNNING", "DETAIL"), rows)
 
 
@@ -37,13 +40,13 @@ def versions(counts: artifacts.Versions) -> str:
     return "; ".join(f"{name}: {_counted(by_state)}" for name, by_state in counts.items())
 
 
-def _counted(counts: Mapping[str, int]) -> str:
+def _counted(counts: Mapping[str, int], *, name_states: bool = False) -> str:
     states = sorted(
         counts, key=lambda state: (_ORDER.index(state) if state in _ORDER else len(_ORDER), state)
     )
     return ", ".join(
         wording.count(counts[state], "role")
-        if state == artifacts.RUNNING
+        if state == artifacts.RUNNING and not name_states
         else f"{counts[state]:,} {state.replace('_', ' ')}"
         for state in states
     )
