@@ -180,7 +180,8 @@ def _print_status(
 
 def plain_headline(view: base.StatusView) -> str:
     """Return the first line of the status without colours."""
-    text = "" if view.rollout is None else f"  {view.rollout.state}: {rollouts.numbers(view.rollout)}"
+    state, counts = status_summary.overall(view)
+    text = f"  {state}: {counts}" if state else ""
     return f"revision {view.version.revision}{text}"
 
 
@@ -188,8 +189,9 @@ def _headline(console: session.Session, view: base.StatusView) -> str:
     line = f"revision {view.version.revision}  digest {printing.short(view.digest)}"
     if view.version.generation > 1:
         line += f"  generation {view.version.generation}"
-    if view.rollout is not None:
-        line += f"  {console.coloured(view.rollout.state)}: {rollouts.numbers(view.rollout)}"
+    state, counts = status_summary.overall(view)
+    if state:
+        line += f"  {console.coloured(state)}: {counts}"
     return line if view.coordinator == "active" else f"{line}  coordinator: {view.coordinator}"
 
 

@@ -24,6 +24,23 @@ _WORST_FIRST = (
 )  # fmt: skip
 
 
+def overall(view: base.StatusView) -> tuple[str, str]:
+    """Return the state and the server counts for the headline, which include the canaries of a staged rollout."""
+    active, staged = view.rollout, view.next_revision
+    if active is None:
+        return "", ""
+    if staged is None or not staged.asked:
+        return active.state, rollouts.numbers(active)
+    counts = wording.servers_ready(
+        active.ready + staged.ready, active.reachable + staged.reachable, active.asked + staged.asked
+    )
+    state = "failed" if active.state == "failed" else f"rollout {staged.state}"
+    return (
+        state,
+        f"{counts}; {wording.count(staged.asked, 'server')} assigned revision {staged.version.revision}",
+    )
+
+
 def away(site: base.SiteView) -> bool:
     """Return whether all servers of a site are offline."""
     return bool(site.counts) and set(site.counts) <= _AWAY

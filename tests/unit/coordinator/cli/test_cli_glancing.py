@@ -114,3 +114,14 @@ def test_a_rollout_that_has_reached_no_server_says_what_it_waits_for() -> None:
     view = msgspec.structs.replace(town([{"converged": 2}]), staged=43, next_revision=following)
     line = f"staged rollout of revision 43: running, {reason}; see `tiercast rollout`"
     assert line in status_summary.remarks(view, every=False)
+
+
+def test_the_headline_counts_canaries_and_is_not_converged_while_two_revisions_run() -> None:
+    view = town([{"converged": 2}])
+    view = msgspec.structs.replace(view, rollout=msgspec.structs.replace(view.rollout, state="converged"))
+    following = base.NextRevision(names.Version(1, 43), "paused", "converged", 1, 1, 2, "")
+    assert status_summary.overall(view) == ("converged", "2/2 servers ready")
+    assert status_summary.overall(msgspec.structs.replace(view, staged=43, next_revision=following)) == (
+        "rollout paused",
+        "3/4 servers ready, 1 offline; 2 servers assigned revision 43",
+    )
