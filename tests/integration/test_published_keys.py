@@ -220,10 +220,10 @@ def test_asyncio_tasks_take_turns_at_a_lock_and_watch_locally(system):
 def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_reboot(system):
     world, client = system.world, system.client
     watch = system.local("north-b").watch("flags/", prefix=True)
+    alias = world.root / "alias"  # the power cut kills every process that names the server's directory
+    alias.symlink_to(world.directory("north-c"))
     world.launch("consumer", system.etcdctl("watch", "flags/x"))
-    world.launch(
-        "command", [cluster.command(), "kv", "watch", "flags/x", "--dir", str(world.directory("north-c"))]
-    )
+    world.launch("command", [cluster.command(), "kv", "watch", "flags/x", "--dir", str(alias)])
     logs = world.log("consumer"), world.log("command")
     town.until(
         lambda: client.put("flags/x", "on") and all("flags/x" in log.read_text() for log in logs),
