@@ -90,7 +90,7 @@ def start(demo: story.Story) -> None:
     with demo.show.step("apply chain.yaml"):
         file = world.root / "chain.yaml"
         file.write_text(document(), encoding="utf-8")
-        demo.run("apply", str(file), "--message", "Open five branches", "--wait", "all")
+        demo.run("apply", str(file), "--yes", "--message", "Open five branches", "--wait", "all")
     with demo.show.step(f"take the branch {OFFLINE.site} offline"):
         demo.run("server", "stop", "--dir", str(world.directory(OFFLINE.name)))
 
