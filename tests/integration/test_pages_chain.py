@@ -7,7 +7,7 @@ import anyio
 import pytest
 from playwright.async_api import expect
 
-from coordinator.apitypes import base, kv, secrets
+from coordinator.apitypes import base, kv, people, secrets
 from tests.support import browser, simulated_chain
 
 pytestmark = [
@@ -92,6 +92,17 @@ async def read_hidden_values(person):
     await expect(page.locator("pre")).to_have_text("gr\u00fcn")
 
 
+async def work_at_one_site(person):
+    page = person.page
+    await page.get_by_role("button", name="Log out").click()
+    await expect(page.get_by_role("button", name="Log in")).to_be_visible()
+    await person.login("bo")
+    await expect(page.locator("#link")).to_contain_text("live")
+    await expect(page.locator(".sites a")).to_have_text(["b002"])
+    await person.go("role/shop-b002-a")
+    await expect(page.get_by_role("log")).to_contain_text("starting shop")
+
+
 async def test_an_operator_finds_a_failure_steers_a_rollout_and_exports_the_audit_log(anyio_backend):
     async with simulated_chain.running(BRANCHES) as chain, browser.opened(chain) as person:
         text = simulated_chain.source(BRANCHES).replace("{BIND:", "{DB_PASSWORD: hunter2, BIND:")
@@ -99,6 +110,10 @@ async def test_an_operator_finds_a_failure_steers_a_rollout_and_exports_the_audi
         await chain.apply(text, message='a;=1+1\n@SUM(A1) "b"')
         await chain.call(base.Verb.KV_PUT, kv.Put(key="shop/banner", value="confidential"))
         await chain.call(base.Verb.SECRET_PUT, secrets.Put(name="db/password", value=b"old"))
+        account = people.AddPerson(
+            name="bo", role="operator", password="secret words", sites=people.SiteLimit("b002")
+        )
+        await chain.call(base.Verb.PERSON_ADD, account)
         chain.crashing["b003-a"] = "shop-b003-a"
         chain.report()
         chain.disconnect("b005")
@@ -114,3 +129,4 @@ async def test_an_operator_finds_a_failure_steers_a_rollout_and_exports_the_audi
         assert {row["operation"] for row in rows} == {"cfg.apply"}
         assert any("a;'=1+1" in row["detail"] for row in rows)
         assert person.wrong == []
+        await work_at_one_site(person)

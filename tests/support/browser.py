@@ -71,9 +71,9 @@ class Browser:
             ),
         )
 
-    async def login(self):
+    async def login(self, name="ada"):
         await self.page.goto(self.place)
-        await self.page.get_by_label("Name").fill("ada")
+        await self.page.get_by_label("Name").fill(name)
         await self.page.get_by_label("Password").fill("secret words")
         await self.page.get_by_role("button", name="Log in").click()
         await expect(self.page.get_by_role("navigation", name="Main")).to_be_visible()

@@ -1,6 +1,6 @@
 // The frame around the pages: the header, the navigation, the session and the router.
 
-import { session, send } from "./api.js";
+import { CFG, get, send, session } from "./api.js";
 import { card, empty, heading, linkButton, loading, trouble } from "./components.js";
 import { h, show } from "./dom.js";
 import { live } from "./live.js";
@@ -26,6 +26,7 @@ import { tiers } from "./tiers.js";
 import { tick } from "./words.js";
 
 const everyone = () => true;
+const unlimited = (who) => !who.limited;
 const masterDomain = (who) => who.central;
 const administrators = (who) => who.central && who.role === "administrator";
 // By section, each page's address, title and function, and the accounts whose navigation lists the page.
@@ -44,13 +45,13 @@ const SECTIONS = {
     ["history", "History", history, masterDomain],
   ],
   Data: [
-    ["keys", "Keys", keys, everyone],
+    ["keys", "Keys", keys, unlimited],
     ["secrets", "Secrets", secrets, masterDomain],
     ["artifacts", "Artifacts", artifacts, masterDomain],
   ],
   Access: [
     ["join", "Join", join, masterDomain],
-    ["people", "Users", access, everyone],
+    ["people", "Users", access, unlimited],
     ["audit", "Audit log", audit, administrators],
   ],
 };
@@ -91,9 +92,10 @@ function frame() {
     h("span", { id: "link", role: "status" }),
     h("span", { class: "who" }, who.name, h("small", {}, ` ${who.role}`)),
     h("button", { class: "plain", onclick: logout }, "Log out"));
-  show(side, h("nav", { "aria-label": "Main" }, Object.entries(SECTIONS).map(([section, pages]) => [
+  const listed = Object.entries(SECTIONS).map(([section, pages]) => [section, pages.filter(([, , , isListed]) => isListed(who))]).filter(([, pages]) => pages.length);
+  show(side, h("nav", { "aria-label": "Main" }, listed.map(([section, pages]) => [
     h("span", {}, section),
-    pages.filter(([, , , isListed]) => isListed(who)).map(([name, title]) => h("a", { href: `#/${name}`, "aria-current": name === current && "page" }, title)),
+    pages.map(([name, title]) => h("a", { href: `#/${name}`, "aria-current": name === current && "page" }, title)),
   ])));
   side.querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
   freshness();
@@ -143,7 +145,7 @@ async function turn() {
   if (!page) return show(view, heading("Page not found"), card("", empty("This address does not belong to any page", linkButton("Go to the overview", "#/overview"))));
   show(view, loading());
   try {
-    const role = who.central || name === "people" || name === "keys" ? who.role : "viewer"; // only the master domain may change the system
+    const role = who.central || who.limited || name === "people" || name === "keys" ? who.role : "viewer"; // only the master domain may change the system
     const left = (await page(view, { about, query, who: { ...who, role } })) ?? null;
     if (mine === turns) leave = left;
     else left?.();
@@ -156,9 +158,18 @@ async function turn() {
   }
 }
 
+// `central` accounts see the whole system. An account of the master domain is `limited` if it may only work at some
+// sites, which shows in that it may not read the history.
+async function withReach(account) {
+  const inMasterDomain = !account.master_domain || account.domain === account.master_domain || account.first;
+  const mayBeLimited = inMasterDomain && account.role !== "administrator";
+  const limited = mayBeLimited && await get(`${CFG}/revisions`, { limit: 1 }).then(() => false, (problem) => problem.code === "not_allowed");
+  return { ...account, limited, central: inMasterDomain && !limited };
+}
+
 async function start() {
   try {
-    who = await session();
+    who = await withReach(await session());
   } catch (problem) {
     if (problem.status === 401) return out();
     if (problem.status === 404) {
@@ -168,7 +179,6 @@ async function start() {
     setTimeout(start, AGAIN_MS);
     return;
   }
-  who.central = !who.master_domain || who.domain === who.master_domain || who.first;
   live.start(who);
   await turn();
 }

@@ -82,7 +82,7 @@ export function site(main, { about: [name = ""], who }) {
   });
   const fleet = watchFleet({ site: name }, draw);
   if (who.central) get(`${CFG}/past-events`, { site: name, limit: 20 }).then(({ events }) => { past = events; draw(); }, () => null);
-  show(main, top, card("Servers", list.element), card("Roles", roles.element), history, who.role !== "viewer" && maintenanceForm("site", name));
+  show(main, top, card("Servers", list.element), card("Roles", roles.element), history, who.central && who.role !== "viewer" && maintenanceForm("site", name));
   draw();
   return () => { fleet.stop(); roles.stop(); draw.cancel(); };
 }
