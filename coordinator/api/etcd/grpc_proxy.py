@@ -104,8 +104,8 @@ class AlpnSwitch(connections.ProtocolSwitch):
         guest.begun = True  # gRPC has a time limit of its own for the handshake
         address, port = connected.getpeername()[:2]
         host = f"ipv6:[{address}]" if ":" in address else f"ipv4:{address}"
-        inner = await self._socket.connect(f"{host}:{port}")
-        with contextlib.closing(inner), contextlib.ExitStack() as held:
+        with self._guests.borrow(DESCRIPTORS - 1), contextlib.ExitStack() as held:
+            inner = held.enter_context(contextlib.closing(await self._socket.connect(f"{host}:{port}")))
             stays = functools.partial(held.enter_context, self._guests.at_work(guest.inner))
             timer = asyncio.get_running_loop().call_later(_HANDSHAKE_S, stays)
             try:

@@ -190,7 +190,8 @@ class _Gateway:
         self._rows = rows
         self._budget = bodies.Budget()
         self.guests = connections.Guests(
-            descriptors.connections(limits.KV_ETCD_CONNECTIONS, grpc_proxy.DESCRIPTORS)
+            limits.KV_ETCD_CONNECTIONS,
+            descriptors.available(limits.KV_ETCD_CONNECTIONS * grpc_proxy.DESCRIPTORS),
         )
 
     @web.middleware

@@ -72,7 +72,7 @@ class Relay:
         self._local_host = local_host
         self._scope = anyio.CancelScope()
         self._over = anyio.Event()
-        self._room = anyio.CapacityLimiter(descriptors.connections(limits.KV_ETCD_CONNECTIONS, 2))
+        self._room = anyio.CapacityLimiter(descriptors.available(2 * limits.KV_ETCD_CONNECTIONS) // 2)
         self._forwarded: dict[anyio.CancelScope, endpoints.Endpoint] = {}
 
     async def run(self, address: str, number: int) -> None:
