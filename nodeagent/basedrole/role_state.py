@@ -15,7 +15,8 @@ from collections.abc import Mapping
 import msgspec
 
 from coordinator import limits, names, role
-from coordinator.propagation.protocol import messages
+from coordinator.config import secret_references
+from coordinator.propagation.protocol import ack_bounds, messages
 from coordinator.support import backoff
 from nodeagent.basedrole import events
 
@@ -240,9 +241,19 @@ class Slot:
         as_wanted = self._verdict is None and self.phase is Phase.UP and self.running == self.wanted
         health = str(self._report.health) if as_wanted else ""
         artifacts = () if self.running is None else tuple(map(str, self.running.artifacts))
+        pins = () if as_wanted else self._running_pins()
         return messages.RoleAck(
-            self.name, level, outcome, code, detail[: limits.DETAIL_CHARACTERS], health, artifacts
+            self.name, level, outcome, code, detail[: limits.DETAIL_CHARACTERS], health, artifacts, pins
         )
+
+    def _running_pins(self) -> tuple[str, ...]:
+        """Return the pins of the running secrets, beginning with those that are not wanted any more."""
+        running, wanted = (
+            secret_references.of_params({} if one is None else one.params)
+            for one in (self.running, self.wanted)
+        )
+        references = (*sorted(running - wanted), *sorted(running & wanted))
+        return tuple(reference.pin for reference in references[: ack_bounds.PINS])
 
     def _remains(self) -> str:
         if self.running is None:

@@ -86,6 +86,15 @@ def test_cutting_is_done_once_and_never_to_what_fits(made: cluster.Cluster) -> N
     assert ack_bounds.fitting(made.ack()) == made.ack()
 
 
+def test_the_pins_of_a_role_are_cut(made: cluster.Cluster) -> None:
+    pins = ("ä" * 40, *[LONG] * 20)
+    role = messages.RoleAck(names.RoleName("r"), messages.Level.HELD, messages.Outcome.FAILED, secrets=pins)
+    cut = ack_bounds.fitting(made.ack(roles=(role,)))
+    assert cut is not None
+    assert 0 < len("".join(cut.roles[0].secrets).encode()) <= ack_bounds.PINS * ack_bounds.PIN_CHARACTERS
+    assert ack_bounds.fitting(cut) is cut
+
+
 def test_a_version_above_the_target_counts_for_nothing(made: cluster.Cluster) -> None:
     served = made.mic()
     come_as_shell(made, served, 1, "n2")

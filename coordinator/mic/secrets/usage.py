@@ -1,10 +1,11 @@
 """The API operations that list secrets and report which servers use which version.
 
-The version that a role uses is derived from its server's last acknowledgement and the revision that it names.
+The version that a role uses is derived from its server's last acknowledgement and the revision that it names. A role that
+does not run that revision's parameters, for example after a fallback, lists its pins in the acknowledgement.
 """
 
 import collections
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from coordinator import limits, names
 from coordinator.apitypes import secrets
@@ -53,11 +54,13 @@ async def status(
     facts = {asked.name: picture.facts[server] for server, asked in picture.asked.items()}
     acked = {one.ack.version.revision for one in facts.values() if one.ack is not None}
     documents = {revision: await revisions.expanded(ctx, revision) for revision in acked if revision}
+    has_pins = any(role.secrets for one in facts.values() if one.ack is not None for role in one.ack.roles)
+    stored = await records.load(ctx) if has_pins else {}
     rows: list[secrets.Use] = []
     for server in {*active.by_server, *facts}:
         known = facts.get(server)
         running = documents.get(known.ack.version.revision) if known and known.ack else None
-        rows += _uses(server, known, _pins(active, server), _pins(running, server))
+        rows += _uses(server, known, _pins(active, server), _pins(running, server), stored)
     visible = (
         row for row in rows if row.name.startswith(arguments.prefix) and access.may_see(caller, row.name)
     )
@@ -75,14 +78,18 @@ def _pins(expanded: expansion.Expanded | None, server: names.ServerName) -> Pins
 
 
 def _uses(
-    server: names.ServerName, facts: convergence.Facts | None, wanted: Pins, reported: Pins
+    server: names.ServerName,
+    facts: convergence.Facts | None,
+    wanted: Pins,
+    reported: Pins,
+    stored: Mapping[str, secret_index.Secret],
 ) -> Iterator[secrets.Use]:
     for key in {*wanted, *reported}:
         name, role_name = key
         state, detail = (
             _progress(facts.ack, role_name) if facts and facts.ack and key in reported else ("pending", "")
         )
-        version = 0 if state else reported[key].version
+        version = _listed_version(facts, role_name, stored.get(name)) if state else reported[key].version
         current = wanted[key].version if key in wanted else 0
         if not state:
             state = (
@@ -95,6 +102,16 @@ def _uses(
         yield secrets.Use(
             name, server, role_name, version, current, state, bool(facts and facts.links), detail
         )
+
+
+def _listed_version(
+    facts: convergence.Facts | None, role_name: names.RoleName, secret: secret_index.Secret | None
+) -> int:
+    """Return the version of the secret whose pin the role has listed in the acknowledgement, or 0."""
+    if facts is None or facts.ack is None or secret is None:
+        return 0
+    pins = (pin for role in facts.ack.roles if role.role == role_name for pin in role.secrets)
+    return next((version.number for pin in pins if (version := secret.pinned(pin))), 0)
 
 
 def _is_ahead(version: int, current: int) -> bool:

@@ -13,10 +13,10 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from coordinator import limits, names
-from coordinator.propagation.protocol import messages, split_acks
+from coordinator.propagation.protocol import ack_bounds, messages, split_acks
 
 _ROW_BYTES = 4 * limits.DETAIL_CHARACTERS + 256  # UTF-8 needs up to four bytes per character
-_FULL_ROW_BYTES = (limits.ACK_ROLES + 1) * _ROW_BYTES
+_FULL_ROW_BYTES = _ROW_BYTES + limits.ACK_ROLES * (_ROW_BYTES + ack_bounds.REFERENCE_BYTES)
 _OWN_ROW_BYTES = 256  # the size of an expanded row, excluding the shared part of its ack
 _READY, _OK = messages.Level.READY, messages.Outcome.OK
 _Piece = tuple[tuple[messages.Row, ...], tuple[messages.Group, ...]]

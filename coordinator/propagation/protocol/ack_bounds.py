@@ -14,6 +14,10 @@ from coordinator.propagation.protocol import messages
 CODE_CHARACTERS = 64  # the longest code in use has 20
 DIGEST_CHARACTERS = 64
 ARTIFACT_CHARACTERS = limits.ARTIFACT_NAME_CHARACTERS + len("@sha256:") + DIGEST_CHARACTERS
+PINS = 8  # of one role's secrets; a role that has more lists first those that differ from the wanted ones
+PIN_CHARACTERS = 43  # the longest match of `role.SECRET_PIN`
+REFERENCE_BYTES = limits.ARTIFACTS_PER_ROLE * (ARTIFACT_CHARACTERS + 2) + PINS * (PIN_CHARACTERS + 2)
+"""The encoded size of the artifacts and pins of one role. Each text has a header of two bytes."""
 LARGEST = 2**63 - 1  # the largest number that every machine can increment and encode
 
 
@@ -95,6 +99,7 @@ def _fits(role: messages.RoleAck) -> bool:
         and len(role.detail) <= limits.DETAIL_CHARACTERS
         and len(role.health) <= CODE_CHARACTERS
         and role.artifacts == _cut_artifacts(role.artifacts)
+        and role.secrets == _cut_pins(role.secrets)
     )
 
 
@@ -107,8 +112,13 @@ def _cut_role(role: messages.RoleAck) -> messages.RoleAck:
         role.detail[: limits.DETAIL_CHARACTERS],
         role.health[:CODE_CHARACTERS],
         _cut_artifacts(role.artifacts),
+        _cut_pins(role.secrets),
     )
 
 
 def _cut_artifacts(artifacts: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(text[:ARTIFACT_CHARACTERS] for text in artifacts[: limits.ARTIFACTS_PER_ROLE])
+
+
+def _cut_pins(pins: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(pin[:PIN_CHARACTERS] for pin in pins[:PINS] if pin.isascii())

@@ -119,6 +119,8 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The role's health (`role.Health`). It is empty unless the role runs with the desired parameters."""
     artifacts: tuple[str, ...] = ()
     """The pinned artifacts of the parameters that are really running."""
+    secrets: tuple[str, ...] = ()
+    """The pins of the secrets that the role really runs with, if `health` is empty. See `ack_bounds.PINS`."""
 
 
 class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):

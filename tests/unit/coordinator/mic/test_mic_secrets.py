@@ -89,6 +89,23 @@ async def test_a_rotation_is_one_revision_that_changes_only_the_roles_that_use_t
         assert (await system.ask(Verb.DIFF, views.Diff(new=files)))[1]["same"]
 
 
+@pytest.mark.parametrize(
+    ("outcome", "state"), [(messages.Outcome.FAILED, "failed"), (messages.Outcome.OK, "pending")]
+)
+async def test_the_status_shows_the_old_version_of_a_role_that_fell_back_or_waits(outcome, state):
+    async with secret_world.running(b"one") as system:
+        old = system.active.pin
+        await system.put(b"two")
+        await system.put(b"three")
+        content, level = system.at.ctx.state.content, messages.Level.ACCEPTED
+        for server, pins in (("n1", ("1-" + "0" * 32, old)), ("n2", ())):
+            report = messages.RoleAck(f"web{server[1]}", level, outcome, secrets=pins)
+            epoch = names.Epoch(99, 1)
+            ack = messages.AckState(content.version, content.digest, level, outcome, epoch, roles=(report,))
+            system.tree.say(system.ids[server], ack)
+        assert await states(system) == {"n1": (1, state), "n2": (0, state)}
+
+
 async def test_a_rollback_keeps_the_current_value():
     async with secret_world.running(b"one") as system:
         first = system.at.ctx.state.version.revision

@@ -23,6 +23,7 @@ def test_a_reboot_between_the_revision_and_the_value_starts_the_old_version(tmp_
     )
     slot.handle(events.RoleStarted(name), 0.0)
     assert (slot.ack().outcome, slot.ack().code) == (messages.Outcome.OK, role.SECRET_MISSING)
+    assert slot.ack().secrets == (pins[0],)
     cache.write(pins[1], payloads[1])
     assert start_gate.awaiting(None, cache, [new]) == {}
     assert slot.supplied("", 1.0) == (events.Apply(name, old, new),)
