@@ -41,8 +41,7 @@ def run(layout: settings.Layout, path: pathlib.Path, receipt: pathlib.Path, time
     acks = _wait(layout, bundle, timeout_s)
     states = {server: _state(bundle, acks.get(server)) for server in bundle.servers}
     for server, name in sorted(bundle.servers.items(), key=lambda item: item[1]):
-        detail = acks[server].detail if states[server] in {"failed", "refused"} else ""
-        click.echo(f"{name}: {states[server]}" + (f" ({detail!r})" if detail else ""))
+        click.echo(f"{name}: {_description(bundle, acks.get(server))}")
     rows = tuple(messages.Row(server, False, acks[server]) for server in bundle.servers if server in acks)
     signed = statements.sign(identity, bundle_file.RECEIPT, msgspec.msgpack.encode(bundles.Receipt(rows)))
     try:
@@ -119,6 +118,14 @@ def _wait(layout: settings.Layout, bundle: bundles.Bundle, timeout_s: float) -> 
         if states <= {"ready", "failed", "refused"} or time.monotonic() >= deadline:
             return acks
         time.sleep(POLL_S)
+
+
+def _description(bundle: bundles.Bundle, ack: messages.AckState | None) -> str:
+    """Return a server's state, with the reason if the server has the bundle's revision and is not ready."""
+    state = _state(bundle, ack)
+    if ack is None or ack.version < bundle.version or state == "ready" or not ack.detail:
+        return state
+    return f"{state} ({ack.detail!r})"
 
 
 def _state(bundle: bundles.Bundle, ack: messages.AckState | None) -> str:

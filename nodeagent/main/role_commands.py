@@ -161,8 +161,9 @@ def run_job(directory: str | None, role: str) -> int:
     from nodeagent.supervision import job_folder  # noqa: PLC0415 only this command needs it
 
     server = _Server(directory)
-    if (role_type := server.find(role)[1].type) != references.JOB:
-        raise errors.RefusedError(f"{role} is a role of type {role_type}, and only jobs can be run")
+    state = server.find(role)[1]
+    if state.type != references.JOB:
+        raise errors.RefusedError(f"{role} is a role of type {state.type}, and only jobs can be run")
     folder = job_folder.Folder(server.layout.root, role)
     request = job_folder.Request(
         clock.SystemClock().wall(), clock.SystemRandom().token(8), job_messages.LOCAL
@@ -172,9 +173,8 @@ def run_job(directory: str | None, role: str) -> int:
     except OSError as error:
         raise errors.NoSpaceError(f"cannot record the request: {redaction.reason(error)}") from error
     if code:
-        reason = (
-            "too many requests are waiting for it" if code == job_messages.QUEUE_FULL else "it is not ready"
-        )
+        not_ready = f"it is not ready ({_printable(state.detail)})" if state.detail else "it is not ready"
+        reason = "too many requests are waiting for it" if code == job_messages.QUEUE_FULL else not_ready
         raise errors.RefusedError(
             f"cannot run {role}: {reason}", hint=f"tiercast server status{server.option}"
         )
