@@ -36,18 +36,24 @@ def jobs(names: Sequence[str], selector: selection.Selector, form: str, *, faile
     rows = select(client, names, selector)
     if not rows:
         empty_list.explain(console, client, selector)
+    offline = sorted({row.server for row in rows if not row.online})
     rows = [row for row in rows if not failed or _has_failed(row)]
     structured = printing.structured(form, msgspec.json.encode({"jobs": rows}))
     if structured is not None:
         console.say(structured)
     elif not rows:
-        console.message("no job has failed" if failed else "no jobs found; a job is a role with `type: job`")
+        none_failed = "no job is known to have failed" if offline else "no job has failed"
+        console.message(none_failed if failed else "no jobs found; a job is a role with `type: job`")
     elif form == "name":
         console.say("\n".join(row.role for row in rows))
     else:
         now = console.clock.wall()
         console.say_coloured(
             printing.painted(console, printing.table(HEAD, [_cells(row, now) for row in rows]), 1)
+        )
+    if failed and offline and form == "table":
+        console.message(
+            f"{wording.count(len(offline), 'offline server')} may have newer results: {wording.listing(offline)}"
         )
     return exits.Exit.OK
 
@@ -89,8 +95,13 @@ def _cells(row: api.JobRow, now: float) -> tuple[str, ...]:
     if row.queued_until:
         notes.append(f"run queued until {printing.moment(row.queued_until)}")
     following = _relative(row.next_run, now) if row.next_run else "-" if row.schedule else "on request"
+    is_outdated = not row.online and 0 < row.next_run <= now
+    if is_outdated:
+        following = "unknown"
+        notes.append(f"no result yet for the run that was due {_relative(row.next_run, now)}")
     if run is None:
-        last: tuple[str, ...] = ("never run" if row.reported else "unknown", row.server, "-", "-")
+        result = "never run" if row.reported and not is_outdated else "unknown"
+        last: tuple[str, ...] = (result, row.server, "-", "-")
     else:
         timed = run.result != job_messages.RUNNING and run.duration_s
         last = (

@@ -7,7 +7,8 @@ import anyio.from_thread
 import msgspec
 import pytest
 
-from coordinator.apitypes import base
+from coordinator.apitypes import base, jobs
+from coordinator.cli.commands import jobs as jobs_command
 from coordinator.cli.http import api_client
 from coordinator.config import model
 from coordinator.propagation.parent import requests
@@ -97,6 +98,7 @@ def driven(tmp_path):
         ("run df* --dry-run", 0, "df-c1", "n1 (offline for"),
         ("run df* --site north", 8, "", "): df-n1"),
         ("jobs", 0, "df-c1", "server offline"),
+        ("jobs --failed", 0, "no job is known to have failed", "may have newer results: n1"),
         ("maintenance --like shop --until 1h", 0, "c1", "n1"),
         ("servers --like shop", 0, "c1", "n1"),
         ("nodes --like shop", 0, "c1", "n1"),
@@ -111,6 +113,21 @@ def test_a_command_acts_on_reachable_servers_and_lists_the_others(driven, comman
     assert reachable in done.out + done.talk
     assert offline in done.out + done.talk
     assert driven.system.restarted == (["shop-c"] if reachable.endswith("ready") else [])
+
+
+@pytest.mark.parametrize(
+    ("online", "next_run", "result", "following"),
+    [
+        (False, 90.0, "unknown", "unknown"),
+        (False, 110.0, "never run", "in 10.0 s"),
+        (True, 90.0, "never run", "10.0 s ago"),
+    ],
+)
+def test_a_job_that_became_due_on_an_offline_server_may_have_run(online, next_run, result, following):
+    row = jobs.JobRow("backup", "n1", "north", "@daily", online=online, reported=True, next_run=next_run)
+    cells = dict(zip(jobs_command.HEAD, jobs_command._cells(row, 100.0), strict=True))
+    assert (cells["RESULT"], cells["NEXT RUN"]) == (result, following)
+    assert ("due 10.0 s ago" in cells["DETAIL"]) == (result == "unknown")
 
 
 def test_selectors_narrow_each_other_and_listed_values_widen(driven):
