@@ -526,3 +526,5 @@ class Who(msgspec.Struct, frozen=True):
     """When the token expires, as Unix time, or 0 if it never expires."""
     first: bool = False
     """The one-time secret of `server init`, which belongs to no account."""
+    site_limit: str = ""
+    """A description of the sites to which the account is limited, or empty if it has no limit."""

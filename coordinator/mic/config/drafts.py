@@ -233,6 +233,7 @@ async def whoami(ctx: context.RequestContext, caller: context.Caller, _request: 
     return base.Who(
         person.name, person.rank.word, ctx.deps.cluster, person.domain, ctx.master_domain,
         tuple(map(str, person.scopes)), person.expires, person.first,
+        "" if person.sites is None else str(person.sites),
     )  # fmt: skip
 
 

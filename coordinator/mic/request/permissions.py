@@ -109,8 +109,9 @@ def check(person: accounts.Person, request: routes.Route, master: str) -> None:
         )
     if person.sites is not None and verb not in AT_SITES:
         raise errors.NotAllowedError(
-            f"your account is limited to the sites {person.sites}, so it cannot use {verb}",
-            hint="it can see the status, read logs, restart roles and run jobs at those sites",
+            f"your account is limited to the sites {person.sites}, where it can only see the status, "
+            "read logs, restart roles and run jobs",
+            hint="use an account without a site limit, or ask an administrator",
         )
     if person.rank < needed:
         raise errors.NotAllowedError(

@@ -129,6 +129,7 @@ async def test_a_limited_operator_acts_at_its_sites_and_nowhere_else(limit):
     async def ask(verb, request=None):
         return await system.ask(verb, request, token=token)
 
+    assert (limit.site or limit.label) in (await ask(Verb.WHOAMI))["site_limit"]
     assert [site["site"] for site in (await ask(Verb.STATUS))["sites"]] == ["north"]
     assert [job["role"] for job in (await ask(Verb.JOBS))["jobs"]] == ["backup-n1"]
     assert (await ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",))))["runs"][0]["state"] == "waiting"
@@ -147,6 +148,7 @@ async def test_a_limited_operator_acts_at_its_sites_and_nowhere_else(limit):
         Verb.PERSON_ROLE, people.SetRole(name="local", role="operator", sites=people.SiteLimit())
     )
     assert len((await ask(Verb.JOBS))["jobs"]) == 2
+    assert (await ask(Verb.WHOAMI))["site_limit"] == ""
 
 
 async def test_a_limit_must_name_known_sites_and_survives_an_export():
