@@ -80,6 +80,10 @@ class SiteLimit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Conditions that the site's labels must meet, separated by commas: `key=value`, `key!=value` or `key`."""
 
 
+class SiteLimitView(SiteLimit, frozen=True, forbid_unknown_fields=False):
+    """The sites to which an account is limited, in a response."""
+
+
 class PersonView(msgspec.Struct, frozen=True):
     name: str
     domain: str
@@ -90,7 +94,7 @@ class PersonView(msgspec.Struct, frozen=True):
     note: str
     made: float
     by: str
-    sites: SiteLimit | None = None
+    sites: SiteLimitView | None = None
 
 
 class PeopleView(msgspec.Struct, frozen=True):

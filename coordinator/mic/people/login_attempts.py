@@ -4,6 +4,7 @@ The counts are one small value that is written shortly after a failed attempt an
 leader knows all attempts except those of the last `KEEP_S` seconds, up to `login_limits.KEPT_MOST` entries.
 """
 
+import anyio
 import msgspec
 
 from coordinator.domains import login_limits
@@ -36,11 +37,19 @@ class _Saved:
     """The number of login attempts that had been counted when they were last saved."""
 
     marks = 0
+    due: float | None = None
+    """The event loop's time of the next check. The controller is woken more often, for example by each failed login."""
 
 
 async def save(ctx: context.RequestContext) -> float:
     """Save the login attempts if there are new ones, and return the seconds until the next check."""
     saved, marks = ctx.component(_Saved), ctx.password_workers.tries.marks
+    now = anyio.current_time()
+    if saved.due is None:
+        saved.due = now + KEEP_S
+    if now < saved.due:
+        return saved.due - now
+    saved.due = now + KEEP_S
     if marks != saved.marks:
         await _write(ctx)
         saved.marks = marks

@@ -51,9 +51,9 @@ def check_rank(name: str, rank: accounts.Rank, sites: accounts.Sites | None) -> 
         )
 
 
-def view(sites: accounts.Sites | None) -> people.SiteLimit | None:
+def view(sites: accounts.Sites | None) -> people.SiteLimitView | None:
     """Return a limit as the API shows it."""
-    return None if sites is None else people.SiteLimit(sites.names, sites.labels)
+    return None if sites is None else people.SiteLimitView(sites.names, sites.labels)
 
 
 def suffix(sites: accounts.Sites | None) -> str:

@@ -199,7 +199,7 @@ def test_the_plan_tells_the_steps() -> None:
 GOLDEN = """\
 refused D12: every working admin endpoint would be removed (ws1 at https://10.1.0.11:8443) \
 before its replacement has been tested (ws1 at https://10.1.0.11:9443)
-  1. `tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare, --stages and --confirm cannot be used for it
+  1. `tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare cannot be used for it
 """
 
 KINDS = st.fixed_dictionaries(

@@ -48,12 +48,16 @@ async def test_what_is_wrong_with_one_revision_is_not_said_of_the_one_prepared_m
     async def rehearsed(*_given: object) -> tuple[prepared_body.Trouble, ...]:
         return ()
 
+    async def downloaded(_content: object) -> None:
+        return None
+
     monkeypatch.setattr(prepare_check, "look", look)
     monkeypatch.setattr(rehearsal, "troubles", rehearsed)
     one = SimpleNamespace(
         machine=machine,
         driver=SimpleNamespace(act=lambda _outputs: None),
         _catalogue={},
+        _releases=SimpleNamespace(of_prepared=downloaded),
         _layout=None,
         _place=SimpleNamespace(ground=SimpleNamespace(clock=clock.SystemClock()), launcher=None),
     )
