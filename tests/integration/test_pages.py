@@ -290,7 +290,7 @@ async def test_a_session_that_ends_leads_to_the_login(anyio_backend):
         await person.login()
         for verb in (base.Verb.HISTORY, base.Verb.WHOAMI, base.Verb.EVENTS):
             mic.answers[verb] = base.Problem("unauthenticated", "this token is over")
-        await person.page.get_by_role("link", name="History").first.click()
+        await person.page.goto(f"{person.place}/#/history")  # the event stream may have noticed first
         await expect(person.page.get_by_role("button", name="Log in")).to_be_visible()
         assert "acme" not in await person.page.content()
 
