@@ -220,10 +220,14 @@ def _back(
     revisions: Sequence[base.RevisionView], active: base.RevisionView, before: int, *, chosen: bool
 ) -> str:
     """Describe the target, the result of its rollout, and the revisions that are skipped."""
-    ended = {one.version.revision: one.outcome or "unknown" for one in revisions}
+    ended = {revision.version.revision: revision.outcome or "unknown" for revision in revisions}
     line = f"rolling back to revision {before} ({ended.get(before, 'unknown')})"
-    good = (one for one in revisions if one.outcome in {"converged", "reached"})
-    same = {one.version.revision: "the same document" for one in good if one.digest == active.digest}
+    good = (revision for revision in revisions if revision.outcome in {"converged", "reached"})
+    same = {
+        revision.version.revision: "the same document"
+        for revision in good
+        if revision.digest == active.digest
+    }
     passed = [f"{n} ({why})" for n, why in (ended | same).items() if before < n < active.version.revision]
     return f"{line}; skipped: {', '.join(passed)}" if chosen and passed else line
 
@@ -281,8 +285,8 @@ def agrees(
     if planned.steps:
         verb = in_steps.question(planned, choice.step)
     if bytes(planned.plan) != b"null":  # a saved plan has no data, and the coordinator checks it again
-        gone = msgspec.json.decode(planned.plan, type=_Removing).removals
-        removal_guard.check(gone, choice.removing)
+        removals = msgspec.json.decode(planned.plan, type=_Removing).removals
+        removal_guard.check(removals, choice.removing)
     if not console.confirmed(f"{verb} on top of revision {planned.base.revision}?"):
         console.message("nothing was changed")
         return False
