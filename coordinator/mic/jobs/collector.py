@@ -17,7 +17,7 @@ from coordinator.apitypes import views
 from coordinator.config import topology
 from coordinator.mic.jobs import servers
 from coordinator.mic.request import context
-from coordinator.mic.state import job_table, kept_events, records
+from coordinator.mic.state import event_log, job_table, kept_events, records
 from coordinator.mic.views import past_events
 from coordinator.propagation.protocol import messages
 from coordinator.store import commands
@@ -165,9 +165,10 @@ class _Collector:
         await ctx.commit(context.Change((*operations, *kept_events.writes(log, events)), ctx.state))
         if events:
             log.take((log.next, events))
-        for event in events if ctx.book.journal is not None else ():
-            assert ctx.book.journal is not None
-            ctx.book.journal.add(
+        journal = ctx.component(event_log.Book).journal
+        for event in events if journal is not None else ():
+            assert journal is not None
+            journal.add(
                 views.Event(
                     "", "job", wall, version, event.site, event.server, now=event.now, reason=event.reason
                 )

@@ -18,6 +18,7 @@ from coordinator.mic.programs import places
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.servers import unplaced
+from coordinator.mic.state import server_counts
 from coordinator.mic.views import lists, status
 from coordinator.propagation import convergence
 from coordinator.propagation.parent import requests
@@ -88,7 +89,7 @@ async def _of_server(ctx: context.RequestContext, name: names.ServerName) -> tup
 
 async def _count(ctx: context.RequestContext) -> None:
     """Poll the servers whose acks have changed for their restart counts, as far as time allows."""
-    facts, totals = ctx.master.convergence.facts, ctx.counts
+    facts, totals = ctx.master.convergence.facts, ctx.component(server_counts.Totals)
     room = anyio.CapacityLimiter(COUNTED_AT_ONCE)
 
     async def count(server: names.ServerId) -> None:
@@ -185,9 +186,11 @@ def _of_roles(roles: views.RolesView) -> measurements.Family:
 
 def _of_programs(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     text = "Program restarts by reason, since this coordinator became active"
-    yield _values("program_restarts_total", text, "reason", dict(ctx.counts.restarts))
+    yield _values(
+        "program_restarts_total", text, "reason", dict(ctx.component(server_counts.Totals).restarts)
+    )
     ends = {"authority": certificates.validity(ctx.deps.authority.ca_pem)[1]}
-    if first := ctx.counts.certificate_until(ctx.master.convergence.asked):
+    if first := ctx.component(server_counts.Totals).certificate_until(ctx.master.convergence.asked):
         ends["server"] = first
     text = "Expiry time of the certificate authority's certificate, and of the server certificate that expires first"
     yield _values("certificate_end_timestamp_seconds", text, "certificate", ends)

@@ -10,7 +10,7 @@ async def commit(
     ctx: context.RequestContext, change: context.Change, events: tuple[records.Event, ...]
 ) -> None:
     """Commit the change with its events. The caller must hold the write lock. Raises any error of the commit."""
-    log = ctx.log
+    log = ctx.component(kept_events.Cache).log
     if log is None or not events:  # not read yet, right after the start of this MIC
         await ctx.commit(change)
         return

@@ -20,17 +20,14 @@ from coordinator.config import document_pair, model
 from coordinator.domains import accounts, password_workers
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.state import (
-    event_log,
     high_water_mark,
     holds,
-    kept_events,
     keys,
     leadership,
     membership,
     moves,
     records,
     rollout_progress,
-    server_counts,
     state,
 )
 from coordinator.propagation import master
@@ -152,8 +149,6 @@ class RequestContext:
     """The store is moving to other members. The coordinator commits nothing more, and steps down after its last
     responses.
     """
-    log: kept_events.Log | None = None
-    """The persistent event log, once it has been read."""
 
     def __init__(  # noqa: PLR0913 each part of the startup state by name
         self,
@@ -174,7 +169,6 @@ class RequestContext:
         self.recovery = recovery
         self.write_lock = anyio.Lock()
         self.notifier = Notifier()
-        self.book = event_log.Book()
         self.password_workers = password_workers.PasswordWorkers(deps.password_cost, deps.random)
         self.rollout_progress = rollout_progress.Progress()
         self.rollout_progress.follow(past.latest_rollout.in_progress, deps.clock)
@@ -272,11 +266,6 @@ class RequestContext:
     @functools.cached_property
     def _last_asked(self) -> membership.LastAsked:
         return membership.LastAsked()
-
-    @functools.cached_property
-    def counts(self) -> server_counts.Totals:
-        """The totals of the servers' own metrics."""
-        return server_counts.Totals()
 
     @property
     def queues(self) -> dict[str, float]:

@@ -166,3 +166,9 @@ def writes(log: Log, happened: tuple[records.Event, ...]) -> tuple[commands.Oper
         return ()
     written = commands.put(keys.events(log.next), msgspec.msgpack.encode(happened))
     return (written, *(commands.delete(keys.events(first)) for first in log.expired(len(happened))))
+
+
+class Cache:
+    """Holds the event log in memory, once the active coordinator has read it from the store."""
+
+    log: Log | None = None

@@ -27,7 +27,7 @@ async def _looked(ctx: context.RequestContext) -> event_log.Journal:
     """Return the up-to-date event journal. If the state was inspected recently, first wait until `LOOK_S` has
     passed.
     """
-    book = ctx.book
+    book = ctx.component(event_log.Book)
     if book.journal is None:
         book.journal = event_log.Journal(0 if ctx.office is None else ctx.office.term)
     if long_poll.index(ctx) != book.seen:
@@ -88,7 +88,7 @@ async def events(
         return views.EventsView(written.last, bool(request.after), (), state)
     with anyio.move_on_after(min(max(request.wait_s, 0.0), long_poll.WAIT_S)):
         while not result and ctx.step_down_reason is None:
-            await long_poll.until_above(ctx, ctx.book.seen, long_poll.WAIT_S)
+            await long_poll.until_above(ctx, ctx.component(event_log.Book).seen, long_poll.WAIT_S)
             result = (await _looked(ctx)).after(request.after) or ()
     return views.EventsView(written.last, False, tuple(result))
 

@@ -14,12 +14,13 @@ PAGE = 1_000
 
 async def log(ctx: context.RequestContext) -> kept_events.Log:
     """Return the event log as it is stored."""
-    if ctx.log is None:
+    cache = ctx.component(kept_events.Cache)
+    if cache.log is None:
         items = (await ctx.store.scan(keys.EVENTS)).items
-        ctx.log = kept_events.Log(
+        cache.log = kept_events.Log(
             (int(item.key.removeprefix(keys.EVENTS)), records.EVENTS.decode(item.value)) for item in items
         )
-    return ctx.log
+    return cache.log
 
 
 async def past(

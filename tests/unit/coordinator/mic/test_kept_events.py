@@ -138,7 +138,12 @@ def test_they_stand_in_the_store_and_are_asked_for_by_server_and_time() -> None:
                 await world.apply(served, web(number), message=f"number {number}")
             tree.connect(mic_world.FIRST)
             tree.ack(mic_world.FIRST, messages.Level.ACCEPTED, messages.Outcome.FAILED)
-            await mic_world.until(lambda: served.ctx.log is not None and served.ctx.log.next >= 3)
+            await mic_world.until(
+                lambda: (
+                    served.ctx.component(kept_events.Cache).log is not None
+                    and served.ctx.component(kept_events.Cache).log.next >= 3
+                )
+            )
         served, _ = await world.open()
         _, found = await world.ask(served, Verb.PAST_EVENTS, views.PastEvents())
         kinds = {(one["kind"], one.get("server", "")): one for one in found["events"]}
