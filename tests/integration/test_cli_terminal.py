@@ -65,7 +65,9 @@ async def test_ctrl_c_while_waiting_detaches_and_says_how_to_go_on(tmp_path: pat
         async with typed_at(asked, "apply", "d-7f3a") as (screen, running):
             await process.until(lambda: screen.shows("apply on top of revision 41? [y/N]"))
             screen.type("y\n")
-            await process.until(lambda: screen.shows("n2 (north): applying, role web2 is not ready yet"))
+            await process.until(
+                lambda: screen.shows("n2 (north) and 1 more: applying, role web2 is not ready yet")
+            )
             screen.type(CTRL_C)
             await process.until(
                 lambda: screen.shows("detached; the rollout continues: tiercast status ro-7 -w")

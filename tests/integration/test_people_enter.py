@@ -79,7 +79,7 @@ def test_the_first_login_tokens_a_lost_password_and_no_secret_anywhere(house: Ho
     narrow = made.stdout.strip()
     assert house.typed("status", TIERCAST_TOKEN=narrow).returncode == 0
     refused = house.typed("admin", "list", TIERCAST_TOKEN=narrow)
-    assert (refused.returncode, "do not reach people.list" in refused.stderr) == (9, True)
+    assert (refused.returncode, "requires the scope people:r" in refused.stderr) == (9, True)
     wrong = house.typed("login", "ada", "--password-stdin", stdin=f"{OTHER}\n")
     assert (wrong.returncode, "wrong name or password" in wrong.stderr) == (9, True)
 
