@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING
 import click
 
 if TYPE_CHECKING:
-    from bench.demo import cluster, engine, output
+    from bench.demo import release
+from bench.demo import cluster, engine, output
 
 FAILED = 1
 INTERRUPTED = 130
@@ -72,6 +73,7 @@ def _closing_line(world: "cluster.World", shown: "output.Show", kind: "engine.Ki
             step(demo)
         tree.show(demo, documents.CORRECTED.revision)
         figures.show(demo)
+        release.ship(demo, documents.CORRECTED.revision + figures.CHANGES + 1)
         if keep:
             _keep(world, shown, "tiercast describe n2", f"tiercast server status --dir {world.directory('n2')}", "curl http://127.0.20.3:8080/")  # fmt: skip
         if keep and (

@@ -2,7 +2,7 @@
 
 import re
 
-from bench.demo import addresses, documents, engine, observe, release, story
+from bench.demo import addresses, documents, engine, observe, story
 from coordinator import limits
 
 STARTS = 5
@@ -12,7 +12,7 @@ _CONVERGED = re.compile(r", (\d+) ms \(")
 
 
 def show(position: story.Story) -> None:
-    """Show the figures of the running system: memory, speed, and the bytes of a release. Raises `UnseenError`."""
+    """Show the memory use and the speed of the running system. Raises `UnseenError`."""
     greeter = documents.CORRECTED.programs["greetc2"]
     server = addresses.PLACES[greeter.server]
     processes = {
@@ -35,7 +35,6 @@ def show(position: story.Story) -> None:
         position.show.seen(
             f"`tiercast version`: {starts[len(starts) // 2] * 1000:.0f} ms (median of {STARTS})"
         )
-    release.ship(position, documents.CORRECTED.revision + CHANGES + 1)
 
 
 def _converged_ms(position: story.Story) -> list[int]:
