@@ -12,66 +12,68 @@ import msgspec
 
 
 class Clock(Protocol):
-    """Two clocks: `monotonic` measures intervals; `wall` is shown to people and never used for ordering."""
+    """Provides two clocks: `monotonic` measures intervals, and `wall` is shown to users and never used for
+    ordering.
+    """
 
     def monotonic(self) -> float:
-        """Seconds from an arbitrary start; never goes back."""
+        """Return the seconds since an arbitrary start. The value never decreases."""
         ...
 
     def wall(self) -> float:
-        """Seconds since 1970, UTC; may be wrong."""
+        """Return the seconds since 1970 (UTC) according to the system clock, which may be wrong."""
         ...
 
 
 class Random(Protocol):
-    """Jitter and ids."""
+    """Provides random values for jitter and ids."""
 
     def uniform(self, low: float, high: float) -> float: ...
 
     def token(self, size_bytes: int) -> str:
-        """A random id of `size_bytes` bytes in lower-case hexadecimal."""
+        """Return a random id of `size_bytes` bytes in lower-case hexadecimal."""
         ...
 
 
 class Disk(Protocol):
-    """Small files below one directory, read and replaced as a whole; each write is atomic and durable when the call
-    returns.
+    """Stores small files below one directory. Each file is read and replaced as a whole.
 
-    Names are relative POSIX paths. Raises `OSError` as the system does; a failing fsync is never retried.
+    Each write is atomic, and is durable when the call returns. Names are relative POSIX paths. System errors are
+    raised as `OSError`, and a failed fsync is never retried.
     """
 
     def read(self, name: str) -> bytes | None:
-        """The file's bytes, or None if there is none."""
+        """Return the file's content, or None if the file does not exist."""
         ...
 
     def write(self, name: str, data: bytes) -> None:
-        """Replace the file: temporary file, fsync, rename, fsync of the directory."""
+        """Replace the file atomically: write a temporary file, fsync it, rename it, and fsync the directory."""
         ...
 
     def remove(self, name: str) -> None:
-        """Remove the file durably; no error if there is none."""
+        """Remove the file durably. A missing file is not an error."""
         ...
 
     def names(self, prefix: str = "") -> Sequence[str]:
-        """Sorted names of the files below `prefix`."""
+        """Return the sorted names of the files below `prefix`."""
         ...
 
 
 class Bounds(msgspec.Struct, frozen=True):
-    """User, groups and resource limits of a program; by default those of the process that starts it."""
+    """The user, groups and resource limits of a program. By default, a program inherits them from its parent."""
 
     user: int = -1
     group: int = -1
     groups: tuple[int, ...] = ()
-    """Supplementary groups; only with `user`."""
+    """The supplementary groups. They apply only if `user` is set."""
     umask: int = 0o077
     nice: int = 0
     io_priority: int = 0
-    """As ioprio_set(2) takes it; 0 keeps the priority of the starting process."""
+    """The I/O priority in the format of ioprio_set(2). With 0, the program inherits its parent's priority."""
     open_files: int = 0
     data_bytes: int = 0
     control_group: str = ""
-    """The directory of the cgroup v2 in which it starts."""
+    """The directory of the cgroup v2 in which the program starts."""
 
 
 class Command(msgspec.Struct, frozen=True):
@@ -86,7 +88,7 @@ class Command(msgspec.Struct, frozen=True):
 
 
 class ProcessId(msgspec.Struct, frozen=True):
-    """Identifies one process permanently: a pid alone is reused."""
+    """Identifies one process permanently. A pid alone is not enough, because the kernel reuses pids."""
 
     pid: int
     start_ticks: int
@@ -110,13 +112,13 @@ class Launcher(Protocol):
         ...
 
     def alive(self, process: ProcessId) -> bool:
-        """Whether this very process still runs (pid, start time and boot id agree)."""
+        """Return whether the process is still running. Its pid, start time and boot id must all match."""
         ...
 
     def kill(self, process: ProcessId, signal: int, *, group: bool) -> None:
-        """Signal the process, or its whole process group; no effect if it has ended."""
+        """Send a signal to the process or to its whole process group. Do nothing if the process has exited."""
         ...
 
     async def wait(self, process: ProcessId) -> Exit:
-        """Return once the process has ended; works for adopted processes too."""
+        """Wait until the process has exited. The process may be an adopted one."""
         ...

@@ -18,17 +18,17 @@ RoleName = NewType("RoleName", str)
 NodeName = NewType("NodeName", str)
 RoleTypeName = NewType("RoleTypeName", str)
 Digest = NewType("Digest", str)
-"""sha256 of the canonical bytes, 64 lower-case hexadecimal digits."""
+"""The SHA-256 of the canonical bytes, as 64 lower-case hexadecimal digits."""
 KeyId = NewType("KeyId", str)
 """First 16 hexadecimal digits of the sha256 of a raw Ed25519 public key."""
 RolloutId = NewType("RolloutId", str)
 DraftId = NewType("DraftId", str)
 LinkId = NewType("LinkId", int)
-"""Identifies a connection within one process; never reused there."""
+"""Identifies a connection within one process. A process never reuses an id."""
 
 
 class Version(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
-    """Orders configurations: the generation of the history, then the revision in it."""
+    """Orders configurations, first by the generation of the history and then by revision."""
 
     generation: int
     revision: int
@@ -45,7 +45,9 @@ class Serial(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False)
 
 
 class Epoch(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
-    """Orders a server's acks: its durable boot counter, then a number that rises with every change."""
+    """Orders a server's acks, first by its durable boot counter and then by a number that rises with every
+    change.
+    """
 
     boot: int
     seq: int

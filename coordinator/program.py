@@ -4,4 +4,4 @@ from typing import Final
 
 VERSION: Final = "0.3.0"
 VERSION_CHARACTERS: Final = 32
-"""Maximum length of a peer's version."""
+"""The maximum length of the version string that a peer reports."""

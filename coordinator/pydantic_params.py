@@ -28,7 +28,7 @@ class ParamsError(msgspec.ValidationError):
 
 
 def is_model(params: object) -> bool:
-    """Whether this is a model of pydantic 2."""
+    """Return whether `params` is a pydantic 2 model."""
     return isinstance(params, type) and hasattr(params, "model_validate_json")
 
 
@@ -43,7 +43,7 @@ def read(model: Any, plain: Mapping[str, Any]) -> Any:  # noqa: ANN401 a class o
 
 
 def schema(model: Any, prefix: str) -> tuple[dict[str, Any], dict[str, Any]]:  # noqa: ANN401 as above
-    """The JSON Schema, and the definitions that it refers to, with `prefix` before their names."""
+    """Return the model's JSON Schema and the definitions that it refers to. Their names start with `prefix`."""
     whole = model.model_json_schema(ref_template=f"#/$defs/{prefix}.{{model}}")
     below = {f"{prefix}.{name}": entry for name, entry in whole.pop("$defs", {}).items()}
     if "extra" not in model.model_config:

@@ -379,8 +379,10 @@ NAMES = {
         "View": f"{_PREPARE}PreparedView",
     },
 }
-"""Former modules with the types of the API's answers, which commands of other packages decode: former name of a type to
-its present place. Such a module is one of its own, since the present one may use the name for something else.
+"""The former modules that defined API response types, which the commands of other packages still decode.
+
+Each entry maps a type's former name to its current location. A former module is a separate module object, because
+the current module may use the same name for something else.
 """
 
 ATTRIBUTES: dict[str, str] = {
@@ -413,7 +415,7 @@ ATTRIBUTES: dict[str, str] = {
 """Classes and functions that were renamed or moved to another module: former `module:name` to current `module:name`."""
 
 PACKAGES = {name.rpartition(".")[0] for name in MODULES}
-"""The former packages of moved modules; one whose folder is gone is created on import."""
+"""The packages that used to contain the moved modules. If a package's folder is gone, it is created on import."""
 
 
 class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
@@ -481,7 +483,7 @@ def _imported(place: str) -> object:
 
 
 def _by_module() -> dict[str, dict[str, str]]:
-    """Group `ATTRIBUTES` by the module that a former name is looked up in today."""
+    """Group `ATTRIBUTES` by the current name of the module in which each former attribute is looked up."""
     grouped: dict[str, dict[str, str]] = {}
     for former, current in ATTRIBUTES.items():
         module, _, name = former.partition(":")
