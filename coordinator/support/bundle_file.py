@@ -1,7 +1,8 @@
 """Reads and writes the files of a bundle and of its receipt.
 
-A bundle file is `MAGIC`, then named parts, then the SHA-256 of everything before it. The first part is the signed bundle.
-The others are artifacts, whose digests the signed document pins. The checksum only detects damage early.
+A bundle file consists of `MAGIC`, named parts, and the SHA-256 of all preceding bytes. The first part is the
+signed bundle. The other parts are artifacts, whose digests are in the signed document. The checksum serves only
+to detect damage early.
 """
 
 import hashlib
@@ -17,7 +18,7 @@ from coordinator import errors
 MAGIC = b"tiercast bundle 1\n"
 RECEIPT_MAGIC = b"tiercast receipt 1\n"
 RECEIPT = "receipt"
-"""The kind of statement that a receipt is."""
+"""The statement kind that identifies a receipt."""
 SIGNED = "signed"
 SIGNED_BYTES = 128 * 1024 * 1024
 RECEIPT_BYTES = 1024 * 1024
@@ -53,7 +54,9 @@ def write(output: BinaryIO, parts: Iterable[tuple[str, pathlib.Path]]) -> None:
 
 
 def parts_of(file: BinaryIO) -> list[Part]:
-    """Check a bundle file, and return its parts, starting with the signed bundle. Raises `DamagedError`."""
+    """Verify a bundle file and return its parts, starting with the signed bundle. Raises `DamagedError` if the
+    file is damaged.
+    """
     if file.read(len(MAGIC)) != MAGIC:
         raise errors.DamagedError("the file is not a bundle", hint="create one with `tiercast bundle create`")
     damaged = errors.DamagedError(

@@ -40,7 +40,7 @@ class NotTextError(errors.UsageError):
         self.line = line
         self.column = column
         self.byte = byte
-        """The first invalid byte; may be shown for documents, not for secrets."""
+        """The first invalid byte. It may be shown for a document, but never for a secret."""
 
 
 def document(data: bytes) -> str:
@@ -70,12 +70,12 @@ def secret(data: bytes) -> str:
 
 
 def composed(text: str) -> str:
-    """The text in composed form (NFC): an `é` is one character, however it was entered."""
+    """Return the text in composed form (NFC), in which `é` is one character however it was entered."""
     return unicodedata.normalize("NFC", text)
 
 
 def _encoding(data: bytes) -> tuple[int, str]:
-    """The length of the byte-order mark, and the codec of the bytes after it."""
+    """Return the length of the byte-order mark and the codec of the bytes that follow."""
     for mark, encoding in _MARKS:
         if data.startswith(mark):
             return len(mark), encoding

@@ -22,7 +22,7 @@ class Endpoint(msgspec.Struct, frozen=True):
     """A host and one of its ports."""
 
     host: str
-    """A name or an address; an IPv6 address without brackets."""
+    """A host name or an IP address. An IPv6 address has no brackets."""
     port: int
 
     def __str__(self) -> str:
@@ -30,7 +30,7 @@ class Endpoint(msgspec.Struct, frozen=True):
 
 
 def parse(text: str, default_port: int | None = None) -> Endpoint | None:
-    """Parse `host:port`; without a default, the port is required."""
+    """Parse `host:port`. The port is required unless `default_port` is given."""
     bracketed = _BRACKETED.fullmatch(text)
     host, port = (bracketed[1], bracketed[2]) if bracketed else (text.partition(":")[::2])
     number = _port(port) if port else default_port
@@ -48,12 +48,12 @@ def split_url(text: str) -> tuple[str, str, str]:
 
 
 def shown(url: str, length: int = 80) -> str:
-    """The beginning of a URL for a message, without the user and password in it."""
+    """Return the start of a URL for use in a message, with any user name and password removed."""
     return repr(_USER.sub("//...@", url)[:length])
 
 
 def is_address(text: str) -> bool:
-    """Whether the text is an IP address, without brackets."""
+    """Return whether the text is an IP address. An IPv6 address must not have brackets."""
     try:
         ipaddress.ip_address(text)
     except ValueError:

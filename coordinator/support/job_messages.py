@@ -1,4 +1,6 @@
-"""Defines what a server reports about its jobs, and the requests that ask for it. All of them travel as JSON."""
+"""Defines the reports that a server sends about its jobs, and the requests for those reports. All are sent as
+JSON.
+"""
 
 from collections.abc import Mapping
 from typing import Annotated
@@ -8,9 +10,9 @@ import msgspec
 STATUS = "jobs"
 """Asks a server agent for the `Report` of its jobs."""
 START = "job-start"
-"""Sends a server agent a signed `orders.JobOrder`. It fails with `NOT_READY` or `QUEUE_FULL`."""
+"""Sends a signed `orders.JobOrder` to a server agent. The request can fail with `NOT_READY` or `QUEUE_FULL`."""
 RESULT = "job-result"
-"""Asks a server agent for the `Result` of one run. It fails with `NO_RUN`."""
+"""Asks a server agent for the `Result` of one run. The request can fail with `NO_RUN`."""
 VERBS = (STATUS, START, RESULT)
 NOT_READY, QUEUE_FULL, NO_RUN = "not_ready", "queue_full", "no_run"
 
@@ -44,7 +46,7 @@ class Run(msgspec.Struct, frozen=True):
     detail: Annotated[str, msgspec.Meta(max_length=DETAIL_CHARACTERS)] = ""
     """Why the run did not succeed."""
     output_bytes: int = 0
-    """How much the run printed, including what was not kept."""
+    """The size of the run's output, including the part that was discarded."""
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -91,7 +93,7 @@ class Result(msgspec.Struct, frozen=True):
 
     run: Run | None = None
     output: Annotated[str, msgspec.Meta(max_length=OUTPUT_BYTES)] = ""
-    """The end of what a finished run printed."""
+    """The last part of the output of a finished run."""
 
     @property
     def finished(self) -> bool:

@@ -43,9 +43,10 @@ class Masker:
         return self.mask(text.encode(errors="replace")).decode(errors="replace")
 
     def split(self, data: bytes) -> tuple[bytes, bytes]:
-        """Mask a piece of a stream. Return the part to write, and an end that may be the beginning of a value.
+        """Mask one chunk of a stream. Return the bytes to write, and a tail that may be the start of a secret
+        value.
 
-        The caller puts that end before the next piece, or writes it when the stream ends.
+        The caller prepends the tail to the next chunk, or writes the tail when the stream ends.
         """
         data = self.mask(data)
         if not self._fragments:

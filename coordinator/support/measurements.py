@@ -47,12 +47,12 @@ class Family(msgspec.Struct, frozen=True):
 
 
 def value(name: str, text: str, number: float) -> Family:
-    """A metric without labels."""
+    """Create a metric without labels."""
     return labelled(name, text, [({}, number)])
 
 
 def values(name: str, text: str, label: str, numbers: Mapping[str, float]) -> Family:
-    """A metric with one label."""
+    """Create a metric with one label."""
     return labelled(name, text, [({label: word}, number) for word, number in numbers.items()])
 
 
@@ -66,6 +66,6 @@ class Counts(msgspec.Struct, frozen=True, omit_defaults=True):
     """The metrics of a server that the coordinator aggregates."""
 
     restarts: Mapping[str, Mapping[str, int]] = {}
-    """By role and reason; roles whose program was never restarted are left out."""
+    """The number of restarts by role and reason. Roles whose program was never restarted are omitted."""
     certificate_until: float = 0.0
     """When the certificate expires, as Unix time, or 0 if unknown."""

@@ -1,7 +1,7 @@
 """Implements token buckets, which admit a burst of requests and then one request per interval.
 
 The caller passes the time from a monotonic clock. In any period of s seconds, a bucket admits at most `burst + s
-/ every_s` requests. A larger charge is repaid by a longer wait.
+/ every_s` requests. A request that is charged a higher cost causes a longer wait.
 """
 
 from collections import OrderedDict
@@ -29,7 +29,7 @@ class Bucket:
         self.spent = spent
 
     def regain(self, now: float) -> None:
-        """Refill for the time that has passed."""
+        """Refill the bucket for the time that has passed."""
         self.spent = max(0.0, self.spent - (now - self._updated) / self._pace.every_s)
         self._updated = now
 
@@ -50,17 +50,17 @@ class Buckets:
         return len(self._held)
 
     def __iter__(self) -> Iterator[Hashable]:
-        """Keys, the least recently charged first."""
+        """Iterate over the keys, starting with the least recently charged one."""
         return iter(self._held)
 
     def look(self, key: Hashable, pace: Pace, now: float) -> Bucket:
-        """The bucket at this moment; reading does not store a new key."""
+        """Return the current state of a key's bucket. An unknown key is not stored."""
         bucket = self._held.get(key) or Bucket(pace, now)
         bucket.regain(now)
         return bucket
 
     def spend(self, key: Hashable, pace: Pace, cost: float, now: float) -> None:
-        """Charge the bucket; a negative cost refunds. The debt is at most `burst`."""
+        """Charge the key's bucket, or refund it if `cost` is negative. The debt is at most `burst`."""
         bucket = self.look(key, pace, now)
         bucket.spent = min(2 * pace.burst, max(0.0, bucket.spent + cost))
         self._held[key] = bucket
@@ -72,7 +72,7 @@ class Buckets:
         self._held.pop(key, None)
 
     def admits(self, key: Hashable, pace: Pace, now: float) -> bool:
-        """Whether one more request is admitted; charges it if so."""
+        """Return whether one more request is admitted. If so, charge the bucket for the request."""
         admitted = self.look(key, pace, now).wait_s <= 0.0
         self.spend(key, pace, float(admitted), now)
         return admitted

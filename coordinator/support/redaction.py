@@ -23,7 +23,9 @@ _WITHOUT_INPUT = (
 """The exceptions whose messages contain only types, fields, modules and system error texts."""
 _SECRETS = re.compile(r"(tca_[0-9a-f]{12}_)[0-9a-f]{64}|(tc1\.[0-9a-f]{64}\.[0-9a-f]{12}\.)[0-9a-f]{64}")
 _QUOTED = re.compile(r" '(?!\\.')[^'<>]{2,}'")
-r"""Quotations of the input by the YAML reader, such as an alias or a tag; a single character like `'\t'` is allowed."""
+"""Matches input that the YAML reader quotes, such as an alias or a tag. A single quoted character, such as an
+escaped tab, is allowed.
+"""
 
 
 _HIDDEN_NAMES = "PASSWORD|PASSWD|SECRET|TOKEN|API_?KEY|ACCESS_KEY|PRIVATE_KEY"

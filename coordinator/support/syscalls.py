@@ -1,8 +1,8 @@
 """Provides Linux system calls that are missing from Python builds for an old C library, such as those of
 conda-forge.
 
-If `os` or `signal` has a function of the same name, the function here behaves like it and uses it where it exists.
-All raise `OSError`.
+A function with a namesake in `os` or `signal` behaves like that namesake, and calls it if this Python build has
+it. Every function raises `OSError` on failure.
 """
 
 import ctypes
@@ -27,12 +27,12 @@ def memfd_create(name: str) -> int:
 
 
 def pidfd_open(pid: int) -> int:
-    """A descriptor of the process."""
+    """Return a file descriptor that refers to the process."""
     return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else _call(_PIDFD_OPEN, pid, 0)
 
 
 def pidfd_send_signal(descriptor: int, number: int) -> None:
-    """Signal the process of this descriptor."""
+    """Send a signal to the process that the descriptor refers to."""
     if hasattr(signal, "pidfd_send_signal"):
         signal.pidfd_send_signal(descriptor, number)
     else:

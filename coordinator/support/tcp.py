@@ -66,7 +66,9 @@ async def peeked(connected: socket.socket, size: int) -> bytes:
 
 
 def waited_s(connected: socket.socket) -> float:
-    """Seconds since the kernel received the last data of a connection, also before it was accepted. Raises `OSError`."""
+    """Return the seconds since the kernel last received data on a connection, including any time before the
+    connection was accepted. Raises `OSError` on failure.
+    """
     known = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECV.size)
     return int(_LAST_DATA_RECV.unpack(known)[0]) / 1000
 
@@ -77,7 +79,9 @@ class Accepting:
     """
 
     def __init__(self, listener: socket.socket, take: Callable[[socket.socket, str], None]) -> None:
-        """`take` gets the connection, which it must close, and the address of the peer."""
+        """Start accepting. `take` is called with each connection and the peer's address, and must close the
+        connection.
+        """
         listener.setblocking(False)
         self._listener = listener
         self._take = take

@@ -43,8 +43,8 @@ def span(*names: str) -> str:
 
 
 def of_rollout(header: str, rollout: str) -> str:
-    """Return the header for a rollout's span as a child of the span that caused it, or an empty string if that
-    span is unknown.
+    """Return the header for a rollout's span, as a child of the span that started the rollout. Return an empty
+    string if the parent span is unknown.
     """
     cause = read(header)
     return "" if cause is None else str(msgspec.structs.replace(cause, span=span(rollout)))

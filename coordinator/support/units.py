@@ -1,8 +1,8 @@
-"""The grammar of durations and sizes, shared by the document, the command line and the API.
+"""Defines the grammar of durations and sizes, which the document, the command line and the API share.
 
-A duration is one or more numbers with a unit: `500ms`, `1.5h`, `1m30s`, `1d`. A size is one number with a unit: `512M`,
-`512Mi`, `512MiB`, `1.5G`. All size units are powers of 1024, as in systemd and Docker. A bandwidth is in bits per
-second with decimal prefixes, as lines are sold: `256kbit`, `2Mbit/s`, `2Mbps`.
+A duration is one or more numbers with a unit: `500ms`, `1.5h`, `1m30s`, `1d`. A size is one number with a unit:
+`512M`, `512Mi`, `512MiB`, `1.5G`. All size units are powers of 1024, as in systemd and Docker. A bandwidth is in
+bits per second with decimal prefixes, as network providers quote it: `256kbit`, `2Mbit/s`, `2Mbps`.
 """
 
 import re

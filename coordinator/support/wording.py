@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 NAMES_LISTED = 5
-"""The number of names that a message lists before it only counts the rest."""
+"""The maximum number of names that a message lists. Further names are only counted."""
 
 
 def count(number: int, singular: str, plural: str = "") -> str:
