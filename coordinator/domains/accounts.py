@@ -1,7 +1,7 @@
 """Defines the stored records of accounts and tokens, and finds the account that a token belongs to.
 
 Accounts are stored under `/domains/people/<domain>/<name>`, and tokens under `/domains/tokens/<id>`. Only the
-hash of a token is stored. A token never allows more than its account currently does: changing or removing an
+hash of a token is stored. A token never has more rights than its account currently has. Changing or removing an
 account updates its tokens in the same transaction, so one read is enough to authenticate a request.
 """
 
@@ -67,14 +67,14 @@ class Person(msgspec.Struct, frozen=True):
     scopes: Scopes = ()
     """The token's scopes. A token without scopes has all rights of its rank."""
     first: bool = False
-    """Authenticated by the one-time secret of `server init`, before there is an account."""
+    """Whether the caller authenticated with the one-time secret from `server init`, before any account existed."""
     expires: float = 0.0
     """When the token expires, as Unix time, or 0 if it never expires."""
     sites: Sites | None = None
-    """None if the account is not limited to sites."""
+    """The sites to which the account is limited, or None if it has no such limit."""
 
     def called(self, master: str) -> str:
-        """The unique name; accounts of the master domain omit the domain."""
+        """Return the account's unique name. For an account of the master domain, the name omits the domain."""
         return called(self.name, self.domain, master)
 
 
@@ -138,7 +138,7 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     cap: Rank = Rank.ADMINISTRATOR
     """The highest rank that the token can have, even if its account is promoted."""
     sites: Sites | None = None
-    """The account's limit."""
+    """The sites to which the token's account is limited."""
 
     @property
     def key(self) -> bytes:
@@ -153,7 +153,7 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EntityRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Data of a domain that is stored in a role, such as users or printers; the role may not move to another server."""
+    """Domain data that a role stores, such as users or printers. The role must not move to another server."""
 
     domain: str
     name: str
@@ -168,12 +168,12 @@ class EntityRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 def people_of(domain: str) -> bytes:
-    """Prefix of the accounts of a domain."""
+    """Return the key prefix of a domain's accounts."""
     return PEOPLE + domain.encode() + b"/"
 
 
 def entities_of(domain: str) -> bytes:
-    """Prefix of the entities of a domain."""
+    """Return the key prefix of a domain's entities."""
     return ENTITIES + domain.encode() + b"/"
 
 
@@ -191,7 +191,7 @@ ENTITY = msgspec.msgpack.Decoder(EntityRecord)
 
 
 def first_administrator(token: tokens.Token, wall: float, master: str) -> TokenRecord:
-    """The token that `server init` makes for the master domain."""
+    """Return the record of the token that `server init` creates for the master domain."""
     return TokenRecord(token.id, tokens.digest(token.text), FIRST_NAME, Rank.ADMINISTRATOR, wall, master)
 
 
@@ -250,7 +250,7 @@ async def _token(store: port.Store, identifier: str, fallback: TokenRecord | Non
 
 
 async def find(store: port.Store, domain: str, name: str) -> PersonRecord | None:
-    """The account with this name."""
+    """Return the account with this name, or None if it does not exist."""
     if len(domain) + len(name) > 2 * limits.NAME_CHARACTERS:
         return None
     item = await store.get(person_key(domain, name))
@@ -258,15 +258,15 @@ async def find(store: port.Store, domain: str, name: str) -> PersonRecord | None
 
 
 async def known(store: port.Store, domain: str = "") -> tuple[PersonRecord, ...]:
-    """All accounts of a domain, or of all domains; bounded by `limits.PEOPLE_PER_DOMAIN`."""
+    """Return the accounts of one domain or of all domains. A domain has at most `limits.PEOPLE_PER_DOMAIN`."""
     scan = await store.scan(people_of(domain) if domain else PEOPLE)
     return tuple(PERSON.decode(item.value) for item in scan.items)
 
 
 async def tokens_of(store: port.Store, domain: str = "", name: str = "") -> tuple[TokenRecord, ...]:
-    """All tokens of an account, of a domain, or of the system; bounded by `limits.TOKENS`.
+    """Return the tokens of an account, of a domain, or of the whole system. There are at most `limits.TOKENS`.
 
-    The one-time secret belongs to no account, even if one has its name.
+    The one-time secret from `server init` belongs to no account, even if an account has the same name.
     """
     every = (TOKEN.decode(item.value) for item in (await store.scan(TOKENS)).items)
     own = (token for token in every if not name or (token.name == name and token.kind is not Kind.FIRST))
@@ -274,6 +274,6 @@ async def tokens_of(store: port.Store, domain: str = "", name: str = "") -> tupl
 
 
 async def entities(store: port.Store, domain: str = "") -> tuple[EntityRecord, ...]:
-    """All entities of a domain, or of all; bounded by `limits.ENTITIES_PER_DOMAIN`."""
+    """Return the entities of one domain or of all domains. A domain has at most `limits.ENTITIES_PER_DOMAIN`."""
     scan = await store.scan(entities_of(domain) if domain else ENTITIES)
     return tuple(ENTITY.decode(item.value) for item in scan.items)

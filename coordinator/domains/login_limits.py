@@ -4,8 +4,8 @@ The limits are token buckets, and the module does no I/O. Each attempt is charge
 succeeds. The coordinator saves the buckets for the next leader (`kept`, `restore`).
 
 One source cannot lock an account out for other sources, because the shared bucket refills faster than one source
-can drain it. At a source with a recent successful login, attempts from other sources do not count at all. Memory
-use is limited: the least recently used entry is evicted first.
+can drain it. If an account has recently logged in from a source, attempts from other sources do not count against
+that source at all. Memory use is limited: the least recently used entry is evicted first.
 """
 
 import collections
@@ -33,7 +33,7 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
     """The state that is passed to the next leader."""
 
     spent: tuple[tuple[_Key, float], ...] = ()
-    """The charges that have not expired yet, starting with the longest wait."""
+    """The charges that have not expired yet, starting with the bucket that is closest to its limit."""
     entered: tuple[_Key, ...] = ()
 
 
@@ -61,7 +61,7 @@ class Tries:
         return 0.0
 
     def entered(self, account: str, source: str, now: float) -> None:
-        """The attempt succeeded: refund it, and remember this source for the account."""
+        """Record a successful login: refund the attempt, and remember this source for the account."""
         here = place(source)
         self.marks -= (account, here) in self._entered
         for key, pace in self._buckets(account, here):
@@ -76,7 +76,9 @@ class Tries:
             self._entered.popitem(last=False)
 
     def kept(self, now: float) -> Kept:
-        """The most important charges, at most `KEPT_MOST` of each kind."""
+        """Return the state to save for the next leader: the buckets closest to their limits, and the latest
+        sources of successful logins. Each list has at most `KEPT_MOST` entries.
+        """
         keys = [key for key in self._tries if isinstance(key, tuple)]
         left = [(key, self._tries.look(key, _PACES[key[0]], now).spent) for key in keys]
         left = [item for item in left if item[1] > 0.0]
@@ -84,7 +86,9 @@ class Tries:
         return Kept(tuple(left[:KEPT_MOST]), tuple(self._entered)[-KEPT_MOST:])
 
     def restore(self, kept: Kept, now: float, ago_s: float) -> None:
-        """Restore the state that was saved `ago_s` ago; the longest waits are removed last."""
+        """Restore the state that was saved `ago_s` seconds ago. The buckets closest to their limits are evicted
+        last.
+        """
         for key, spent in reversed(kept.spent):
             pace = _PACES.get(key[0]) if key else None
             if pace is not None:

@@ -25,7 +25,7 @@ class CrowdedError(errors.TiercastError):
 
 
 class PasswordWorkers:
-    """The workers and their queue; `login_limits` decides who may try."""
+    """The threads that hash passwords, and their queue. `login_limits` decides who may attempt a login."""
 
     def __init__(self, cost: passwords.Cost, random: effects.Random) -> None:
         self.tries = login_limits.Tries()
@@ -36,11 +36,11 @@ class PasswordWorkers:
         """The number of attempts that are running or queued."""
 
     async def hashed(self, password: bytes) -> str:
-        """Raises `CrowdedError`."""
+        """Return the hash of a password. Raises `CrowdedError` if the queue is full."""
         return await self._run(lambda: passwords.hashed(password, self._cost, self._random))
 
     async def matches(self, password: str, stored: str) -> bool:
-        """Raises `CrowdedError`."""
+        """Return whether a password matches a stored hash. Raises `CrowdedError` if the queue is full."""
         return await self._run(lambda: passwords.matches(password, stored, self._cost))
 
     async def _run(self, work: Callable[[], _Result]) -> _Result:

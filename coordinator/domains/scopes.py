@@ -18,7 +18,9 @@ from coordinator import errors, limits
 KEYED = frozenset({"kv", "secrets"})
 """Areas whose scopes may name a prefix. A key begins with a slash, and the name of a secret never does."""
 RANKED = {"people": ("viewer", "operator", "administrator")}
-"""Areas whose scopes name a rank, lowest first; a scope without a rank allows reading only."""
+"""The areas whose scopes name a rank, each with its ranks in ascending order. A scope without a rank is
+read-only.
+"""
 READ, WRITE = "r", "rw"
 
 _AREA = re.compile(r"[a-z]{1,32}", re.ASCII)
@@ -29,8 +31,8 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
 
     area: str
     prefix: str = ""
-    """The key prefix, where empty means all keys. In a scope for accounts, the highest rank, where empty means
-    none.
+    """The key prefix; an empty prefix allows all keys. In a scope for accounts, the field holds the highest rank
+    that the token may manage, and an empty value allows no rank.
     """
     writes: bool = True
 
@@ -68,7 +70,7 @@ def reach(scopes: tuple[Scope, ...], area: str, *, writes: bool) -> bool:
 
 
 def reach_key(scopes: tuple[Scope, ...], area: str, key: bytes, *, writes: bool) -> bool:
-    """Whether this key, or every key with this prefix, is allowed."""
+    """Return whether the scopes allow access to this key, or to every key with this prefix."""
     return not scopes or any(
         scope.area == area and (scope.writes or not writes) and key.startswith(scope.prefix.encode())
         for scope in scopes
@@ -76,7 +78,7 @@ def reach_key(scopes: tuple[Scope, ...], area: str, key: bytes, *, writes: bool)
 
 
 def within(new: tuple[Scope, ...], own: tuple[Scope, ...]) -> bool:
-    """Whether `new` allows nothing beyond `own`."""
+    """Return whether the scopes `new` grant no rights beyond those of the scopes `own`."""
     return not own or (bool(new) and all(any(_holds(held, scope) for held in own) for scope in new))
 
 
