@@ -1,7 +1,8 @@
-"""Resolve references to programs with standbys: `{address:redis1}` is the address of the active instance. Pure.
+"""Resolves references to programs with standbys: `{address:redis1}` is the address of the active instance.
 
-The instances of one set refer to each other by their own addresses. If the active instance is unknown or is not in the
-document, a reference keeps the value that the document gives it.
+A standby set is an active instance together with its standbys. The instances of one set refer to each other by
+their own addresses. If the active instance is unknown or is not in the document, a reference keeps its value from
+the document. The module is pure.
 """
 
 import types
@@ -13,17 +14,19 @@ from coordinator import names
 from coordinator.config import expansion, references, standby
 
 Active = Mapping[str, standby.Instance]
-"""The active instance of each set, by the name of the set."""
+"""The active instance of each standby set, by the name of the set."""
 NOT_KNOWN: Active = types.MappingProxyType({})
 
 
 def followed(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> frozenset[str]:
-    """Return the sets whose active instance the program refers to."""
+    """Return the standby sets whose active instance the program refers to."""
     return frozenset(name for _reference, name in _to_sets(expanded, placed))
 
 
 def by_server(expanded: expansion.Expanded) -> Mapping[names.ServerName, frozenset[str]]:
-    """Return the sets that the programs of each server refer to, omitting servers without such programs."""
+    """Return the standby sets that the programs of each server refer to. Servers without such programs are
+    omitted.
+    """
     result: dict[names.ServerName, frozenset[str]] = {}
     for placed in (*expansion.programs(expanded), *expanded.seconds):
         if placed.references and (sets := followed(expanded, placed)):
@@ -47,7 +50,7 @@ def following(
 
 
 def _to_sets(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Iterator[tuple[str, str]]:
-    """Yield the references to roles of other sets, each with the name of the set."""
+    """Yield the references to roles of other standby sets, each with the name of the set."""
     own = standby.name_of(placed) if placed.lease else ""
     for reference in placed.references:
         meant = expanded.roles[references.role_of(reference)]

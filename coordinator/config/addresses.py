@@ -1,8 +1,8 @@
-"""Keeps the existing notation of an address that a new document only writes differently, such as `fd00::2` and
-`FD00:0::2`. Pure.
+"""Keeps the existing notation of an address if a new document only spells the address differently.
 
-Worker processes are named after the text of the address, so a new notation would restart them. `kept(old, new)`
-differs from `new` only in the notation of addresses.
+For example, `fd00::2` and `FD00:0::2` are the same address. Worker processes are named after the text of the
+address, so a new notation would restart them. `kept(old, new)` differs from `new` only in the notation of
+addresses. The module is pure.
 """
 
 import ipaddress

@@ -1,8 +1,8 @@
 """Finds the endpoints of the administration API, and the changes that would lock administrators out (rule D12).
 
 An endpoint is identified by its address and port, not by its role's name. A change must keep at least one
-endpoint that works now, and it must keep the endpoint through which the request came. A new endpoint counts only
-once it runs.
+endpoint that works now, and must keep the endpoint through which the request came. A new endpoint does not count
+until it is running.
 """
 
 from collections.abc import Iterable
@@ -24,7 +24,7 @@ class Way(msgspec.Struct, frozen=True):
     address: str
     port: int
     former: tuple[str, ...] = ()
-    """Previous addresses on which it still listens."""
+    """The previous addresses on which the web server still listens."""
 
     @property
     def place(self) -> tuple[str, int]:
@@ -37,7 +37,7 @@ class Way(msgspec.Struct, frozen=True):
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """The reason to reject a change, and the steps that resolve it. There are no steps if a migration resolves
+    """The reason to reject a change, and the steps that fix the problem. There are no steps if a migration fixes
     it.
     """
 
@@ -66,7 +66,7 @@ def port(placed: expansion.PlacedRole) -> int:
 
 
 def linked(some: tuple[Way, ...], away: frozenset[names.ServerName]) -> tuple[Way, ...]:
-    """Return the endpoints whose server is connected, or all endpoints if none is."""
+    """Return the endpoints whose server is connected. If none of the servers is connected, return all endpoints."""
     return tuple(way for way in some if way.server not in away) or some
 
 

@@ -15,7 +15,7 @@ from coordinator.config import expansion, model
 
 PARAMETER: Final = "artifacts"
 TYPES: Final = frozenset({"process", "job"})
-"""The role types that have the parameter."""
+"""The role types that have an `artifacts` parameter."""
 PINNED: Final = "@sha256:"
 NAME_FORM: Final = (
     f"use at most {limits.ARTIFACT_NAME_CHARACTERS} letters, digits, '.', '_', '+' and '-', "
@@ -31,7 +31,7 @@ Params = Mapping[str, Any]
 class Reference(NamedTuple):
     name: str
     digest: str = ""
-    """Empty until the reference has been pinned."""
+    """The artifact's digest. It is empty until the coordinator appends the digest to the reference."""
 
     def __str__(self) -> str:
         return f"{self.name}{PINNED}{self.digest}" if self.digest else self.name
@@ -53,13 +53,13 @@ def parse(text: object) -> Reference | None:
 
 
 def abbreviated(text: str) -> str:
-    """Shorten a pinned reference for a plan, as in `shop/2@3f7a09c41d2e`. Any other text is returned unchanged."""
+    """Shorten the digest in a reference for a plan, as in `shop/2@3f7a09c41d2e`. Return any other text unchanged."""
     reference = parse(text) if text.endswith(PINNED, 0, -64) else None
     return text if reference is None else f"{reference.name}@{reference.digest[:12]}"
 
 
 def check(declared: Mapping[str, str]) -> None:
-    """Raise `ValueError` if the value of the parameter is invalid."""
+    """Raise `ValueError` if the value of the `artifacts` parameter is invalid."""
     if len(declared) > limits.ARTIFACTS_PER_ROLE:
         raise ValueError(f"too many artifacts: {len(declared)} (limit {limits.ARTIFACTS_PER_ROLE})")
     for key, text in declared.items():
@@ -80,7 +80,7 @@ def of(kind: str, params: Params) -> tuple[Reference, ...]:
 
 
 def on_server(expanded: expansion.Expanded, server: names.ServerName) -> ByRole:
-    """Return the references of the enabled roles on a server that have any."""
+    """Return the artifact references of each enabled role on a server. Roles without references are omitted."""
     return {
         placed.name: references
         for placed in expanded.by_server.get(server, ())
@@ -101,7 +101,7 @@ def may_be_in(body: bytes) -> bool:
 
 
 def digests(declared: Mapping[str, str]) -> dict[str, str]:
-    """Return the digest of each pinned reference in the value of the parameter, by key."""
+    """Return the digests in an `artifacts` parameter by key, omitting references without a digest."""
     return {
         key: reference.digest
         for key, text in declared.items()

@@ -1,4 +1,6 @@
-"""Reads the bandwidth limit of a site. `rollout_settings.portable` stores it in a label, which older servers accept."""
+"""Reads the bandwidth limit of a site. `rollout_settings.portable` stores the limit in a label, because older
+servers accept labels.
+"""
 
 from coordinator import limits, names
 from coordinator.config import model

@@ -103,6 +103,6 @@ _SINCE: Mapping[int, Mapping[names.RoleTypeName, tuple[str, ...]]] = {
 
 
 def newer(kind: names.RoleTypeName, params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Return the given parameters of a core role that a server with this protocol version rejects (rule D13)."""
+    """Return the names in `params` that a server with this protocol version rejects for a core role (rule D13)."""
     unknown = (name for since, table in _SINCE.items() if since > protocol for name in table.get(kind, ()))
     return tuple(name for name in unknown if name in params)

@@ -1,8 +1,8 @@
-"""Records the protocol version that introduced each key of the document. Pure.
+"""Records the protocol version that introduced each key of the document.
 
-Tiercast rejects a document with an unknown key, so a document may use a new key only once every component that
-reads it knows the key (rule D13). `newer(document, protocol)` is empty if `protocol` covers all keys that are
-set. A key that is missing from the table counts as newer than every protocol.
+Tiercast rejects a document with an unknown key, so a document must not use a new key until every component that
+reads the document knows the key (rule D13). `newer(document, protocol)` is empty if `protocol` covers all keys
+that are set. A key that is missing from the table counts as newer than every protocol. The module is pure.
 """
 
 import functools
@@ -61,7 +61,7 @@ def newer(document: model.Document, protocol: int) -> tuple[str, ...]:
 
 @functools.lru_cache
 def _unknown(protocol: int) -> Mapping[type, tuple[str, ...]]:
-    """The newer fields of each part of the document; usually none."""
+    """Return the fields of each document struct that are newer than `protocol`. Usually there are none."""
     result = {}
     for part in model.Struct.__subclasses__():
         known = {

@@ -47,7 +47,9 @@ class Pair(msgspec.Struct, frozen=True):
     inhabited: Mapping[str, str]
     """A description of the accounts and data in each domain."""
     entry: Entry | None = None
-    """None if `old` is not the active document, because requests arrive through the active one."""
+    """How the request reached the coordinator. None if `old` is not the active document, because requests arrive
+    only through the endpoints of the active document.
+    """
     away: frozenset[names.ServerName] = frozenset()
     """The offline servers."""
     stepping: bool = False
@@ -61,8 +63,8 @@ def renamed_sites(
 ) -> Mapping[names.SiteName, names.SiteName]:
     """Return the new name of each renamed site.
 
-    A site counts as renamed if a new site lists it in `former`, if both are the master site and share a server,
-    or if a new site has most of its servers.
+    A site counts as renamed in three cases: a new site lists it in `former`; the old and the new site are both
+    the master site and share a server; or a new site has most of the old site's servers.
     """
     result: dict[names.SiteName, names.SiteName] = {}
     masters = (master_site(old), master_site(new))
@@ -90,7 +92,7 @@ def moved(pair: Pair) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRo
 
 
 def stateful(pair: Pair, placed: expansion.PlacedRole) -> bool:
-    """Return whether a role leaves data behind when it is removed. If that is not known, return True."""
+    """Return whether a role leaves data behind when it is removed. Return True if the answer is unknown."""
     if placed.type in core_params.STATEFUL:
         return True
     known = pair.catalogue.get(placed.type)
@@ -103,7 +105,9 @@ def stateful(pair: Pair, placed: expansion.PlacedRole) -> bool:
 
 
 def replaced_in_place(pair: Pair, new: expansion.PlacedRole) -> bool:
-    """Return whether a step moves a role that mirrors the coordinator to a server that already runs its type."""
+    """Return whether a migration step moves a site relay or domain centre to a server that already runs a role of
+    the same type.
+    """
     if not pair.stepping or new.type not in core_params.MIRRORS or new.server is None:
         return False
     there = pair.old.by_server.get(new.server, ())
@@ -111,14 +115,14 @@ def replaced_in_place(pair: Pair, new: expansion.PlacedRole) -> bool:
 
 
 def stood_by(old: expansion.PlacedRole, new: expansion.PlacedRole) -> bool:
-    """Return whether a role moves to the server of its standby, which the coordinator activates after the old
-    instance stops.
+    """Return whether a role moves to the server of its standby. The coordinator activates the standby after the
+    old instance stops.
     """
     return bool(old.lease) and old.params.get("standby_on") == new.server
 
 
 def servers_of_mic(expanded: expansion.Expanded) -> tuple[names.ServerName, ...]:
-    """Return the sorted servers of the coordinator, once for each instance."""
+    """Return the server of each coordinator instance, sorted by name."""
     result = (placed.server for placed in topology.instances(expanded, core_params.MIC))
     return tuple(sorted(server for server in result if server is not None))
 

@@ -18,9 +18,10 @@ def is_source(texts: Iterable[str]) -> bool:
 
 
 def kept(old: model.Document, new: model.Document, texts: Iterable[str]) -> model.Document:
-    """Return `new` in the notation of `old`, so that another way to write the same system is not a change.
+    """Return `new` in the notation of `old`, so that rewriting the same system differently does not count as a
+    change.
 
-    `texts` are the files of `new`. For `tiercast/1`, only the notation of addresses is ignored.
+    `texts` are the files of `new`. For `tiercast/1`, only differences in the notation of addresses are ignored.
     """
     new = addresses.kept(old, new)
     return old if new != old and is_source(texts) and same_system(old, new) else new

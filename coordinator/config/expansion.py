@@ -20,7 +20,7 @@ from coordinator.config import leases, model, references
 ALIAS = re.compile(r"alias://paths/([A-Za-z0-9_-]+)")
 ALIAS_MARK = "alias://"
 GROUP = "group:"
-"""Precedes the name of a group in the name of its set of instances."""
+"""The prefix that turns the name of a group into the name of its standby set."""
 
 Params = Mapping[str, Any]
 
@@ -47,11 +47,11 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
     """
 
     lease: str = ""
-    """For a role with standbys, the duration for which it stays active without contact with the coordinator."""
+    """For a role with standbys, how long the active instance may run without contact with the coordinator."""
     second: bool = False
     """Whether this is the instance on the server that `standby_on` names."""
     contest: str = ""
-    """The set of instances in which a role with a `lease` takes turns; see `standby`."""
+    """For a role with a `lease`, the name of its standby set, in which one instance is active; see `standby`."""
 
     @property
     def running(self) -> bool:
@@ -60,7 +60,9 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def running_params(self) -> Params:
-        """The parameters with which the role runs: `params` with the references filled in and the lease added."""
+        """Return the parameters with which the role runs: `params` with the references filled in and the lease
+        added.
+        """
         params = references.filled(self.params, self.references) if self.references else self.params
         if self.lease:
             return {**params, "lease": self.lease}
@@ -70,14 +72,14 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
 
 
 class Expanded(msgspec.Struct, frozen=True):
-    """The document with all its roles: by name, by server and by type."""
+    """The document with all its roles, indexed by name, by server and by type."""
 
     document: model.Document
     roles: Mapping[names.RoleName, PlacedRole]
     by_server: Mapping[names.ServerName, tuple[PlacedRole, ...]]
     """The placed roles, including disabled ones, in the order of the document's structure."""
     by_type: Mapping[names.RoleTypeName, tuple[PlacedRole, ...]]
-    """Placed and enabled roles only."""
+    """The roles of each type that are both placed and enabled."""
     seconds: tuple[PlacedRole, ...] = ()
     """The instances on the servers that `standby_on` names. They are also in `by_server`, but not in `roles` or
     `by_type`.
@@ -117,9 +119,10 @@ def expand(document: model.Document, *, aliased: bool = True, referring: bool = 
 
 
 def _rivals(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[PlacedRole]:
-    """Yield the programs that take turns with other instances, each with its set and its lease.
+    """Yield the programs that belong to a standby set, each with its set and its lease filled in.
 
-    A role with `standby_on` stays in its group. Only if all roles of a group have `standby_on`, each is a set of its own.
+    A role with `standby_on` normally belongs to the set of its group. If all roles of a group have `standby_on`,
+    each role forms its own set.
     """
     groups: dict[str, list[PlacedRole]] = {}
     for placed in roles.values():
@@ -204,8 +207,8 @@ def control_address(server: model.Server) -> str:
 
 
 def listens(server: model.Server, interface: str) -> tuple[str, ...]:
-    """Return the addresses on which the services of an interface listen: the current one first, then previous
-    ones.
+    """Return the addresses on which the services of an interface listen, starting with the current address and
+    followed by previous ones.
     """
     return (server.interfaces.get(interface, ""), *server.former.get(interface, ()))
 
@@ -242,7 +245,7 @@ _NO_TEMPLATE = model.Template(type=names.RoleTypeName(""))
 
 
 class _Expander:
-    """Expands the roles of one document; computes once what several roles share."""
+    """Expands the roles of one document, and caches the results that several roles share."""
 
     def __init__(self, document: model.Document, *, aliased: bool) -> None:
         self._document = document

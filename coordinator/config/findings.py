@@ -1,8 +1,8 @@
-"""Validation errors and warnings as data.
+"""Represents validation errors and warnings (findings) as data.
 
-A finding has a rule, a path and, once the text is known, a file, line and column. A mistake in a template is one finding,
-however many roles it affects. The list is limited to `limits.FINDINGS`, has the errors first, and its order depends
-only on the document.
+A finding has a rule and a path. If the source text is known, the finding also has a file, line and column. A
+mistake in a template is one finding, however many roles it affects. The list is limited to `limits.FINDINGS` and
+starts with the errors. Its order depends only on the document.
 """
 
 import difflib
@@ -95,7 +95,9 @@ class Findings:
         self.add(Finding(rule, "warning", path, message, hint))
 
     def add(self, finding: Finding, subject: Subject | None = None) -> None:
-        """Add a finding. If it repeats an earlier one for another role or site, only count that role or site."""
+        """Add a finding. If the same finding exists for another role or site, count this role or site in the
+        existing finding instead.
+        """
         path, located = self._locate(finding.path)
         subject = subject or located
         exact, general = (
@@ -116,7 +118,7 @@ class Findings:
             entry.subjects.add(subject)
 
     def without_hint(self, path: Path) -> None:
-        """Remove the hints for a path whose value has a second error, which makes them misleading."""
+        """Remove the hints for a path. If the value has a second error, the hints would be misleading."""
         for entry in self._errors:
             if entry.finding.path == path:
                 entry.finding = msgspec.structs.replace(entry.finding, hint="")
@@ -124,7 +126,9 @@ class Findings:
     def near(
         self, name: str, known: Collection[str] | Callable[[], Collection[str]], otherwise: str = ""
     ) -> str:
-        """Like the function `near`, but skip the slow search if the finding is a repetition or will be dropped."""
+        """Return a hint like the function `near`, but skip the slow search if the finding is a duplicate or will
+        be dropped.
+        """
         self._searches += 1
         if name in self._suggestions and self._searches > 2:
             return self._suggestions[name] or otherwise
@@ -182,7 +186,9 @@ def nearest(name: str, known: Collection[str]) -> str:
 
 
 def _candidates(wanted: str, known: Collection[str]) -> Sequence[str]:
-    """Return all names of a short list, or those of a long list that have the longest common prefix."""
+    """Return the names to compare with `wanted`: all names if the list is short, and otherwise those that share
+    the longest prefix with `wanted`.
+    """
     result = list(known)
     for length in (2, len(wanted) // 2, len(wanted) - 2, len(wanted) - 1):
         if len(result) <= _CANDIDATES:

@@ -16,7 +16,7 @@ SHOWN_CHARACTERS = 60
 
 
 def shown(value: object) -> str:
-    """A value, shortened, for use in a sentence."""
+    """Format and shorten a value for use in a sentence."""
     if isinstance(value, Mapping):
         return "a map"
     if isinstance(value, list | tuple):
@@ -30,14 +30,16 @@ def shown(value: object) -> str:
 
 
 def flow(text: str) -> str:
-    """One text as an item of a YAML list in brackets; quoted where a YAML reader could take it for another type."""
+    """Format a string as an item of a YAML flow list. Quote it if a YAML parser could read it as another type."""
     if _PLAIN.fullmatch(text) and text.lower() not in _MEANS_MORE:
         return text
     return json.dumps(text, ensure_ascii=False)
 
 
 def items(text: str) -> Sequence[str]:
-    """The list that a text probably means: names separated by commas, or the words of a command."""
+    """Split a string into the list that its author probably meant: comma-separated names, or the words of a
+    command.
+    """
     words = [word.strip() for word in text.split(",")]
     if len(words) > 1 and not any(re.search(r"\s", word) for word in words):
         return [word for word in words if word]
@@ -50,12 +52,12 @@ def items(text: str) -> Sequence[str]:
 
 
 def a_list(values: Sequence[str]) -> str:
-    """`[python3, -m, http.server, "8080"]`."""
+    """Format values as a YAML flow list, such as `[python3, -m, http.server, "8080"]`."""
     return f"[{', '.join(flow(value) for value in values)}]"
 
 
 def stream(files: Sequence[tuple[str, str]]) -> str:
-    """Several files, by name and text, as one YAML stream, each under its name. A single file is unchanged."""
+    """Join files into one YAML stream, with each file's name above its text. A single file is returned unchanged."""
     if len(files) == 1:
         return files[0][1]
     return "---\n".join(f"# {name}\n{text}" + ("" if text.endswith("\n") else "\n") for name, text in files)

@@ -1,6 +1,6 @@
-"""Finds programs whose parameters contain an address as plain text that a change makes outdated.
+"""Finds programs whose parameters contain a hard-coded address that a change makes outdated.
 
-Nothing is searched if no role changes its address.
+The search is skipped if no role changes its address.
 """
 
 import re
@@ -15,7 +15,7 @@ _WORD = re.compile(rb"(?<![0-9A-Za-z.:])[0-9A-Fa-f]*+[.:][0-9A-Za-z.:]++")
 
 
 class Left(msgspec.Struct, frozen=True):
-    """One role with the old address of another role, or of itself, in its parameters."""
+    """A role whose parameters contain its own old address or the old address of another role."""
 
     role: names.RoleName
     address: str
@@ -26,7 +26,8 @@ class Left(msgspec.Struct, frozen=True):
 def left(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Left]:
     """Yield the roles of the new document that contain an outdated address.
 
-    If a server still has the address, it counts only together with the port of the role that leaves it.
+    If a server still has the address, the address is reported only if the parameters also contain the port of the
+    role that moved away.
     """
     private = networks.across(old.document, new.document)
     moved = _moved(old, new, private)
@@ -62,7 +63,7 @@ def _addresses(body: bytes) -> Iterator[str]:
 def _moved(
     old: expansion.Expanded, new: expansion.Expanded, private: Mapping[names.ServerName, str]
 ) -> Mapping[tuple[str | None, str], Sequence[expansion.PlacedRole]]:
-    """Return the roles that leave an address, by its private network and the address."""
+    """Return the roles that move away from each address, keyed by private network and address."""
     result: dict[tuple[str | None, str], list[expansion.PlacedRole]] = {}
     for name, before in old.roles.items():
         after = new.roles.get(name)

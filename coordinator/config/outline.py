@@ -14,11 +14,11 @@ from coordinator import names
 from coordinator.config import model
 
 _SEEN = ("port", "stateful")
-"""Parameters that a rule reads: the port where a parent listens, and whether a role keeps data."""
+"""The parameters that change rules read: the port on which a parent listens, and whether a role keeps data."""
 
 
 def outline(document: model.Document) -> names.Digest:
-    """Digest of the document without the other parameters."""
+    """Return the digest of the document, ignoring the parameters that no change rule reads."""
     bare = msgspec.structs.replace(
         document,
         aliases=model.Aliases(),

@@ -35,7 +35,7 @@ def by_site(document: model.Document) -> dict[names.SiteName, tuple[bytes, ...]]
 
 
 class Matcher:
-    """Finds the prefixes of a key, in a time that does not depend on the number of sites."""
+    """Finds the published prefixes that match a key. The lookup time does not depend on the number of sites."""
 
     def __init__(self, prefixes: Iterable[bytes]) -> None:
         self._prefixes = frozenset(prefixes)

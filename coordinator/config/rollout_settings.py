@@ -34,7 +34,9 @@ def check_stage_time(seconds: float) -> None:
 
 
 def check_stages(stages: Sequence[str], *, lenient: bool = False) -> None:
-    """Raise `UsageError` if the stages are invalid in every system. `lenient` allows numbers that add no server."""
+    """Raise `UsageError` if the stages are invalid regardless of the system. `lenient` allows a stage whose
+    number adds no server.
+    """
     if len(stages) > limits.ROLLOUT_STAGES:
         raise errors.UsageError(
             f"too many stages: {len(stages)} (limit {limits.ROLLOUT_STAGES})",

@@ -101,7 +101,9 @@ def _with_variables(schema: Any, components: Mapping[str, Any], added: dict[str,
 
 
 def _is_described(known: role.RoleType) -> bool:
-    """Return whether msgspec can describe these parameters. It can read some types that it cannot describe."""
+    """Return whether msgspec can generate a schema for these parameters. It can decode some types for which it
+    cannot generate one.
+    """
     if pydantic_params.is_model(known.params):
         return False
     try:
@@ -118,12 +120,16 @@ def _by_reference(schema: Mapping[str, Any], components: Mapping[str, Any]) -> M
 
 
 def _partial(schema: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the schema for a template's parameters, in which none is required because roles may add them."""
+    """Return the schema for a template's parameters. No parameter is required, because roles may add the missing
+    ones.
+    """
     return {key: value for key, value in schema.items() if key != "required"}
 
 
 def _when(kind: str, params: Mapping[str, Any], *, own: bool) -> dict[str, Any]:
-    """Return the condition that the parameters match the type if a role sets its type and uses no template."""
+    """Return a schema condition: if a role has this type and uses no template, its parameters must match the
+    type.
+    """
     condition: dict[str, Any] = {"properties": {"type": {"const": kind}}, "required": ["type"]}
     if own:
         condition["not"] = {"required": ["like"]}

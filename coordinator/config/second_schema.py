@@ -9,12 +9,14 @@ from collections.abc import Iterator, Mapping
 from coordinator.config import findings, model, references
 
 SECTIONS: tuple[str, ...] = ("keys",)
-"""Fields of `model.Document`. The compiler passes every such field on as it is written."""
+"""The fields of `model.Document` that require `tiercast/2`. The compiler copies these fields unchanged."""
 PARAMETERS: Mapping[str, tuple[str, ...]] = {
     "ic": ("etcd_port", "etcd_tokens"),
     **dict.fromkeys(references.PROGRAMS, ("keys", "artifacts", "secrets")),
 }
-"""Role parameters, by role type. The compiler fills in their variables and `{site}`, `{server}` and `{role}`."""
+"""The role parameters that require `tiercast/2`, by role type. The compiler fills in their variables and
+`{site}`, `{server}` and `{role}`.
+"""
 
 
 def features(document: model.Document) -> Iterator[findings.Path]:

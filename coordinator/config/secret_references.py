@@ -41,13 +41,17 @@ def are_taken(catalogue: role.Catalogue, type_name: names.RoleTypeName) -> bool:
 
 
 def abbreviated(text: str) -> str:
-    """Shorten a pin for a plan, as in `version 3 (9f1c04d2)`. Any other text is returned unchanged."""
+    """Shorten a secret's version and digest for a plan, as in `version 3 (9f1c04d2)`. Return any other text
+    unchanged.
+    """
     number, _, digest = text.partition("-")
     return f"version {number} ({digest[:8]})" if _PIN.fullmatch(text) else text
 
 
 def entries(params: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
-    """Yield the key, the secret's name and the pin of each entry. The pin is empty if there is no valid one."""
+    """Yield the key, the secret's name and the pin (version and digest) of each entry. A missing or invalid pin
+    is yielded as an empty string.
+    """
     declared = params.get(PARAMETER)
     for key, entry in declared.items() if isinstance(declared, dict) else ():
         if isinstance(entry, dict) and isinstance(entry.get(SOURCE), str):
@@ -56,12 +60,14 @@ def entries(params: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
 
 
 def of_params(params: Mapping[str, Any]) -> frozenset[Reference]:
-    """Return the pinned secrets of one role."""
+    """Return the secret versions that are recorded in one role's parameters."""
     return frozenset(Reference(name, pin) for _key, name, pin in entries(params) if pin)
 
 
 def of_server(expanded: expansion.Expanded, server: names.ServerName) -> frozenset[Reference]:
-    """Return the secrets that a server needs for its enabled roles. It is entitled to no others."""
+    """Return the secrets that a server needs for its enabled roles. The server is not entitled to any other
+    secret.
+    """
     roles = expanded.by_server.get(server, ())
     return frozenset(
         reference for placed in roles if placed.enabled for reference in of_params(placed.params)
@@ -69,7 +75,7 @@ def of_server(expanded: expansion.Expanded, server: names.ServerName) -> frozens
 
 
 def users(expanded: expansion.Expanded) -> Iterator[tuple[Reference, expansion.PlacedRole]]:
-    """Yield each pinned secret with each running instance of a role that uses it."""
+    """Yield each secret version in the document, paired with each running role instance that uses it."""
     for roles in expanded.by_server.values():
         for placed in roles:
             if placed.enabled and PARAMETER in placed.params:
@@ -77,7 +83,9 @@ def users(expanded: expansion.Expanded) -> Iterator[tuple[Reference, expansion.P
 
 
 def newest(expanded: expansion.Expanded) -> dict[str, Reference]:
-    """Return the pinned version of each secret. If roles differ, as they may during a migration, the newest counts."""
+    """Return the version of each secret that the document uses. If roles use different versions, as they may
+    during a migration, return the newest.
+    """
     references = {reference for reference, _placed in users(expanded)}
     return {reference.name: reference for reference in sorted(references, key=lambda item: item.version)}
 
@@ -85,7 +93,8 @@ def newest(expanded: expansion.Expanded) -> dict[str, Reference]:
 def pinned(
     expanded: expansion.Expanded, pins: Mapping[str, str], catalogue: role.Catalogue
 ) -> model.Document:
-    """Return the document with these pins, by the name of the secret, in place of any that it has.
+    """Return the document with its pins (secret versions and digests) replaced by `pins`, which is keyed by
+    secret name.
 
     A pin is written next to the name of its secret, so the roles of a template share one pin.
     """
@@ -118,7 +127,7 @@ def pinned(
 
 
 def _with_pins(params: Mapping[str, Any], pins: Mapping[str, str]) -> Mapping[str, Any]:
-    """Return one layer of parameters in which only the secrets in `pins` have a pin."""
+    """Return one layer of parameters in which only the secrets in `pins` have a pin (version and digest)."""
     declared = params.get(PARAMETER)
     if not isinstance(declared, dict):
         return params

@@ -34,7 +34,7 @@ class Selection(msgspec.Struct, frozen=True):
 
     servers: frozenset[names.ServerName]
     roles: frozenset[names.RoleName] | None
-    """None if every role on the selected servers is selected."""
+    """The selected roles, or None if every role on the selected servers is selected."""
 
 
 def select(

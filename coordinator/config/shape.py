@@ -52,7 +52,9 @@ class Fault(msgspec.Struct, frozen=True):
     missing: str = ""
     """The required key that is missing."""
     meant: Any = msgspec.UNSET
-    """The value, or with `at_key` the key, that was probably intended. It allows the rest to be checked."""
+    """The value that was probably intended, or the intended key if `at_key` is set. It allows the rest of the
+    document to be checked.
+    """
 
 
 def faults(value: Any, kind: Any, path: findings.Path = ()) -> Iterator[Fault]:  # noqa: ANN401 any data, any type
@@ -102,7 +104,9 @@ def _of_one_kind(kind: Any) -> bool:  # noqa: ANN401
 
 
 def _bounded(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # noqa: ANN401
-    """Yield the errors inside the value, or if there are none, the violation of its length or pattern."""
+    """Yield the errors inside the value. If there are none, yield any violation of its length or pattern
+    constraint.
+    """
     inside = False
     for fault in faults(value, typing.get_args(kind)[0], path):
         inside = True
@@ -242,7 +246,7 @@ def steps(dotted: str) -> findings.Path:
 
 
 def _sentence(message: str, value: object) -> str:
-    """Translate a message of msgspec. The message of a struct's own check stays as it is."""
+    """Reword a msgspec error message. A message from a struct's own check is returned unchanged."""
     found = f"found {notation.shown(value)}"
     if _PATTERN in message:
         return f"{_OF_A_FORM} ({found}); see the documentation of this parameter"

@@ -21,7 +21,9 @@ _SAME = {
     "kind": "type",
     "tags": "labels",
 }
-"""Keys of Compose, Kubernetes, Nomad and systemd in lower case without dashes, each with its equivalent here."""
+"""Maps the keys of Compose, Kubernetes, Nomad and systemd, in lower case without dashes, to their Tiercast
+equivalents.
+"""
 _INSTEAD = {
     "args": ("command", "put the arguments in `command`: [PROGRAM, ARGUMENT]"),
     "image": ("command", "a role runs a program that is installed on the server; put its path in `command`"),
@@ -50,7 +52,7 @@ _SHOWN = 3  # items of a list that a hint repeats
 
 
 def same_key(key: str, known: Collection[str]) -> str:
-    """Return the known key that means what `key` means in another system, or an empty string."""
+    """Return the known key that is equivalent to another system's `key`, or an empty string if there is none."""
     found = _SAME.get(_plain(key), "")
     return found if found in known else ""
 

@@ -1,7 +1,9 @@
-"""Find the sets of program instances in which one instance is active and the others are standbys. Pure.
+"""Finds the standby sets: the sets of program instances in which one instance is active and the others are
+standbys.
 
-A set is either the roles of a `group` that have a `standby` command, or one role with `standby_on`, which runs on two
-servers under one name. A role belongs to at most one set, and it stays in that set while it moves to another server.
+A set is either the roles of a `group` that have a `standby` command, or one role with `standby_on`, which runs on
+two servers under one name. A role belongs to at most one set, and stays in that set during a move to another
+server. The module is pure.
 """
 
 from collections.abc import Mapping
@@ -31,7 +33,7 @@ class Contest(msgspec.Struct, frozen=True):
     name: str
     """The name of the role, or `group:` followed by the name of the group."""
     instances: tuple[Instance, ...]
-    """The preferred instance comes first: by `order`, with the instances of `standby_on` last."""
+    """The instances in order of preference: sorted by `order`, with the instances from `standby_on` last."""
     addresses: Mapping[Instance, str]
     lease_s: float
     """How long the active instance may run without a renewal of its lease; 0 means indefinitely."""
@@ -47,7 +49,7 @@ class Contest(msgspec.Struct, frozen=True):
 
 
 def contests(expanded: expansion.Expanded) -> Mapping[str, Contest]:
-    """Return all sets of two or more instances, by name."""
+    """Return all standby sets of two or more instances, by name."""
     found: dict[str, list[expansion.PlacedRole]] = {}
     for placed in (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds):
         if placed.lease:
@@ -56,14 +58,14 @@ def contests(expanded: expansion.Expanded) -> Mapping[str, Contest]:
 
 
 def contest_of(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Contest | None:
-    """Return the set of a role, or None if the role has no other instance."""
+    """Return the standby set of a role, or None if the role has no other instance."""
     return contests(expanded).get(name_of(placed)) if placed.lease else None
 
 
 def remaining(expanded: expansion.Expanded, name: str, holder: names.RoleName) -> Contest | None:
-    """Return the single instance that is left of a former set, or None if no instance is left.
+    """Return the single remaining instance of a former standby set, or None if no instance remains.
 
-    `holder` is the role that was active. It counts as left even if it no longer has a group.
+    `holder` is the role that was active. That role counts as remaining even if it no longer has a group.
     """
     every = [one for one in expanded.by_type.get(references.PROCESS, ()) if "standby" in one.params]
     grouped = [one for one in every if f"{GROUP}{one.group}" == name]
@@ -73,12 +75,12 @@ def remaining(expanded: expansion.Expanded, name: str, holder: names.RoleName) -
 
 
 def name_of(placed: expansion.PlacedRole) -> str:
-    """Return the name of the set to which an instance belongs."""
+    """Return the name of the standby set to which an instance belongs."""
     return placed.contest or f"{GROUP}{placed.group}"
 
 
 def title(name: str) -> str:
-    """Return the name by which users know a set: that of its group or of its role."""
+    """Return the name of a standby set as users see it, which is the name of its group or its role."""
     return name.removeprefix(GROUP)
 
 

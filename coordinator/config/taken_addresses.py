@@ -9,8 +9,8 @@ Waits = Mapping[names.ServerName, names.ServerName]
 
 
 def waits(old: model.Document, new: model.Document) -> Waits:
-    """Return, for each server, the server that must first release its new address. A removed server has released
-    its addresses.
+    """Map each server that takes over an address to the server that must first release the address. A removed
+    server has already released its addresses.
     """
     private = networks.private_servers(new)
     holders = {

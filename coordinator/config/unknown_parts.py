@@ -13,7 +13,7 @@ from coordinator.config import expansion, findings, model
 
 _OF_ROLES = ("structure", "roles", "templates", "sites")
 _KINDS = frozenset(("type", "like", "enabled"))
-"""Fields that decide whether a role counts."""
+"""The fields that determine whether a role counts as an enabled role of a given type."""
 
 
 class Doubt(msgspec.Struct, frozen=True):
@@ -24,16 +24,16 @@ class Doubt(msgspec.Struct, frozen=True):
     sites: frozenset[str]
     """Sites whose roles are not all known."""
     misnamed: frozenset[str]
-    """Sections in which `structure` names something that does not exist."""
+    """The sections that lack a name which `structure` refers to."""
     misspelt: Mapping[names.RoleTypeName, Sequence[expansion.PlacedRole]]
-    """By core type: roles of an unknown type whose name is probably a misspelling of it."""
+    """For each core role type, the roles whose unknown type is probably a misspelling of that core type."""
 
     def names_of(self, section: str) -> bool:
         """Whether names may be missing from a section."""
         return (section,) in self.lost
 
     def fields(self, section: str, field: str) -> bool:
-        """Whether a field is unknown for one of the section's names."""
+        """Return whether a field is unknown for any entry of the section."""
         return any(path[0] == section and (len(path) < 3 or path[2] == field) for path in self.lost if path)
 
 
@@ -71,7 +71,7 @@ def _unresolved(
 
 
 def _by_role(expanded: expansion.Expanded) -> Iterator[str]:
-    """Sites that have a role without a type."""
+    """Yield the sites that have a role without a type."""
     return (
         placed.site for placed in expanded.by_type.get(names.RoleTypeName(""), ()) if placed.site is not None
     )

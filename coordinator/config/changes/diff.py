@@ -73,8 +73,8 @@ class RoleChange(msgspec.Struct, frozen=True):
 
 
 class NodeChange(msgspec.Struct, frozen=True):
-    """A worker process that is added or removed. If its set of roles changes, it appears as both, under two
-    names.
+    """A worker process that is added or removed. If the roles of a process change, the process is listed as
+    removed under its old name and as added under its new name.
     """
 
     node: names.NodeName
@@ -103,11 +103,11 @@ class Difference(msgspec.Struct, frozen=True):
     """Number of running roles without differences."""
     templates: tuple[ItemChange, ...] = ()
     idle: tuple[ItemChange, ...] = ()
-    """Roles that run neither before nor after."""
+    """The changes to roles that run neither before nor after the change."""
 
     @property
     def unused_templates(self) -> tuple[ItemChange, ...]:
-        """Changed templates that change no running role."""
+        """Return the changed templates that affect no running role."""
         used = {change.template for change in self.roles}
         return tuple(item for item in self.templates if item.name not in used)
 

@@ -21,13 +21,13 @@ _Item = TypeVar("_Item")
 
 class _Plan(transition.Plan, frozen=True, kw_only=True):
     left_out: Mapping[str, int]
-    """By kind (`roles`, `servers` ...), the number of items that are not listed."""
+    """The number of omitted items of each kind, such as `roles` or `servers`."""
 
 
 class _Difference(diff.Difference, frozen=True, kw_only=True):
     texts: tuple[text_changes.TextChange, ...]
     groups: tuple[group_summary.Summary, ...]
-    """The first groups of identical changes. They count all of their items, including those that are not listed."""
+    """The first groups of identical changes. The count of each group includes its omitted items."""
 
 
 class _Short(_Difference, frozen=True, kw_only=True):
@@ -44,19 +44,19 @@ class Told(msgspec.Struct, frozen=True):
 
 
 def plan(made: transition.Plan, *, full: bool) -> Told:
-    """Format a plan for an answer."""
+    """Format a plan for an API response."""
     page = rendering.plan_page(made, full=full, room=limits.PLAN_TEXT_BYTES)
     return Told(page.text, page.left_out, of_plan(made, limits.PLAN_BYTES))
 
 
 def difference(difference: diff.Difference, *, full: bool) -> Told:
-    """Format a difference for an answer."""
+    """Format a difference for an API response."""
     page = rendering.difference_page(difference, full=full, room=limits.PLAN_TEXT_BYTES)
     return Told(page.text, page.left_out, of_difference(difference, limits.PLAN_BYTES))
 
 
 def of_plan(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
-    """A plan as JSON of at most about `room_bytes`."""
+    """Encode a plan as JSON, shortened to about `room_bytes` if it is larger."""
     cut = _Cut(room_bytes)
     refusals, warnings = cut.first("refusals", made.refusals), cut.first("warnings", made.warnings)
     absent, differs = cut.first("absent", made.absent), _difference(made.difference, cut)
@@ -67,7 +67,7 @@ def of_plan(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
 
 
 def of_difference(difference: diff.Difference, room_bytes: int) -> msgspec.Raw:
-    """A difference as JSON of at most about `room_bytes`."""
+    """Encode a difference as JSON, shortened to about `room_bytes` if it is larger."""
     cut = _Cut(room_bytes)
     short = _difference(difference, cut)
     if cut.left_out:
@@ -98,7 +98,7 @@ class _Cut:
         self._room = room_bytes
 
     def first(self, kind: str, items: Sequence[_Item]) -> tuple[_Item, ...]:
-        """The first items that fit."""
+        """Return as many leading items as fit."""
         for index, item in enumerate(items):
             self._room -= len(msgspec.json.encode(item))
             if self._room < 0:
@@ -107,7 +107,7 @@ class _Cut:
         return tuple(items)
 
     def groups(self, summaries: Iterable[group_summary.Summary]) -> tuple[group_summary.Summary, ...]:
-        """Return the first summaries that fit into their share of the room."""
+        """Return as many leading summaries as fit into their share of the available bytes."""
         share = _Cut(self._room // GROUPS_SHARE)
         fitting = share.first("groups", list(itertools.islice(summaries, GROUPS)))
         self._room -= sum(len(msgspec.json.encode(item)) for item in fitting)

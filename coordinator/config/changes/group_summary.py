@@ -1,7 +1,7 @@
-"""Describes the groups of a difference as data, which the web UI displays as a table.
+"""Describes each group of identical changes as data, which the web UI displays as a table.
 
-The groups are those of the text plan. Values are included only if they are short, equal for the whole group, and not
-secret; `text_changes` provides the long ones.
+The groups are the same as in the text plan. Values are included only if they are short, equal for the whole
+group, and not secret. `text_changes` provides the long values.
 """
 
 from collections.abc import Iterator, Sequence
@@ -40,7 +40,7 @@ class Summary(msgspec.Struct, frozen=True):
 
 
 def summaries(difference: diff.Difference) -> Iterator[Summary]:
-    """Yield one summary for each group, in the order of the text plan."""
+    """Yield one summary for each group of identical changes, in the order of the text plan."""
     yield from _items("site", difference.sites)
     yield from _items("server", difference.servers)
     for change in difference.settings:

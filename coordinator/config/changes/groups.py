@@ -11,7 +11,7 @@ import msgspec
 from coordinator.config.changes import diff
 
 SMALLEST = 5
-"""Fewer identical changes than this are listed one by one."""
+"""The minimum size of a group. A smaller number of identical changes is listed individually."""
 _OF_THE_PLACE = frozenset({"site", "server", "address", "node"})
 
 
@@ -24,7 +24,7 @@ class Group(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """The template of the roles, or else their common name or type."""
+        """Return the name of the roles' template. If they have none, return their common name or type."""
         return _kind(self.changes[0])
 
     @property
@@ -40,7 +40,9 @@ def spot(change: diff.RoleChange) -> diff.Spot:
 
 
 def of_roles(changes: Iterable[diff.RoleChange], *, single: bool = False) -> list[Group]:
-    """Return the groups with the stops first and then the rarest. With `single`, each role gets a group of its own."""
+    """Group identical role changes. Stopped roles come first, followed by the other groups from smallest to
+    largest. If `single` is set, each role gets its own group.
+    """
     alike: dict[Hashable, dict[Hashable, list[diff.RoleChange]]] = {}
     for change in changes:
         site = spot(change).site
@@ -67,7 +69,9 @@ def of_roles(changes: Iterable[diff.RoleChange], *, single: bool = False) -> lis
 
 
 def of_items(items: Iterable[diff.ItemChange]) -> list[list[diff.ItemChange]]:
-    """Group sites, servers or idle roles by action and changed fields, with removals first and then the rarest."""
+    """Group sites, servers or idle roles by action and changed fields. Removals come first, followed by the other
+    groups from smallest to largest.
+    """
     alike: dict[Hashable, list[diff.ItemChange]] = {}
     for item in items:
         alike.setdefault((item.action, *(change.path for change in item.changes)), []).append(item)

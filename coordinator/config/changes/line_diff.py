@@ -15,7 +15,7 @@ SMALL = 40_000  # lines of one side times lines of the other: some milliseconds 
 DEPTH = 8  # how often a region is split; repeated lines deeper than that count as replaced
 
 Region = tuple[int, int, int, int]
-"""Start and end in the old lines, then in the new ones."""
+"""The start and end index in the old lines, followed by the start and end index in the new lines."""
 
 
 def unified(old: Sequence[str], new: Sequence[str]) -> tuple[str, ...]:

@@ -1,7 +1,8 @@
 """Counts what a change removes, as one number that the user can state in advance with `--allow-removals`.
 
-A server counts once, with all its roles. A role that stops on a remaining server counts once, and so does a site without
-servers. A change that removes nothing counts 0, and one that removes the whole system counts at least its servers.
+A removed server counts as one, including all its roles. A role that stops on a remaining server counts as one,
+and so does a removed site that has no servers. The count is 0 for a change that removes nothing, and at least the
+number of servers for a change that removes the whole system.
 """
 
 from collections.abc import Mapping
@@ -69,7 +70,7 @@ def _stays(
     new: model.Document,
     staying: set[names.ServerName],
 ) -> bool:
-    """Return whether the site keeps its name, or one of its servers remains under another site name."""
+    """Return whether the site keeps its name, or whether one of its servers remains under another site name."""
     return site in new.structure or any(server in staying for server in servers)
 
 
@@ -78,9 +79,11 @@ def _most(fewer: int, before: int) -> bool:
 
 
 def check(gone: Removals, allowed: int, *, waived: bool = False) -> None:
-    """Raise `RefusedError` if the change removes more than `allowed`, which is a number or one of the constants above.
+    """Raise `RefusedError` if the change removes more than `allowed`, which is a number or one of the constants
+    above.
 
-    `waived` turns the defaults off, for a rollback and in the compatibility mode. A stated number always applies.
+    `waived` disables the default limits; it is set for a rollback and in compatibility mode. An explicit number
+    always applies.
     """
     unsaid = allowed < 0
     if allowed == UNGUARDED or (unsaid and waived):

@@ -20,7 +20,9 @@ UNBOUNDED = sys.maxsize
 
 
 def render_finding(finding: findings.Finding, text: str) -> str:
-    """Format a finding with its position, message, source line and hint. `text` is the text of its file."""
+    """Format a validation error or warning with its position, message, source line and hint. `text` is the
+    content of the source file.
+    """
     return render_pointed(finding, *excerpt(finding, text))
 
 
@@ -35,8 +37,8 @@ def render_pointed(finding: findings.Finding, shown: str, caret: int) -> str:
 
 
 def excerpt(finding: findings.Finding, text: str) -> tuple[str, int]:
-    """Return the finding's shortened line of `text` and its column in that line, or an empty line if there is
-    none.
+    """Return the shortened line of `text` that the finding refers to, and the finding's column in that line. The
+    line is empty if `text` has no such line.
     """
     lines = text.split("\n", finding.line)
     if len(lines) < finding.line or not lines[finding.line - 1].strip():
@@ -75,7 +77,7 @@ class Rendered(msgspec.Struct, frozen=True):
 
     text: str
     left_out: int
-    """The number of lines and items that the text only counts."""
+    """The number of lines and items that the text counts but does not list."""
 
 
 def plan_page(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDED) -> Rendered:
@@ -122,7 +124,7 @@ class _Page:
 
     @property
     def left_out(self) -> int:
-        """Items and lines that are only counted."""
+        """Return the number of items and lines that were counted but not listed."""
         return self._left_out + self._texts.left_out
 
     def first(
@@ -132,7 +134,9 @@ class _Page:
         things: str,
         size: Callable[[_Item], int] = lambda _: 1,
     ) -> list[str]:
-        """Return one line per item as far as they fit, and a count of the rest. `size` counts the things in an item."""
+        """Return one line for each item that fits, and a count of the rest. `size` returns the number of objects
+        that an item represents.
+        """
         lines: list[str] = []
         for item in items[: self._most]:
             text = line(item)
@@ -146,12 +150,12 @@ class _Page:
         return [*lines, f"{wording.and_more(left)} {things}"] if left else lines
 
     def roles(self, changes: Sequence[diff.RoleChange]) -> list[str]:
-        """Return the lines for the changed roles. A full page lists each role."""
+        """Return the lines for the changed roles. Full output lists each role individually."""
         grouped = groups.of_roles(changes, single=self._most is None)
         return self.first(grouped, _roles, "roles", lambda group: len(group.changes))
 
     def items(self, items: Sequence[diff.ItemChange], noun: str) -> list[str]:
-        """Return the lines for the changed sites or servers. A full page lists each of them."""
+        """Return the lines for the changed sites or servers. Full output lists each one individually."""
         grouped = [[item] for item in items] if self._most is None else groups.of_items(items)
         return self.first(grouped, lambda group: _items(group, noun), f"{noun}s", len)
 
@@ -188,7 +192,7 @@ def _counts(difference: diff.Difference) -> str:
 
 
 def _refusals(plan: transition.Plan, page: _Page) -> Iterator[str]:
-    """Yield the first refusals of every rule, each with its steps."""
+    """Yield the first few violations of each rule, each with the steps that resolve it."""
     by_rule: dict[str, list[transition.Refusal]] = {}
     for refusal in plan.refusals:
         by_rule.setdefault(refusal.rule, []).append(refusal)
@@ -259,7 +263,7 @@ def _kept(change: diff.RoleChange) -> str:
 
 
 def _shown_changes(change: diff.RoleChange) -> tuple[diff.Change, ...]:
-    """Return the changes to print. For a move, omit those that follow from the new place."""
+    """Return the changes to print. For a moved role, omit the changes that merely result from the move."""
     if change.action is not diff.Action.MOVE:
         return change.changes
     return tuple(item for item in change.changes if item.path not in {"site", "server", "address", "node"})

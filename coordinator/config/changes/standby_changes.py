@@ -7,7 +7,9 @@ from coordinator.support import wording
 
 
 def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
-    """Yield one warning for each instance that leaves a set, and for each set that merges separate instances."""
+    """Yield one warning for each instance that leaves a standby set, and for each set that merges separate
+    instances.
+    """
     before, after = standby.contests(old), standby.contests(new)
     if not before and not after:
         return
@@ -24,7 +26,7 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
 
 
 def _sets(expanded: expansion.Expanded) -> dict[standby.Instance, str]:
-    """Return the set of every program instance; an instance without standbys is a set of its own."""
+    """Return the standby set of every program instance. An instance without standbys forms its own set."""
     return {
         standby.Instance(placed.server, placed.name): placed.contest or placed.name
         for placed in (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds)

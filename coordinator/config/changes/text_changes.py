@@ -37,7 +37,7 @@ class TextChange(msgspec.Struct, frozen=True):
 
 
 class Shared(msgspec.Struct):
-    """One change and the roles that have it. Its lines are compared only on request."""
+    """One text change and the roles that share it. The line diff is computed only on request."""
 
     change: diff.Change
     owner: str = ""
@@ -83,8 +83,8 @@ def _long(text: bytes | str) -> bool:
 
 
 def _key(value: object) -> bytes | str:
-    """Return a hashable form. A text stands for itself, because the roles of a template share it and its cached
-    hash.
+    """Return a hashable form of a value. A string is returned unchanged, because the roles of a template share
+    the string object and its cached hash.
     """
     return artifact_references.abbreviated(value) if isinstance(value, str) else _encode(value)
 
@@ -112,7 +112,9 @@ def found(difference: diff.Difference) -> tuple[Shared, ...]:
 
 
 def _of_roles(difference: diff.Difference) -> dict[Hashable, Shared]:
-    """Roles share a change if the same lines change, even if the lines around them differ from site to site."""
+    """Group the roles by text change. Roles share a change if the same lines change, even if the surrounding
+    lines differ between sites.
+    """
     shared: dict[Hashable, Shared] = {}
     for role in difference.roles:
         for change in role.changes:
@@ -142,7 +144,9 @@ def difference(old: object, new: object) -> tuple[str, ...]:
 
 
 def _aligned(value: object, other: object) -> object:
-    """Wrap the text of a file if the other side has a mode or owner, so that both texts are at the same level."""
+    """Wrap a file's text in a map if the other version has a mode or owner, so that both versions have the same
+    structure.
+    """
     if isinstance(value, str) and isinstance(other, Mapping) and isinstance(other.get("text"), str):
         return {"text": value}
     return value

@@ -4,7 +4,9 @@ from coordinator.config.changes import line_diff
 
 
 def merged(common: str, one: str, other: str) -> str | None:
-    """Return `common` with the edits that lead to `one` and to `other`, or None if they change the same line differently."""
+    """Merge `one` and `other`, which are two edited versions of `common`. Return None if they change the same
+    line differently.
+    """
     lines = common.splitlines(keepends=True)
     result: list[str] = []
     position = 0

@@ -1,7 +1,7 @@
-"""Formats changed texts for a terminal, with limits on their size and with escapes for invisible differences.
+"""Formats changed texts for a terminal, with size limits and with escapes for invisible differences.
 
-A shortened line shows the place where it differs. A removed and an added line that differ never look the same,
-and no character that moves the cursor is left in a line.
+A shortened line includes the part that differs. If a removed line and an added line differ, they never look the
+same. The output contains no character that moves the cursor.
 """
 
 import json
@@ -19,7 +19,7 @@ INDENT = "    "
 
 
 class Room:
-    """Lines that may still be shown, and how many were left out."""
+    """Counts the lines that may still be shown and the lines that were omitted."""
 
     def __init__(self, *, full: bool) -> None:
         self.full = full
@@ -90,7 +90,7 @@ def _window(text: str, start: int) -> str:
 
 
 def _seen(text: str) -> str:
-    """Return the text as a reader sees it."""
+    """Normalise the text to how it looks on screen: expand tabs, strip trailing white space and apply NFKC."""
     return unicodedata.normalize("NFKC", text.expandtabs().rstrip())
 
 

@@ -1,9 +1,8 @@
-"""Plans a change from the live documents to a target document. The plan is data that the user sees before
-applying it.
+"""Plans a change from the live documents to a target document. The user sees the plan before applying the change.
 
-The live documents are the active one and every older one that a server still holds, and the verdict is the worst
-over all of them. Each obstacle of `change_rules` either rejects the change or is overridden and reported as a
-warning.
+The live documents are the active document and every older one that a server still has. The verdict is the worst
+result for any live document. Each obstacle that `change_rules` finds either rejects the change, or is overridden
+and reported as a warning.
 """
 
 import datetime as dt
@@ -29,7 +28,7 @@ class Live(msgspec.Struct, frozen=True):
     servers: frozenset[names.ServerName] = frozenset()
     """The servers that still hold the document and have not acknowledged `released`."""
     attached: Mapping[names.RoleName, tuple[str, ...]] = {}
-    """Domain entities attached to its roles, for D7."""
+    """The domain entities that are attached to each role of the document, for rule D7."""
     inhabited: Mapping[str, str] = {}
     """A description of the accounts and data in each domain, for D11."""
 
@@ -41,7 +40,9 @@ class Refusal(msgspec.Struct, frozen=True):
     message: str
     steps: tuple[str, ...]
     held_by: tuple[names.ServerName, ...] = ()
-    """The servers that hold the older document that the refusal concerns. Empty if it concerns the active one."""
+    """The servers that still have the older document that conflicts with the change. Empty if the change
+    conflicts with the active document.
+    """
 
 
 class Warned(msgspec.Struct, frozen=True):
@@ -62,11 +63,11 @@ class AbsentServer(msgspec.Struct, frozen=True):
     name: names.ServerName
     outcome: Fate
     why: str = ""
-    """For a server that could not reconnect, the addresses that it would try."""
+    """If the server would be unable to reconnect, the addresses that it would try."""
 
     @property
     def told(self) -> str:
-        """The outcome, followed by its reason if there is one."""
+        """Return the outcome, followed by its reason if there is one."""
         return f"{self.outcome}: {self.why}" if self.why else self.outcome
 
 
@@ -75,7 +76,7 @@ class Plan(msgspec.Struct, frozen=True):
 
     verdict: Verdict
     difference: diff.Difference
-    """Relative to the active document."""
+    """The difference from the active document."""
     refusals: tuple[Refusal, ...] = ()
     warnings: tuple[Warned, ...] = ()
     absent: tuple[AbsentServer, ...] = ()
@@ -83,7 +84,7 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 class _World(msgspec.Struct, frozen=True):
-    """The input of a plan, each document expanded once."""
+    """The input for planning. Each document is expanded only one time."""
 
     live: tuple[tuple[Live, expansion.Expanded], ...]
     target: expansion.Expanded
@@ -270,11 +271,11 @@ def _fates_of_abandoned(world: _World, abandoned: Sequence[Live]) -> tuple[Absen
 
 
 _Endpoints = frozenset[tuple[str, str, int]]
-"""Each is a network, an address and a port."""
+"""A set of endpoints, each given as a network, an address and a port."""
 
 
 class _Addresses:
-    """The parents of the servers of one document; all servers of a site have the same."""
+    """Looks up the parent endpoints of the servers in one document. All servers of a site have the same parents."""
 
     def __init__(self, expanded: expansion.Expanded, target: model.Document) -> None:
         self._expanded = expanded
@@ -296,8 +297,8 @@ def _fate(
     known: Sequence[tuple[Live, Mapping[names.ServerName, names.SiteName], _Addresses]],
     answering: _Endpoints,
 ) -> AbsentServer:
-    """Return the outcome according to the document that the server holds, or else according to the active
-    document.
+    """Return whether an offline server will catch up or be unable to reconnect. The result is based on the older
+    document that the server has, or on the active document if the server has no older one.
     """
     documents = [item for item in known if name in item[0].servers] or list(known[:1])
     for _, sites, addresses in documents:
@@ -315,9 +316,8 @@ def _nowhere(tried: _Endpoints) -> str:
 
 
 def _answering(world: _World) -> _Endpoints:
-    """Return every endpoint that listens once the target is active.
-
-    The coordinator counts even if its server is offline, because the coordinator is making this plan.
+    """Return every endpoint that will be listening when the target is active. The coordinator is included even if
+    its server is offline, because the coordinator is making this plan.
     """
     expanded = world.target
     present = [server for server in topology.places(expanded.document) if server not in world.absent]

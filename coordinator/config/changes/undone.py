@@ -1,9 +1,9 @@
-"""Detects the parts of an earlier change that a new document would revert, for example because it was edited from
-an outdated copy.
+"""Detects the parts of an earlier change that a new document would revert.
 
-The functions are pure and work on canonical bodies. A path is reported only if the active document still has the
-value that the change set, and the new document has an earlier value. That value may be from just before the
-change, or from an older revision that `holding` finds.
+A typical cause is that the new document was edited from an outdated copy. The functions are pure and work on
+canonical bytes. A path is reported only if the active document still has the value that the change set, and the
+new document has an earlier value. The earlier value may be from just before the change, or from an older revision
+that `holding` finds.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -21,9 +21,9 @@ class Found(msgspec.Struct, frozen=True):
     """What the new document does to one earlier change. Both fields are empty if it keeps the whole change."""
 
     undone: tuple[Place, ...]
-    """The paths that have their value from just before the change again."""
+    """The paths that the new document resets to their value from just before the change."""
     replaced: tuple[Place, ...]
-    """The paths that have some other value, either a new one or one from an older revision."""
+    """The paths that the new document sets to any other value, whether new or from an older revision."""
 
 
 def told(place: Place) -> str:
@@ -42,9 +42,9 @@ def places(before: bytes, after: bytes, active: bytes, target: bytes) -> Found:
 
 
 def holding(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place]) -> frozenset[Place]:
-    """Return those of the wanted paths at which `target` has an older document's value.
+    """Return the paths in `wanted` at which `target` has the same value as `older`.
 
-    If others have since edited the same text, its lines are compared instead.
+    If a text has been edited again since then, it is compared line by line.
     """
     bodies = tuple(_SECTIONS.decode(body) for body in (older, active, target))
     found = set[Place]()
@@ -56,7 +56,7 @@ def holding(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place])
 
 
 def touches(before: bytes, after: bytes, wanted: Iterable[Place]) -> bool:
-    """Whether a change concerns one of the places."""
+    """Return whether the change from `before` to `after` affects one of the paths in `wanted`."""
     bodies = tuple(_SECTIONS.decode(body) for body in (before, after))
     return any(_at(bodies[0], place) != _at(bodies[1], place) for place in wanted)
 

@@ -183,14 +183,16 @@ def _roles(context: values.Context, like: str | None = None, **criteria: Any) ->
 
 @functools.lru_cache(256)
 def _compiled(text: str) -> tuple[jinja2.Template, frozenset[str]]:
-    """Return the template and the words in it, which may be names of variables."""
+    """Compile a template. Also return the words that it contains, which may be variable names."""
     return sandbox.compiled(text), frozenset(
         re.findall(r"\w+", " ".join(re.findall(r"(?s)\{[{%].*?[%}]\}", text)))
     )
 
 
 def rendered(context: values.Context, leaf: parameters.Leaf) -> str:
-    """Render a file for one role and fill in its placeholders. Raises `LimitError`."""
+    """Render a file for one role and fill in its placeholders. Raises `LimitError` if the document grows too
+    large.
+    """
     text, shared, meter = str(leaf.value), context.shared, sandbox.Meter()
     if context.role.server is None or context.quiet:
         return text

@@ -23,7 +23,7 @@ _NO_TEMPLATE = model.Template(type=names.RoleTypeName(""))
 
 
 class Compiled(msgspec.Struct, frozen=True):
-    """A flat document, and the way back from its parts to the source."""
+    """A flat document, with the mapping from its parts back to the source."""
 
     document: model.Document
     origins: _Origins
@@ -51,10 +51,10 @@ class _Shape(msgspec.Struct, eq=False):
     """Everything that the roles of one definition have in common."""
 
     role: model.Role
-    """With the role's own parameters, not yet filled in."""
+    """The role with its own parameters, whose placeholders are not filled in yet."""
     kind: str
     params: parameters.Params
-    """Merged over the template's."""
+    """The role's parameters, merged over those of its template."""
     leaves: tuple[parameters.Leaf, ...]
     group: str | None
     enabled: bool
@@ -62,7 +62,7 @@ class _Shape(msgspec.Struct, eq=False):
 
 
 class _Filled(msgspec.Struct, gc=False):
-    """One role with the values of its leaves."""
+    """One role with the filled-in values of its role-specific parameters."""
 
     role: layout.Role
     shape: _Shape
@@ -206,9 +206,9 @@ class _Flattener:
         return context.full_names(leaf.keys[0], value) if shape.kind in parameters.PROGRAM_TYPES else value
 
     def _group(self, context: values.Context, shape: _Shape) -> str | None:
-        """Return the role's group if it differs from the written one.
+        """Return the role's group name if it differs from the name in the source.
 
-        A standby group spans the whole system, so each site needs its own name for a group of its roles.
+        Standby group names are global, so a group of a site's roles needs a separate name on each site.
         """
         role, group = context.role, shape.group
         if group is not None and "{" in group:
@@ -296,7 +296,9 @@ class _Flattener:
         return model.Server(**fields)
 
     def _structure(self) -> dict[str, dict[str, tuple[str, ...]]]:
-        """Add the generated places to the top-level `structure`, which stays as written for the static rules."""
+        """Add the generated placements to the top-level `structure`. The entries from the source stay unchanged,
+        so that the static rules can check them.
+        """
         result: dict[str, dict[str, tuple[str, ...]]] = {
             site: dict(servers.items()) for site, servers in self._source.structure.items()
         }
@@ -328,7 +330,7 @@ def _flat_template(template: model.Template, common: list[tuple[parameters.Keys,
 
 
 def _without_spent_removals(own: parameters.Params, template: object) -> parameters.Params:
-    """Drop each `null` for which the template has no key left to remove."""
+    """Drop each `null` parameter that would remove a key which the template no longer has."""
     below = template if isinstance(template, dict) else {}
     return {
         key: _without_spent_removals(value, below.get(key)) if isinstance(value, dict) else value

@@ -1,7 +1,7 @@
-"""Generates the sites, servers and roles of a source document, with their names and places.
+"""Generates the sites, servers and roles of a source document, with their names and placement.
 
-Parameters are only merged here; `values` fills them in. The number of servers and roles is checked against the limits
-before they are generated.
+This module only merges parameters; `values` fills them in. The numbers of servers and roles are checked against
+the limits before anything is generated.
 """
 
 import collections
@@ -24,7 +24,7 @@ _WORD = re.compile(r"\{([^{}]*)\}")
 
 Path = findings.Path
 Scopes = tuple[tuple[Path, source.Variables], ...]
-"""Variables with the path of the map that defines them, nearest first."""
+"""The variable maps that are in scope, each with its source path, starting with the most specific map."""
 
 
 class Definition(msgspec.Struct, eq=False):
@@ -33,10 +33,10 @@ class Definition(msgspec.Struct, eq=False):
     key: str
     """The name under which the role is written."""
     layers: tuple[tuple[Path, source.SourceRole], ...]
-    """The nearest layer comes first."""
+    """The layers with their source paths, starting with the most specific layer."""
 
     def field(self, name: str) -> Any:  # noqa: ANN401 any field of a role
-        """Return a field from the nearest layer that sets it."""
+        """Return a field from the most specific layer that sets it."""
         for _path, layer in self.layers:
             if (value := getattr(layer, name)) is not None:
                 return value
@@ -52,13 +52,13 @@ class Blueprint(msgspec.Struct, frozen=True, eq=False):
     """A site or site template together with everything that it inherits."""
 
     layers: tuple[tuple[Path, source.SiteTemplate], ...] = ()
-    """The nearest layer comes first."""
+    """The layers with their source paths, starting with the most specific layer."""
     roles: Mapping[str, Definition] = {}
     places: Mapping[str, tuple[str, Path]] = {}
     """For each role, the short name of its server and the path at which it is placed."""
 
     def field(self, name: str) -> Any:  # noqa: ANN401 any field of a site
-        """Return a field from the nearest layer that sets it."""
+        """Return a field from the most specific layer that sets it."""
         values = (getattr(layer, name) for _path, layer in self.layers)
         return next((value for value in values if value is not None), None)
 
@@ -78,7 +78,7 @@ class Site(msgspec.Struct, eq=False):
     labels: dict[str, str]
     scopes: Scopes
     servers: "dict[str, Server]" = {}
-    """By short name; a server of the top-level section is listed under its full name."""
+    """The servers by short name. A server from the top-level section is listed under its full name."""
     roles: "dict[str, Role]" = {}
     """The roles that the site defines without `run_on`, by short name."""
 
@@ -89,7 +89,7 @@ class Server(msgspec.Struct, eq=False):
     name: str
     settings: source.SourceServer
     paths: tuple[Path, ...]
-    """The places in the source that define the server, nearest first."""
+    """The source paths that define the server, starting with the most specific one."""
     scopes: Scopes
     site: Site | None = None
     roles: "list[Role]" = []
@@ -127,7 +127,7 @@ class LimitError(Exception):
 
 
 def of(document: source.SourceDocument, collector: findings.Findings) -> Layout:
-    """Generate the layout and report its errors. Raises `LimitError`."""
+    """Generate the layout and report its errors. Raises `LimitError` if the document expands beyond a limit."""
     return _Builder(document, collector).build()
 
 
@@ -143,7 +143,7 @@ def _scopes(layers: Iterable[tuple[Path, Any]]) -> Scopes:
 
 
 def scopes_of(role: Role, document: source.SourceDocument) -> Scopes:
-    """Return the variables that a role sees, nearest first."""
+    """Return the variables that are in scope for a role, starting with the most specific ones."""
     return (
         *_scopes(role.definition.layers),
         *(role.server.scopes if role.server else ()),
@@ -405,7 +405,9 @@ class _Builder:
         )
 
     def _top_level_structure(self) -> None:
-        """Place what the top-level `structure` lists. The static rules report the names that do not exist."""
+        """Place the servers and roles that the top-level `structure` lists. The static rules report unknown
+        names.
+        """
         for site_name, servers in sorted(self._document.structure.items()):
             site = self._layout.sites.get(site_name)
             for server_name, listed in sorted(servers.items()):
@@ -422,7 +424,9 @@ class _Builder:
                         server.roles.append(role)
 
     def _select(self, definitions: Iterable[Definition], servers: Iterable[Server], *, of_site: bool) -> None:
-        """Generate the copies of the roles with `run_on`. A site's own role replaces a top-level one of its name."""
+        """Generate the copies of the roles with `run_on`. A site's own role replaces a top-level role of the same
+        name.
+        """
         selecting = sorted((d for d in definitions if d.field("run_on") is not None), key=lambda d: d.key)
         if not selecting:
             return
@@ -451,7 +455,7 @@ class _Builder:
 
 
 def _merged_server(layers: Sequence[source.SiteServer]) -> source.SiteServer:
-    """Merge the layers of a server, which are given nearest first."""
+    """Merge the layers of a server. The most specific layer must come first."""
     fields: dict[str, Any] = {}
     for layer in reversed(layers):
         for name, value in msgspec.structs.asdict(layer).items():

@@ -60,7 +60,9 @@ class Origins:
         return (*server.paths[0], *below)
 
     def _of_site(self, site: layout.Site, below: Path) -> Path:
-        """A finding about a site as a whole concerns its roles, so it goes to the nearest layer that has roles."""
+        """Return the source path of a value of a site. An error about the whole site concerns its roles, so it
+        points to the most specific layer that has roles.
+        """
         layers = site.blueprint.layers
         if not below:
             return next((path for path, layer in layers if layer.roles), layers[0][0])
@@ -77,7 +79,9 @@ class Origins:
         return generated[int(path[3]) - len(listed)].placed_at if len(path) > 3 else server.paths[0]
 
     def _deepest(self, layers: Iterable[Path], below: Path) -> Path:
-        """Choose the nearest of the layers that contain the most of a path."""
+        """Return the source path in the layer that contains the longest prefix of `below`. In a tie, the most
+        specific layer wins.
+        """
         return (*max(layers, key=lambda layer: self._depth((*layer, *below)) - len(layer)), *below)
 
     def _depth(self, path: Path) -> int:

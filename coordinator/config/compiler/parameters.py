@@ -37,7 +37,9 @@ class Leaf(msgspec.Struct, frozen=True, gc=False):
 
 
 def with_file_templates(params: Params) -> Params:
-    """Replace each `template` of a file with a marked `text`, so that either one overrides the other in a merge."""
+    """Replace each file's `template` key with a `text` key of type `FileTemplate`, so that `template` and `text`
+    override each other in a merge.
+    """
     files = params.get("files")
     if not isinstance(files, dict) or not any(map(_is_template, files.values())):
         return params
@@ -97,7 +99,9 @@ def assigned(params: Params, keys: Keys, value: object) -> dict[str, Any]:
 
 
 def fillers(kind: str, params: Params) -> Iterator[tuple[Keys, Any, placeholders.Filler]]:
-    """Yield each value of merged parameters that may contain placeholders, and who fills in those for the place."""
+    """Yield each merged parameter value that may contain placeholders, with the component that fills in `{site}`,
+    `{server}` and `{role}`.
+    """
     program = kind in PROGRAM_TYPES
     on_server = (
         {tuple(step for step in path if isinstance(step, str)) for path, _text in references.texts(params)}
@@ -114,7 +118,7 @@ def fillers(kind: str, params: Params) -> Iterator[tuple[Keys, Any, placeholders
 
 
 class Scanner:
-    """Finds leaves, and parses each distinct text once."""
+    """Finds the values that must be filled in for each role. It caches the parsed form of each distinct text."""
 
     def __init__(self) -> None:
         self._texts: dict[placeholders.Filler, dict[str, placeholders.Text]] = {
@@ -130,7 +134,7 @@ class Scanner:
         return parsed
 
     def leaves(self, kind: str, template: Params, own: Params) -> tuple[Leaf, ...]:
-        """Return the leaves of a role's own parameters merged over those of its template."""
+        """Merge a role's parameters over those of its template, and return the values that must be filled in."""
         return tuple(
             Leaf(keys, value, filler, inherited=contains(own, keys) < len(keys))
             for keys, value, filler in fillers(kind, expansion.merged(template, own))

@@ -13,7 +13,7 @@ import msgspec
 OF_THE_SERVER = ("files", "state", "server", "address", "role", "site", "active")
 """The placeholders that a server fills in when it starts a program."""
 OF_THE_PLACE = ("site", "server", "role")
-"""The placeholders that the compiler fills in wherever no server does."""
+"""The placeholders that the compiler fills in for any text that the server does not process."""
 REFERENCES = ("address", "port")
 PASSED_ON: Mapping[str, str] = {"artifact": "artifacts", "secret": "secrets", "secret_value": "secrets"}
 """The kinds of `{kind:name}` that a server fills in, each with the role parameter that must declare the name.
@@ -31,10 +31,10 @@ MALFORMED = "malformed"
 
 
 class Filler(enum.Enum):
-    """Who fills in the placeholders for the place of a role in a text."""
+    """The component that fills in `{site}`, `{server}` and `{role}` in a text."""
 
     SERVER = "server"
-    """The commands, the environment and the files of a program."""
+    """The server fills in the commands, the environment and the files of a program."""
     COMPILER = "compiler"
 
 
@@ -51,9 +51,9 @@ class Text(msgspec.Struct, frozen=True, eq=False, gc=False):
     """A text that is split at its placeholders."""
 
     pieces: tuple[str | int, ...]
-    """Plain text, or an index into `slots`."""
+    """The parts of the text. Each part is plain text or an index into `slots`."""
     slots: tuple[Slot, ...]
-    """Each distinct placeholder once."""
+    """The distinct placeholders of the text."""
 
 
 def parse(text: str, filler: Filler) -> Text:
@@ -84,5 +84,5 @@ def matches(text: str, filler: Filler) -> Iterator[re.Match[str]]:
 
 
 def known() -> tuple[str, ...]:
-    """Return every bare placeholder and every kind, the latter with its colon."""
+    """Return the known placeholders: each simple name, and each kind followed by a colon."""
     return (*OF_THE_SERVER, *(f"{kind}:" for kind in (VARIABLE, *REFERENCES, LITERAL, *PASSED_ON)))

@@ -70,7 +70,7 @@ class Meter:
         self.steps = 0
 
     def spend(self, steps: int) -> None:
-        """Raises `ExceededError` above the limit."""
+        """Add steps to the meter. Raises `ExceededError` if the total exceeds the limit."""
         self.steps += steps
         if self.steps > STEPS:
             raise ExceededError(f"the file template does too much work (limit {STEPS:,} steps)")
@@ -109,7 +109,7 @@ def _check_size(size: int) -> None:
 
 
 def _weighed(value: Any) -> Any:  # noqa: ANN401 any value of a template
-    """Charge for a value by its size, and return it."""
+    """Charge the meter in proportion to a value's size, and return the value."""
     if isinstance(value, Iterator):
         value = list(value)
     characters, items, waiting = 0, 0, [value]
@@ -142,7 +142,7 @@ def _check_format(text: object, values: object) -> None:
 
 
 def _check_growth(name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> None:
-    """Reject a call of a filter that multiplies the size of its arguments beyond the limit."""
+    """Reject a filter call that would expand its arguments beyond the size limit."""
     value, *others = (*args, *kwargs.values())
     if name == "format":
         _check_format(str(value), others)

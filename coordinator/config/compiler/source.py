@@ -128,7 +128,7 @@ class SourceDocument(model.Document, frozen=True):
 
 
 def has_key(path: tuple[str | int, ...]) -> bool:
-    """Return whether `tiercast/2` has a key at this path, which `tiercast/1` has rejected as unknown."""
+    """Return whether a key that `tiercast/1` rejected as unknown is valid at this path in `tiercast/2`."""
     if len(path) == 1:
         return path[0] in SourceDocument.__struct_fields__
     kind = {"sites": SourceSite, "servers": SourceServer, "roles": SourceRole}.get(str(path[0]))

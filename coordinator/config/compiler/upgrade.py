@@ -34,7 +34,7 @@ def upgraded(document: model.Document) -> source.SourceDocument:
 
 
 def printable(document: model.Document) -> model.Document:
-    """Return a flat document in the form in which its text reads back as the same document."""
+    """Prepare a flat document for printing, so that parsing the printed text yields the same document."""
     return upgraded(document) if document.schema == model.SOURCE_SCHEMA else document
 
 

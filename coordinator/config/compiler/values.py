@@ -1,7 +1,8 @@
 """Fills in the variables, references and other placeholders of one role.
 
-A reference is only renamed here, from `{address:pg}` to `{address:b001-pg}`. The server resolves it, so that it
-follows the active instance of a standby group. A placeholder with an error stays as it was written.
+This module only renames a reference, for example from `{address:pg}` to `{address:b001-pg}`. The server resolves
+the reference, so the value follows the active instance of a standby group. A placeholder with an error is left
+unchanged.
 """
 
 import functools
@@ -49,7 +50,9 @@ class Shared:
         return result
 
     def count(self, values: int, path: Callable[[], Path]) -> None:
-        """Account for values that are about to be filled in or copied. Raises `LimitError`."""
+        """Count values against the limit before they are filled in or copied. Raises `LimitError` above the
+        limit.
+        """
         self._values += values
         if self._values > VALUES:
             message = f"the roles together have too many values to fill in (limit {VALUES:,})"
@@ -67,7 +70,7 @@ class Shared:
         return self._interned[text]
 
     def _charge(self, characters: int, path: Callable[[], Path]) -> None:
-        """Account for a new text before it is built. Raises `LimitError`."""
+        """Count a new text against the size limit before the text is built. Raises `LimitError` above the limit."""
         self._characters += characters
         if characters > limits.STRING_BYTES:
             message = f"the text expands to {characters:,} characters (limit {limits.STRING_BYTES:,})"
@@ -115,7 +118,7 @@ class Context:
 
     @property
     def scopes(self) -> layout.Scopes:
-        """The variables that the role sees, nearest first."""
+        """Return the variables that are in scope for the role, starting with the most specific ones."""
         if self._scopes is None:
             self._scopes = layout.scopes_of(self.role, self.shared.document)
         return self._scopes
@@ -143,7 +146,9 @@ class Context:
         return self.shared.join(parsed, tuple([self._slot(slot, filler) for slot in parsed.slots]), self.path)
 
     def variable(self, name: str, filler: Filler) -> Any:  # noqa: ANN401 plain data
-        """Return the filled-in value of a variable, or `msgspec.UNSET` if the role does not see one of this name."""
+        """Return the filled-in value of a variable, or `msgspec.UNSET` if the variable is not in scope for the
+        role.
+        """
         if (name, filler) in self._variables:
             return self._variables[name, filler]
         for scope, variables in self.scopes:
@@ -306,7 +311,7 @@ class Context:
 
 
 def subject_of(role: layout.Role) -> findings.Subject:
-    """Return the names by which findings about this role are grouped with those about its siblings."""
+    """Return the names that are used to merge this role's errors with the same errors of similar roles."""
     return findings.Subject(
         role.site.name if role.site else "", role.server.name if role.server else "", role.name
     )

@@ -13,13 +13,13 @@ from coordinator.config import core_params, expansion, model, networks, topology
 from coordinator.config.migration import kinds, mic
 
 A_FEW, PARTS = 5, 10
-"""A batch has `A_FEW` servers, or one of `PARTS` parts of all changing servers if that is more."""
+"""A batch has `A_FEW` servers or 1/`PARTS` of all changing servers, whichever is more."""
 _Former = Mapping[str, tuple[str, ...]]
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Change the next batch of addresses. Keep an old address in `former` while a server holds a document with
-    it.
+    """Change the next batch of addresses. Keep each old address in `former` until no server has a document that
+    uses the address.
     """
     active = turn.active.document.servers
     old = {
@@ -65,7 +65,9 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def _is_in_use(active: model.Server, goal: model.Server, old: Iterable[tuple[str, str]]) -> bool:
-    """Return whether one of the old addresses is still current. An address that stays counts only as `control`."""
+    """Return whether the active document still uses one of the old addresses. An address that the goal also has
+    counts only if it is the active control address.
+    """
     used = {*active.interfaces.values()} - {*goal.interfaces.values()} | {expansion.control_address(active)}
     return any(address in used for _, address in old)
 
@@ -113,7 +115,7 @@ def _old(active: model.Server, goal: model.Server) -> Iterator[tuple[str, str]]:
 def _held(
     turn: kinds.Turn, name: names.ServerName, old: Iterable[tuple[str, str]]
 ) -> Iterator[tuple[str, str]]:
-    """Yield the old addresses that some live document still has as a current address."""
+    """Yield the old addresses that are still current in a document that some server has."""
     known = {
         address
         for live in turn.observed.live
@@ -125,13 +127,13 @@ def _held(
 
 
 def _known(before: model.Server, active: model.Server) -> Iterator[str]:
-    """Yield the addresses at which a holder of the older document connects to the server."""
+    """Yield the addresses that other servers use to connect to this server if they still have the older document."""
     yield expansion.control_address(before)
     yield from {*before.interfaces.values()} - {*active.interfaces.values()}
 
 
 def _of_store(observed: kinds.Observed, name: names.ServerName) -> Iterator[str]:
-    """Yield the address at which the other store members reach this one. The migration `mic` changes that
+    """Yield the address at which the other store members reach this server. The `mic` module migrates that
     address.
     """
     members = [item.partition("=")[::2] for item in observed.facts.get(mic.FACT, "").split(",")]

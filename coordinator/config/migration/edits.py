@@ -105,7 +105,7 @@ def without_role(document: model.Document, name: names.RoleName) -> model.Docume
 
 
 def free_name(document: model.Document, name: names.RoleName) -> names.RoleName:
-    """Return an unused name for a temporary copy of a role. The result is always the same for the same document."""
+    """Return an unused name for a temporary copy of a role. The same document always gives the same name."""
     base = name[: limits.NAME_CHARACTERS - len(SUFFIX) - 2]
     tries = (f"{base}{SUFFIX}{number or ''}" for number in range(len(document.roles) + 1))
     return next(names.RoleName(one) for one in tries if one not in document.roles)

@@ -1,7 +1,7 @@
-"""The precondition for a step that starts a role on another server: the role's ports must be free there. Pure.
+"""Checks that a role's ports are free before a migration step starts the role on another server.
 
-A port that one of this system's roles already uses on that server is not checked, so a role never waits for its
-own predecessor.
+If a role of this system already uses a port on that server, the port is not checked, so a role never waits for
+its own predecessor. The module is pure.
 """
 
 from collections.abc import Iterator, Mapping
@@ -17,7 +17,7 @@ Places = Mapping[names.ServerName, frozenset[endpoints.Endpoint]]
 
 
 def fact(server: names.ServerName, place: endpoints.Endpoint) -> str:
-    """Return the name of the fact that explains why this endpoint is unavailable."""
+    """Return the key in `Observed.facts` whose value explains why this endpoint is unavailable."""
     return f"ports.{server}={place}"
 
 

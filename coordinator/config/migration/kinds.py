@@ -1,9 +1,9 @@
-"""Defines what each kind of change contributes to a migration step: its part of the next document, preconditions
-and actions.
+"""Defines what each kind of change contributes to a migration step: document edits, preconditions and actions.
 
-A kind is a function `propose(turn, draft) -> Proposal`. `draft` starts as the goal. Each kind reverts what cannot
-be done yet and adds what is needed temporarily. A kind reads only the active document, the goal and the observed
-state, and keeps no record of earlier steps. Once its part of the goal is reached, it returns the draft unchanged.
+Each kind is implemented by a function `propose(turn, draft) -> Proposal`. `draft` starts as the goal document.
+Each function reverts the edits that are not possible yet and adds what is needed temporarily. It reads only the
+active document, the goal and the observed state, and keeps no record of earlier steps. When its part of the goal
+has been reached, it returns the draft unchanged.
 """
 
 import datetime as dt
@@ -39,7 +39,9 @@ class Observed(msgspec.Struct, frozen=True):
     abandoned: tuple[transition.Live, ...] = ()
     """The documents that the skipped servers may hold."""
     facts: Mapping[str, str] = {}
-    """Further observations, each named after the kind that uses it. For example, `stateful.redis1` is `synced`."""
+    """Further observations. Each key starts with the kind of change that uses the observation. For example, the
+    key `stateful.redis1` may have the value `synced`.
+    """
     older: Mapping[names.ServerName, int] = {}
     """The connected servers that use an older protocol."""
     today: dt.date | None = None
@@ -48,7 +50,7 @@ class Observed(msgspec.Struct, frozen=True):
 
     @property
     def holders(self) -> Servers:
-        """Servers that may still hold an older document than the active one."""
+        """Return the servers that may still have a document older than the active one."""
         return frozenset(server for live in self.live[1:] for server in live.servers)
 
 
@@ -60,13 +62,15 @@ class Gate(msgspec.Struct, frozen=True):
     servers: tuple[names.ServerName, ...] = ()
     """The servers that the step is waiting for."""
     closed: str = ""
-    """Why the condition is not met, if no server is the cause. The gate is open if both this and `servers` are
+    """Why the precondition is not met, if no server is the cause. It is met if this field and `servers` are both
     empty.
     """
     asks: tuple[str, ...] = ()
-    """Addresses of the admin API. The gate opens when an administrator sends a request to one of them."""
+    """Addresses of the admin API. The precondition is met when an administrator sends a request to one of them."""
     halts: bool = False
-    """Whether waiting cannot open the gate, so that the migration stops until an administrator resumes it."""
+    """Whether waiting cannot satisfy the precondition. If so, the migration stops until an administrator resumes
+    it.
+    """
 
     @property
     def is_open(self) -> bool:
@@ -77,7 +81,7 @@ class Action(msgspec.Struct, frozen=True):
     """Work that the coordinator does outside the documents, through a handler in
     `coordinator.mic.migration.actions`.
 
-    The action is repeated until the kind stops proposing it, so its handler must be idempotent.
+    The action is repeated until it is no longer proposed, so its handler must be idempotent.
     """
 
     name: str
@@ -86,31 +90,37 @@ class Action(msgspec.Struct, frozen=True):
     """A description for users, such as `the store is copied to c2`."""
     arguments: Mapping[str, Any] = {}
     effects: Mapping[str, Any] = {}
-    """The fields of `Observed` after the action has succeeded, which are used to plan the later steps."""
+    """The values that fields of `Observed` will have after the action succeeds. They are used to plan later
+    steps.
+    """
 
 
 class Turn(msgspec.Struct, frozen=True):
-    """The input of a kind."""
+    """The input of a `propose` function."""
 
     active: expansion.Expanded
     goal: expansion.Expanded
     observed: Observed
     renamed: Mapping[names.SiteName, names.SiteName] = {}
-    """Old site names to new ones."""
+    """The new name of each renamed site, by its old name."""
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """The contribution of a kind to the next step."""
+    """What one kind of change contributes to the next migration step."""
 
     document: model.Document
     gates: tuple[Gate, ...] = ()
-    """Each must be open before the next step is issued."""
+    """The preconditions that must all be met before the next step is issued."""
     actions: tuple[Action, ...] = ()
-    """The first one is carried out once the documents of all kinds are active."""
+    """The actions to run. The first action runs after the document edits of all kinds of change have become
+    active.
+    """
     notes: tuple[str, ...] = ()
     """Short descriptions of what this step does, such as `n1 stops listening on 10.2.0.11`."""
     leaves: Mapping[names.ServerName, str] = {}
-    """Descriptions for the servers that this step removes. Each is shown only if no later kind keeps the server."""
+    """A description for each server that this step removes. It is shown only if no later `propose` function keeps
+    the server.
+    """
     final: str = ""
     """Why this step cannot be undone, or an empty string if it can."""
 
@@ -122,13 +132,13 @@ class Kind(Protocol):
 
 
 def settled(observed: Observed) -> tuple[Gate, ...]:
-    """Return the usual precondition of a second step: every server has the active document, and the connected
-    ones run it.
+    """Return the usual precondition of a second step: every server has the active document, and every connected
+    server runs it.
     """
     waited = sorted(observed.holders | observed.unready.keys())
     return (Gate("every server has applied the previous step", tuple(waited)),)
 
 
 def running(observed: Observed) -> tuple[Gate, ...]:
-    """Return the precondition between the parts of a step: every connected server runs the active document."""
+    """Return the precondition between the batches of a step: every connected server runs the active document."""
     return (Gate("every connected server is ready on the previous step", tuple(sorted(observed.unready))),)

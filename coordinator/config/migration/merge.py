@@ -1,8 +1,8 @@
-"""Merges an ordinary change into a migration in progress, by applying it to both the active document and the
-goal. Pure.
+"""Merges an ordinary change into a migration in progress, by applying the change to the active document and the
+goal.
 
 A path that the migration does not change gets the new document's value. A path that the migration changes keeps
-its value on both sides, whether the new document was based on the active document or on the goal.
+its value in both documents, regardless of which of the two the new document was based on. The module is pure.
 """
 
 from collections.abc import Mapping
@@ -46,7 +46,10 @@ def merge(active: model.Document, goal: model.Document, base: model.Document, ne
 def merged(
     active: model.Document, goal: model.Document, base: model.Document, new: model.Document
 ) -> tuple[Merged, tuple[str, ...]]:
-    """Like `merge`, but return the conflicting paths, which keep their values. Raises `msgspec.ValidationError`."""
+    """Merge like `merge`, but also return the conflicting paths instead of raising `DisagreementError`.
+
+    Conflicting paths keep their values. Raises `msgspec.ValidationError` if a result is not a valid document.
+    """
     plain = [_plain(document) for document in (active, goal, base, new)]
     places: list[str] = []
     now = _onto(plain[1], plain[3], plain[0], "", places)
@@ -61,8 +64,8 @@ def _plain(document: model.Document) -> Any:  # noqa: ANN401 JSON
 
 
 def _onto(old: Any, new: Any, other: Any, path: str, places: list[str]) -> Any:  # noqa: ANN401 JSON
-    """Apply the change from `old` to `new` to `other`. If all three differ, keep `other` and add the path to
-    `places`.
+    """Take the change from `old` to `new` and apply it to `other`. If all three values differ, keep `other` and
+    add the path to `places`.
     """
     if new in (old, other):
         return other

@@ -16,10 +16,9 @@ from coordinator.config.migration import edits, kinds
 
 ACTION = "store.members"
 FACT = "mic.members"
-"""The fact that lists the store's members, or those that it is ready to move to, as in
-`c1=10.1.0.11,c2=10.1.0.12`.
+"""The key in `Observed.facts` that lists the store's members, or the members that the store is ready to move to.
 
-Addresses are omitted if the store does not use them.
+An example value is `c1=10.1.0.11,c2=10.1.0.12`. Addresses are omitted if the store does not use them.
 """
 MASTERS = frozenset({"master", "master_communication"})
 
@@ -64,14 +63,16 @@ def places(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
 
 
 def told(members: Places) -> str:
-    """Format the members as the value of `FACT`."""
+    """Format the members as the value of the observation `FACT`."""
     return ",".join(
         sorted(f"{server}={address}" if address else server for server, address in members.items())
     )
 
 
 def _has(observed: kinds.Observed, wanted: Places) -> bool:
-    """Whether the store has these members, or may have them now. A member that is alone listens nowhere."""
+    """Return whether the store has the wanted members or is ready to switch to them. The address of a single
+    member is ignored, because a single member does not listen for peers.
+    """
     fact = observed.facts.get(FACT, "")
     if "=" not in fact or len(wanted) == 1:
         return observed.members is None or observed.members == wanted.keys()
@@ -106,7 +107,9 @@ def _kept(turn: kinds.Turn, draft: model.Document) -> model.Document:
 
 
 def _is_spare(placed: expansion.PlacedRole, active: expansion.Expanded, sites: Places) -> bool:
-    """Whether the master site can do without this role while its server changes its site; the kind `ways_in` keeps a ws."""
+    """Return whether the master site can do without this role while the role's server moves to another site. A
+    `ws` role is always dispensable here, because `ways_in` keeps an admin endpoint.
+    """
     if placed.type != core_params.DC:
         return placed.type == core_params.WS
     others = (one for one in active.by_type[core_params.DC] if one.name != placed.name)
@@ -133,7 +136,7 @@ def _master(document: model.Document) -> names.SiteName:
 def _sites(
     draft: model.Document, active: model.Document, renamed: Mapping[names.SiteName, names.SiteName]
 ) -> model.Document:
-    """Keep the master site as the master, by taking the sites' types and domains from the active document."""
+    """Keep the current master site by copying the sites' types and domains from the active document."""
     own = active.general.master_domain
     sites = {
         name: msgspec.structs.replace(

@@ -49,8 +49,8 @@ def _beside(
     old: tuple[names.RoleName, names.SiteName, names.ServerName],
     new: expansion.PlacedRole,
 ) -> tuple[model.Document, names.RoleName]:
-    """Return the draft with the role on its old server and a temporary instance on the new one, and that
-    instance's name.
+    """Return a draft that keeps the role on its old server and adds a temporary instance on the new server. Also
+    return the name of the temporary instance.
     """
     assert new.server is not None
     assert new.site is not None

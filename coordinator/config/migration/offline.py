@@ -13,7 +13,7 @@ SUPPOSED = (
     "this plan assumes that every server is connected and runs the old document, that the store is on the coordinator's servers, "
     "and that programs with a standby are ready; omit --offline to use the real state"
 )
-"""The assumptions that replace what only a running system knows."""
+"""The assumptions that an offline plan makes in place of the observed state of a running system."""
 
 
 def way(old: model.Document, new: model.Document, catalogue: role.Catalogue, today: dt.date) -> steps.Way:

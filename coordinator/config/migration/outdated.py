@@ -1,5 +1,6 @@
-"""Finds the contexts and join tokens that contain an address which a change removes. Users keep these outside the
-system. Pure.
+"""Finds the CLI contexts and join tokens that contain an address which a change removes.
+
+Users store contexts and join tokens outside the system. The module is pure.
 """
 
 from collections.abc import Iterator
@@ -14,7 +15,7 @@ _ASKED = frozenset({core_params.MIC, core_params.WS})
 
 
 def contexts(old: model.Document, new: model.Document) -> Iterator[str]:
-    """For each admin API address that is removed, yield the command that points a context to its successor."""
+    """For each admin API address that is removed, yield the command that points a CLI context to the new address."""
     before, after = admin_access.ways(_bare(old)), admin_access.ways(_bare(new))
     known = {way.url for way in after}
     for way in before:
@@ -30,8 +31,8 @@ def contexts(old: model.Document, new: model.Document) -> Iterator[str]:
 
 
 def join_address(old: model.Document, new: model.Document) -> str:
-    """Return the address to use with a join token created under `old`, or an empty string if one of its addresses
-    remains.
+    """Return the address to use with a join token that was created under `old`. Return an empty string if one of
+    the token's addresses still works.
     """
     before = [_written(parent) for parent in topology.coordinator_parents(_bare(old))]
     after = [_written(parent) for parent in topology.coordinator_parents(_bare(new))]
@@ -43,7 +44,9 @@ def _written(parent: topology.Parent) -> str:
 
 
 def _bare(document: model.Document) -> expansion.Expanded:
-    """Reduce the document to the few roles that outside clients connect to, which is much cheaper to expand."""
+    """Expand only the few roles that outside clients connect to, which is much cheaper than expanding the whole
+    document.
+    """
     kinds = {name: template.type for name, template in document.templates.items()}
     roles = {
         name: role

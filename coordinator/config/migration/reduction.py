@@ -19,10 +19,10 @@ _REFERS = (b"{address:", b"{port:", b'"start_after"', b'"standby_on"', b'"standb
 
 
 class _Named(msgspec.Struct):
-    """What the parameters of the documents refer to."""
+    """The names that role parameters in the documents refer to."""
 
     by: set[names.RoleName] = msgspec.field(default_factory=set)
-    """Roles and templates that refer to something."""
+    """The roles and templates whose parameters contain a reference."""
     roles: set[str] = msgspec.field(default_factory=set)
     servers: set[str] = msgspec.field(default_factory=set)
 
@@ -109,8 +109,8 @@ def of(documents: Sequence[model.Document], *, servers_too: bool = False) -> Red
     """Find the parts that no change between these documents affects. The shared parts are taken from the first
     document.
 
-    With `servers_too`, servers without a core role are removed entirely. That is only correct while no server is
-    offline, because an offline server may try to reconnect through any other.
+    If `servers_too` is set, servers without a core role are removed entirely. Set it only if no server is
+    offline, because an offline server may try to reconnect through any other server.
     """
     first, *others = documents
     if any((one.templates, one.aliases, one.requirements) != _shared(first) for one in others):
@@ -155,7 +155,7 @@ def _shared(document: model.Document) -> tuple[object, ...]:
 def _is_same(
     first: model.Document, other: model.Document, site: names.SiteName, server: names.ServerName
 ) -> bool:
-    """Whether nothing on this server differs."""
+    """Return whether this server and its roles are the same in both documents."""
     placed = first.structure[site][server]
     return (
         other.structure[site][server] == placed

@@ -1,8 +1,8 @@
-"""Handles references to roles and servers that belong to no site between two steps, while a server moves to
-another site.
+"""Handles references to a server, or to its roles, while the server moves to another site.
 
-A program that uses `{address:redis1}` keeps the current value, so it does not restart. A program with
-`standby_on` runs without its standby during the move.
+Between two steps of the move, the server belongs to no site. A program that uses `{address:redis1}` keeps the
+current value, so the program does not restart. A program with `standby_on` runs without its standby during the
+move.
 """
 
 from collections.abc import Mapping

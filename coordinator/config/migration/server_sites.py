@@ -13,9 +13,7 @@ from coordinator.config.migration import edits, kinds
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Remove the servers that the active document has on another site, and place each one once it has left that
-    site.
-    """
+    """Remove each moving server from its old site, and place it on the new site after it has left the old one."""
     before, after = topology.places(turn.active.document), topology.places(turn.goal.document)
     held = [(live.servers, topology.places(live.document)) for live in turn.observed.live[1:]]
     notes, waited, placed = list[str](), set[names.ServerName](), False

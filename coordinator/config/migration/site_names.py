@@ -7,7 +7,7 @@ from coordinator.config.migration import kinds
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Keep an old name while some server holds a document that has it."""
+    """Keep a site's old name in `former` until no server has a document that uses the old name."""
     active = turn.active.document
     known = {site for live in turn.observed.live for site in live.document.sites}
     sites, notes, between = dict(draft.sites), [], False

@@ -1,7 +1,8 @@
-"""Plan the move of a program with a `standby` command (rule D4).
+"""Plans the move of a program with a `standby` command (rule D4).
 
-The role first runs on its new server as a standby, takes over once it is synced, and leaves the old server last. A role that
-is a standby in its group moves in the same steps, and the active instance of the group is not touched.
+The role first runs on its new server as a standby, takes over when it is synced, and finally leaves the old
+server. A role that is a standby in its group moves in the same steps, without affecting the group's active
+instance.
 """
 
 from typing import Any
@@ -16,22 +17,26 @@ ACTIVE, SYNCED = "active", "synced"
 
 
 def fact(role: names.RoleName, server: names.ServerName) -> str:
-    """Return the name of the fact that holds the state of an instance."""
+    """Return the key in `Observed.facts` whose value is the state of an instance."""
     return f"stateful.{role}@{server}"
 
 
 def reason(contest: str) -> str:
-    """Return the name of the fact that explains why another instance of a set is not active yet."""
+    """Return the key in `Observed.facts` whose value explains why another instance of a standby set is not active
+    yet.
+    """
     return f"stateful.{contest}"
 
 
 def failure(contest: str) -> str:
-    """Return the name of the fact that explains why the last handover of a set was abandoned."""
+    """Return the key in `Observed.facts` whose value explains why the last handover in a standby set was
+    abandoned.
+    """
     return f"stateful.{contest}!"
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Move each role with a standby in three steps."""
+    """Propose the next of the three steps that move each role that has a standby."""
     notes: list[str] = []
     gates: list[kinds.Gate] = []
     for name in sorted(turn.active.roles.keys() & turn.goal.roles.keys()):
@@ -77,7 +82,9 @@ def _other_active(turn: kinds.Turn, placed: expansion.PlacedRole) -> standby.Ins
 
 
 def _waits_for_its_group(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> bool:
-    """Whether all other roles of the group are moving. One role must stay, or the group would split into pairs."""
+    """Return whether this role must wait because all other roles of its group are moving. One role must stay, or
+    the group would split into pairs.
+    """
     others = [one.role for one in _others(turn, old) if one.role in draft.roles]
     return bool(others) and all(
         turn.active.roles[name].params.get("standby_on") or draft.roles[name].params.get("standby_on")
@@ -143,7 +150,7 @@ def _at_old_place(
 
 
 def _back(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
-    """Return the draft with the role on its old server, and with the site of that server."""
+    """Return the draft with the role placed on its old server, and with that server's site included."""
     assert old.server is not None
     home = _home(turn, draft, old)
     draft = edits.with_site(draft, home, turn.active)
@@ -151,7 +158,7 @@ def _back(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) ->
 
 
 def _with_server(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
-    """Return the draft with the old server, which the goal may have removed."""
+    """Return the draft with the old server included, even if the goal removes that server."""
     assert old.server is not None
     if any(old.server in servers for servers in draft.structure.values()):
         return draft

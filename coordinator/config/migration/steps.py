@@ -45,9 +45,9 @@ KINDS: Mapping[str, kinds.Kind] = {
 }
 """The kinds of change, in the order in which they edit the draft.
 
-Kinds that place roles come before those that read placements. `mic` follows them, because it reverts what they
-moved together with the coordinator. `ways_in` and `role_references` come last, because they inspect what would
-remain.
+Kinds that place roles come before kinds that read placements. `mic` comes next, because it reverts any moves that
+earlier kinds made together with the coordinator. `ways_in` and `role_references` come last, because they inspect
+what would remain.
 """
 
 
@@ -60,7 +60,7 @@ class Step(msgspec.Struct, frozen=True):
     """The preconditions of the step."""
     action: kinds.Action | None = None
     plan: transition.Plan | None = None
-    """The effects of the document."""
+    """The plan that describes the effects of activating the document."""
     final: str = ""
     """Why the step cannot be undone, or an empty string if it can."""
 
@@ -99,7 +99,7 @@ def next_step(
     observed: kinds.Observed,
     table: Mapping[str, kinds.Kind] = KINDS,
 ) -> Outcome:
-    """The step that follows the active document."""
+    """Return the next step from the active document towards the goal, or the reason why there is none."""
     if active == goal:
         return Done()
     left_out, observed = _reduced(active, goal, observed)
@@ -114,7 +114,7 @@ def way(
     observed: kinds.Observed,
     table: Mapping[str, kinds.Kind] = KINDS,
 ) -> Way:
-    """Every step from the active document to the goal."""
+    """Return all steps from the active document to the goal."""
     left_out, observed = _reduced(active, goal, observed)
     found = _way(left_out.reduced(active), left_out.reduced(goal), observed, table)
     steps = tuple(_restored(step, left_out, goal) for step in found.steps)
@@ -184,7 +184,7 @@ def _settled(observed: kinds.Observed) -> kinds.Observed:
 
 
 def _opened(outcome: Outcome, wait: Wait) -> Outcome:
-    """Return the step that follows the wait, with the unmet preconditions added to its own."""
+    """Return the step that follows a wait. The wait's unmet preconditions are added to the step's preconditions."""
     if not isinstance(outcome, Step):
         return outcome
     closed = {gate.text for gate in wait.gates}
@@ -316,7 +316,7 @@ def _invalid(finding: findings.Finding) -> transition.Refusal:
 
 
 def _unsolved(refusal: transition.Refusal) -> transition.Refusal:
-    """Return the rejection with a remedy other than a migration, which cannot continue from here."""
+    """Return the rejection with advice that does not suggest a migration, because the migration cannot continue."""
     ways = tuple(way for way in refusal.steps if way not in change_rules.IN_STEPS)
     if not ways and refusal.rule == "D4":
         ways = (

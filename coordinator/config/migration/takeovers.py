@@ -1,6 +1,6 @@
-"""Plan how a server takes over the address of another server (rule D3).
+"""Plans how a server takes over the address of another server (rule D3).
 
-The address is assigned only after every server has learned that its previous owner no longer uses it.
+The address is assigned only after every server has learned that the previous owner no longer uses the address.
 """
 
 import msgspec
@@ -10,7 +10,7 @@ from coordinator.config.migration import edits, kinds
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Keep a server unchanged, or leave a new server out, while another server still has its next address."""
+    """Postpone changing or adding a server until the previous owner of its new address has released that address."""
     active = turn.active.document
     waiting = taken_addresses.waits(active, draft)
     later = waiting.keys() - taken_addresses.exchanged(waiting)

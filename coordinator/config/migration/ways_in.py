@@ -1,9 +1,9 @@
 """Moves the admin endpoint (rule D12): the old `ws` role stays until an administrator has reached the new one.
 
 The module compares the addresses and ports of the admin API. If the draft would keep none of the current
-endpoints, the old roles stay, and a temporary second `ws` runs at the new endpoint before the old one moves
-there. Before a `ws` stops listening on a former address, the clients that follow the change through that address
-are given the new one.
+endpoints, the old roles stay, and a temporary second `ws` runs at the new endpoint before the old `ws` moves
+there. Before a `ws` stops listening on a former address, the clients that watch the migration through that
+address receive the new address.
 """
 
 from collections.abc import Iterable
@@ -15,22 +15,26 @@ from coordinator.config.migration import edits, kinds
 
 ANSWERED = "answered"
 FOLLOWED = "ways_in.followed"
-"""The fact that clients may still follow the change through a former address. Its value is the current address."""
+"""The key in `Observed.facts` that is set if clients may still be watching the migration through a former
+address. Its value is the current address.
+"""
 LEARN_S = 10.0
-"""How long to wait for such clients, which poll again within seconds after their web role has restarted."""
+"""How long to wait for clients that watch the migration through a former address. They poll again within seconds
+after their web role has restarted.
+"""
 _KNOWN = "waiting clients have learned"
 
 Ways = tuple[admin_access.Way, ...]
 
 
 def fact(place: tuple[str, int]) -> str:
-    """Return the name of the fact that an administrator has reached this address and port."""
+    """Return the key in `Observed.facts` that records that an administrator has reached this address and port."""
     return f"ways_in.{place[0]}:{place[1]}"
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Keep a working admin endpoint until another one has been used, and keep a former address while clients may
-    still use it.
+    """Keep a working admin endpoint until another endpoint has been used. Keep a former address until clients can
+    no longer be using it.
     """
     made = _kept_open(turn, draft)
     url = turn.observed.facts.get(FOLLOWED)
@@ -41,7 +45,9 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def is_waited_for(gates: Iterable[kinds.Gate]) -> bool:
-    """Whether the next answer to a client that follows the change opens one of these."""
+    """Return whether the next response to a client that watches the migration would satisfy one of the
+    preconditions.
+    """
     return any(gate.text.startswith(_KNOWN) for gate in gates)
 
 
@@ -129,8 +135,8 @@ def _urls(some: Ways) -> str:
 
 
 def place(expanded: expansion.Expanded, through: document_pair.Through) -> tuple[str, int] | None:
-    """Return the address and port of the web role that carried a request, or None if the document places it
-    elsewhere.
+    """Return the address and port of the web role that handled a request, or None if the document places that
+    role elsewhere.
     """
     placed = expanded.roles.get(through.role)
     if placed is None or placed.server != through.server or placed.type != core_params.WS:

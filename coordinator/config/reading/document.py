@@ -20,7 +20,7 @@ from coordinator.support import decoding
 _RULE_OF_MISSING = {"schema": "S01", "general": "S02", "master_domain": "S02"}
 
 _TYPOGRAPHIC = re.compile("'[\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb]")
-"""A value in a message that begins with a quote of a text processor."""
+"""Matches a quoted value in an error message if the value starts with a typographic quotation mark."""
 
 _Finding = findings.Finding  # from Python 3.14 on, a field hides the module of its name
 
@@ -33,26 +33,28 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Reading(msgspec.Struct, frozen=True):
-    """The result of reading. The document may be set and still break static rules: see `valid`."""
+    """The result of reading. Even if `document` is set, it may violate static rules; see `valid`."""
 
     document: model.Document | None
     findings: tuple[_Finding, ...]
     texts: dict[str, str]
-    """Decoded texts by source name; comments kept."""
+    """The decoded text of each source, including comments, by source name."""
 
     @property
     def valid(self) -> bool:
-        """Whether there is a document without errors."""
+        """Return whether a document was read and has no errors."""
         return self.document is not None and not findings.invalid(self.findings)
 
     @property
     def text(self) -> str:
-        """The whole text; several files follow each other, each under its name."""
+        """Return the whole text. Several files are concatenated, each below its name."""
         return notation.stream(tuple(self.texts.items()))
 
 
 class Traced(msgspec.Struct, frozen=True):
-    """A reading with the way back to the text. Unlike a `Reading`, it cannot be sent to another process."""
+    """A `Reading` with the mapping back to source positions. Unlike a `Reading`, it cannot be sent to another
+    process.
+    """
 
     reading: Reading
     parts: Sequence[merge.Part] = ()
@@ -99,7 +101,9 @@ def traced(sources: Sequence[Source], catalogue: role.Catalogue | None = None) -
 
 @contextlib.contextmanager
 def _without_collections() -> Iterator[None]:
-    """Parsed data has no cycles; garbage collection among millions of values would take longer than reading."""
+    """Pause the garbage collector. Parsed data has no cycles, and scanning millions of values would take longer
+    than parsing them.
+    """
     enabled = gc.isenabled()
     gc.disable()
     try:
@@ -137,7 +141,9 @@ def _checked(
     collector: findings.Findings,
     lost: document_stream.Lost,
 ) -> tuple[model.Document | None, flatten.Compiled | None, model.Document | None]:
-    """Report all errors. Return the document as written, its compilation and the flat document, as far as they exist."""
+    """Report all errors, and return the document as written, its compilation and the flat document. Any of the
+    three is None if it could not be built.
+    """
     value = merge.joined(parts, collector, lost)
     is_source = value.get("schema") == model.SOURCE_SCHEMA
     if is_source:
@@ -212,7 +218,7 @@ def _compiled(
 
 
 def _part_with(parts: Sequence[merge.Part], path: findings.Path) -> merge.Part:
-    """Return the first of the parts that contain the most of a path."""
+    """Return the first part that contains the longest prefix of a path."""
     return max(parts, key=lambda part: part.depth(path))
 
 
@@ -221,7 +227,7 @@ def _within(path: findings.Path, others: Iterable[findings.Path]) -> bool:
 
 
 def _placed(known: Sequence[merge.Part], finding: findings.Finding, *, key: bool = False) -> findings.Finding:
-    """The finding with its position, and with numbers as written in the text."""
+    """Return the finding with its position added, and with its numbers spelled as in the source."""
     part = _part_with(known, finding.path)
     place = (
         part.word(finding.path, finding.word)

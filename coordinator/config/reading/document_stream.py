@@ -19,13 +19,13 @@ class Lost(msgspec.Struct):
     """The paths at which the parsed value lacks something that the text contains."""
 
     stand_ins: list[findings.Path]
-    """Rejected values, which were replaced with stand-ins."""
+    """The paths of rejected values that were replaced with dummy values."""
     parts: list[findings.Path]
-    """Maps of which a part was rejected."""
+    """The paths of maps in which an entry was rejected."""
 
     @property
     def places(self) -> tuple[findings.Path, ...]:
-        """The paths of both kinds."""
+        """Return the paths in `stand_ins` and in `parts`."""
         return (*self.stand_ins, *self.parts)
 
 
@@ -60,7 +60,7 @@ class Text:
     def wrong(
         self, position: tuple[int, int], message: str, hint: str = "", *, path: findings.Path = ()
     ) -> None:
-        """Add an S00 at a line and column of the text, from 1."""
+        """Add an S00 error at a line and column of the text. Both numbers start at 1."""
         line, column = position
         place = (self.file, line + self.lines_before, column)
         self.findings.add(findings.Finding("S00", "error", path, message, hint, *place))
@@ -76,7 +76,9 @@ def is_blank(text: str) -> bool:
 
 
 def texts(file: str, text: str, collector: findings.Findings, lost: Lost) -> Iterator[Text]:
-    """Yield the documents of a text, at least one. A document that contains only comments is joined to the next."""
+    """Yield the YAML documents of a text; there is always at least one. A document that contains only comments is
+    joined to the next document.
+    """
     if "\n---" not in text:
         yield Text(file, text, collector, lost)
         return

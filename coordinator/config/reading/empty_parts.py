@@ -14,7 +14,7 @@ import msgspec
 from coordinator.config import model
 
 NEEDED = frozenset(("sites", "servers", "roles", "structure"))
-"""The sections that every valid document needs. If one of them is empty, that is the mistake to report."""
+"""The sections that every valid document needs. An empty one is reported as an error instead of being filled in."""
 
 
 def filled(document: Mapping[str, Any], kind: type[model.Document] = model.Document) -> dict[str, Any]:

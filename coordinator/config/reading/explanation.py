@@ -33,7 +33,7 @@ class Explanation(msgspec.Struct, frozen=True):
     variables: tuple[Value, ...]
     """The variables that the role uses."""
     references: tuple[Value, ...]
-    """The addresses and ports of other roles, which `values` already contains in their final form."""
+    """The referenced addresses and ports of other roles. In `values`, these references are already resolved."""
 
 
 def of_role(traced: reading.Traced, name: str) -> Explanation:

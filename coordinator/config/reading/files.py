@@ -116,7 +116,7 @@ def _shown(place: Path) -> str:
 
 @contextlib.contextmanager
 def _named(place: Path) -> Iterator[None]:
-    """Turn errors about this path into messages."""
+    """Convert errors that occur for this path into messages for the user."""
     try:
         yield
     except OSError as error:

@@ -117,8 +117,9 @@ def _number(written: str) -> scalars.Scalar:
 
 
 def marked(source: document_stream.Text, begin: int) -> tuple[dict[str, Any], positions.Mark]:
-    """The object that begins there, with positions; every fault is reported. Raises `json.JSONDecodeError`,
-    `NotStrictError`.
+    """Parse the object at offset `begin`, return it with its source positions, and report every error.
+
+    Raises `json.JSONDecodeError` or `NotStrictError` if parsing cannot continue.
     """
     marker = _Marker(source)
     value, mark, end = marker.value(begin, (0, 0))
@@ -138,7 +139,7 @@ class _Marker:
         self._path: list[str | int] = []
 
     def value(self, position: int, key: tuple[int, int]) -> tuple[Any, positions.Mark, int]:
-        """The value at a position, its mark, and the position after it."""
+        """Parse the value at an offset. Return the value, its source position, and the offset after the value."""
         first, place = self._text[position : position + 1], self._place(position)
         if first not in {"{", "["}:
             value, end = self._scalar(self._text, position)
@@ -198,7 +199,9 @@ class _Marker:
         return values, below, position + 1
 
     def _after(self, position: int, mark: str = "") -> int:
-        """The next position that is not white space; after `mark`, if one is required."""
+        """Skip white space and return the next offset. If `mark` is given, that delimiter must follow and is
+        skipped too.
+        """
         match = _SPACE.match(self._text, position)
         position = match.end() if match else position
         if not mark:
@@ -208,12 +211,12 @@ class _Marker:
         return self._after(position + 1)
 
     def _next(self, position: int, closing: str) -> int:
-        """The position of the next item or of the closing bracket."""
+        """Return the offset of the next item or of the closing bracket."""
         position = self._after(position)
         return position if self._text[position : position + 1] == closing else self._after(position, ",")
 
     def _judged(self, value: Any, written: str, place: tuple[int, int]) -> scalars.Scalar:  # noqa: ANN401 a scalar
-        """Check and convert a scalar; numbers come as their text."""
+        """Check and convert a scalar. A number is passed in as its source text."""
         try:
             if not written:
                 value.encode()

@@ -19,7 +19,7 @@ _WHOLE = frozenset(("schema", "general", "roles", "structure"))
 
 
 class Part:
-    """The value of one text; positions are computed when the first finding needs them."""
+    """The parsed value of one text. Source positions are computed when the first error or warning needs them."""
 
     def __init__(
         self, text: document_stream.Text, value: dict[str, Any], mark: Callable[[], positions.Mark]
@@ -47,7 +47,9 @@ class Part:
         return msgspec.structs.replace(place, line=place.line + self._text.lines_before)
 
     def word(self, path: findings.Path, word: str) -> positions.Place:
-        """Return the position of a word in the value at a path, or that of the value if the word is not written there."""
+        """Return the position of a word in the value at a path. If the word is not there, return the value's
+        position.
+        """
         start = self.place(path)
         assert self._made is not None or not path
         if not word or self._made is None:
@@ -156,7 +158,9 @@ def joined(parts: Sequence[Part], collector: findings.Findings, lost: document_s
 
 
 def _tell_of_two(first: Part, part: Part, collector: findings.Findings) -> None:
-    """Report two complete documents, such as a file and its copy, once instead of once for each name in them."""
+    """Report two complete documents, such as a file and its copy, as one error instead of one error per duplicate
+    name.
+    """
     here, there = part.place(()), first.place(())
     message = f"this is a second complete document in addition to {there.file}"
     hint = "pass only one of the two files, or move the other out of the folder"

@@ -39,7 +39,7 @@ def at_key(file: str, mark: Mark) -> Place:
 
 
 def nearest(root: Mark, path: findings.Path) -> tuple[Mark, bool]:
-    """Return the mark of a path or of its nearest existing ancestor, and whether the whole path exists."""
+    """Return the position of a path or of its nearest existing ancestor, and whether the whole path exists."""
     mark = root
     for part in path:
         below = _below(mark, part)

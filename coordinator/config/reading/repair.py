@@ -1,8 +1,8 @@
 """Replaces the values that do not fit their type, so that the rest of the document can be checked in the same
 run.
 
-A value is replaced with the one that its hint suggests. If there is no suggestion, a stand-in is used and the
-path counts as lost. The input is never modified, and the work is linear in its size.
+A value is replaced with the value that its hint suggests. If there is no suggestion, a dummy value is used and
+the path is recorded in `Mended.lost`. The input is never modified, and the work is linear in its size.
 """
 
 import itertools
@@ -27,7 +27,7 @@ _STAND_INS: dict[str, Any] = {
     "expires": "9999-12-31",
     "plan": "",
 }
-"""Stand-ins for required keys."""
+"""The dummy values for required keys."""
 _NAMED = frozenset(("domains", "templates", "sites", "servers", "roles", "structure"))
 """Sections whose names other sections refer to."""
 _ROUNDS = 4  # a replaced value may have faults below it
@@ -71,8 +71,8 @@ def _follows(fault: shape.Fault, lost: Sequence[findings.Path]) -> bool:
 
 
 def _from_the_end(fault: shape.Fault) -> tuple[int, int]:
-    """Sort deeper errors first, and within a list the last first, so that removing an item does not move the
-    others.
+    """Return a sort key that puts deeper errors first, and later list items before earlier ones. Removing an item
+    then does not shift the items that still need repair.
     """
     last = fault.path[-1] if fault.path else 0
     return len(fault.path), last if isinstance(last, int) else 0

@@ -27,7 +27,7 @@ class ScalarError(ValueError):
 
 
 def resolve(text: str) -> Scalar:
-    """The value of a plain scalar. Raises `ScalarError`."""
+    """Return the value of a plain scalar. Raises `ScalarError` for a number outside the supported range."""
     if not text or text in _NULL:
         return None
     if text[0] not in STARTS:
@@ -46,7 +46,9 @@ def resolve(text: str) -> Scalar:
 
 
 def integer(text: str) -> int:
-    """A whole number of 64 bits, decimal, octal (`0o`) or hexadecimal (`0x`). Raises `ScalarError`."""
+    """Parse a decimal, octal (`0o`) or hexadecimal (`0x`) integer. Raises `ScalarError` if it does not fit into
+    64 bits.
+    """
     base = {"0o": 8, "0x": 16}.get(text[:2], 10)
     value = int(text, base) if len(text) <= _DIGITS else INT_MAX + 1
     if not INT_MIN <= value <= INT_MAX:
@@ -55,7 +57,7 @@ def integer(text: str) -> int:
 
 
 def floating(text: str) -> float:
-    """A finite number. Raises `ScalarError`."""
+    """Parse a floating-point number. Raises `ScalarError` if it is not finite."""
     value = float(text)
     if not math.isfinite(value):
         raise ScalarError(f"the number {text[:_DIGITS]} is too large")

@@ -51,7 +51,7 @@ _HINTS = {
 
 
 class Told(msgspec.Struct, frozen=True):
-    """A position in the text, from 1, with message and hint."""
+    """An error message with its hint and its position in the text. Lines and columns start at 1."""
 
     position: tuple[int, int]
     message: str
@@ -145,8 +145,8 @@ def _place(mark: Any) -> tuple[int, int]:  # noqa: ANN401 PyYAML's, which counts
 
 
 def _opened_before(text: str, line: int) -> Any:  # noqa: ANN401 a mark of PyYAML's
-    """Return the start of the last quoted text before an error, if it starts on an earlier line and ends on this
-    one.
+    """Return the start of the last quoted string before an error, if the string starts on an earlier line and
+    ends on `line`.
     """
     last: Any = None
     try:

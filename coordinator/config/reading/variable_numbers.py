@@ -11,7 +11,9 @@ Spelling = Callable[[findings.Path], str]
 
 
 def keep_spelling(owner: dict[str, Any], spelling: Spelling, path: findings.Path = ()) -> None:
-    """Replace, in place, each number in a variable that would be printed differently with the text as written."""
+    """Replace each number in a variable with its source text if the number would print differently. The data is
+    modified in place.
+    """
     if "variables" in owner:
         _respell(owner["variables"], spelling, (*path, "variables"))
     for section in _OWNERS:

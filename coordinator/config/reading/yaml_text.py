@@ -18,13 +18,15 @@ _TEMPLATES = "put shared settings in `templates`, and refer to a template with `
 
 _TAB = "\U0010f900"
 _BREAKS = {"\x85": "\U0010f901", "\u2028": "\U0010f902", "\u2029": "\U0010f903"}
-"""Characters that libyaml treats as line ends, as YAML 1.1 did. They are replaced by private-use characters while it
-parses.
+"""The characters that libyaml treats as line breaks, as YAML 1.1 did. They are replaced with private-use
+characters during parsing.
 """
 _HIDDEN = str.maketrans(_BREAKS)
 _SHOWN = str.maketrans({_TAB: "\t"} | {hidden: char for char, hidden in _BREAKS.items()})
 _TAB_FIRST = re.compile(r"([|>][-+0-9]*[ ]*(?:#[^\n]*)?\n(?:[ ]*\n)*[ ]+)\t")
-"""A tab right after the indentation that the first line of a text sets: YAML allows it, libyaml does not."""
+"""Matches a tab directly after the indentation of a block scalar's first line. YAML allows such a tab, but
+libyaml rejects it.
+"""
 _TAB_PROBLEM = "a tab character where an indentation space is expected"
 _BLANK_TABS = 20  # lines of a text that are mended; each costs another look at the whole
 _FOLDED_AWAY = re.compile(f"{_TAB}[ \t]*")
@@ -101,18 +103,18 @@ def _as_written(text: str, style: str) -> str:
 
 
 class _StopError(Exception):
-    """Stops the reader; the finding is recorded already."""
+    """Stops the parser after the error has been recorded."""
 
 
 class _Composer:
-    """Builds values from the events of one text, by descent; the depth is bounded."""
+    """Builds values from the parser events of one text by recursive descent, up to a maximum depth."""
 
     def __init__(self, text: str, source: Text, *, hidden: bool) -> None:
         self._source = source
         self._next = yaml.CSafeLoader(text).get_event
         self._hidden = hidden
         self._names: dict[str, str] = {}
-        """Unquoted keys, each stored once: a large document repeats a few."""
+        """The interned unquoted keys. A large document repeats the same few keys many times."""
         self._path: list[str | int] = []
 
     def document(self) -> tuple[Any, positions.Mark] | None:
@@ -131,7 +133,9 @@ class _Composer:
         return result
 
     def _value(self, event: _Event, key_line: int, key_column: int) -> tuple[Any, positions.Mark]:
-        """The value that begins with this event; `_path` is its path."""
+        """Build the value that starts with this event, and return it with its position. `_path` holds the value's
+        path.
+        """
         start, kind = event.start_mark, type(event)
         line, column = start.line + 1, start.column + 1
         if event.anchor is not None:

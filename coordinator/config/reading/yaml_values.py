@@ -17,7 +17,7 @@ _BREAKS = ("\x85", "\u2028", "\u2029")  # libyaml treats them as line ends
 
 
 class _OddError(Exception):
-    """The text needs the other reader."""
+    """The fast path cannot handle the text, so `yaml_text` must parse it."""
 
 
 def parse(text: str) -> dict[str, Any] | None:
@@ -31,12 +31,12 @@ def parse(text: str) -> dict[str, Any] | None:
 
 
 class _Values:
-    """Builds values from the events of one text, by descent."""
+    """Builds values from the parser events of one text by recursive descent."""
 
     def __init__(self, text: str) -> None:
         self._next = yaml.CSafeLoader(text).get_event
         self._names: dict[str, str] = {}
-        """Unquoted keys, each stored once: a large document repeats a few."""
+        """The interned unquoted keys. A large document repeats the same few keys many times."""
 
     def document(self) -> dict[str, Any]:
         self._next()  # the stream starts

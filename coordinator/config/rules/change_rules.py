@@ -42,7 +42,7 @@ class Obstacle(msgspec.Struct, frozen=True):
 
     rule: Rule
     subject: str
-    """The role, server or site; rule and subject together identify an obstacle."""
+    """The role, server or site that is affected. The rule and the subject together identify an obstacle."""
     message: str
     steps: Steps
     forbids: bool = True
@@ -74,7 +74,9 @@ def _mic_servers(between: document_pair.Pair) -> Iterator[Obstacle]:
 
 
 def _mic_without_store(between: document_pair.Pair) -> Iterator[Obstacle]:
-    """Without a majority of the store's members, no coordinator could become the leader or be moved again."""
+    """Yield an obstacle if the store would lose its majority, because no coordinator could then become the leader
+    or be moved again.
+    """
     old, new = document_pair.servers_of_mic(between.old), document_pair.servers_of_mic(between.new)
     members = between.members
     if members is None or old == new or not old or 2 * len(members.intersection(new)) > len(members):
@@ -324,8 +326,8 @@ def unreadable(
 ) -> Iterator[Obstacle]:
     """D13: yield the parts of the document that an older version cannot read.
 
-    `older` maps the connected servers whose agent or site relay is older to its protocol version. Such a server
-    reads all keys of the document and the parameters of its own roles.
+    `older` maps each connected server with an older agent or site relay to the older protocol version. Such a
+    server reads all keys of the document and the parameters of its own roles.
     """
     for protocol in sorted(set(older.values())):
         holders = [name for name, speaks in older.items() if speaks == protocol]

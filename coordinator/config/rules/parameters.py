@@ -76,7 +76,9 @@ def aliases(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def nested_references(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S08: a warning for `{address:pg-{site}}`, which only the compiler of `tiercast/2` resolves."""
+    """S08: warn about a nested reference such as `{address:pg-{site}}`, which only the `tiercast/2` compiler
+    resolves.
+    """
     if not references.in_body(judged.body) or not _NESTED.search(judged.body.decode()):
         return
     hint = f"write the full name of the role, or set `schema: {model.SOURCE_SCHEMA}`"
@@ -163,7 +165,7 @@ def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 class _Check(msgspec.Struct, frozen=True, gc=False):
-    """What a role type says about one set of parameters."""
+    """The result of validating one set of parameters against its role type."""
 
     faults: Sequence[shape.Fault] = ()
     doubts: Sequence[role.Doubt] = ()
@@ -201,10 +203,10 @@ def _checked(given: expansion.Params, known: role.RoleType) -> _Check:
 
 
 def _cause(given: expansion.Params, known: role.RoleType, message: str) -> findings.Path:
-    """Find the parameter behind an error that the role type reports for its parameters as a whole.
+    """Find the parameter that causes an error which the role type reports for its parameters as a whole.
 
-    It is one without which the error goes away, preferably one that the message names; otherwise a required parameter
-    that the message names.
+    Look for a parameter whose removal makes the error disappear, and prefer one that the message mentions. If
+    there is none, choose a required parameter that the message mentions.
     """
     named = sorted(given, key=lambda key: (key not in message, message.find(key)))
     for key in named:

@@ -20,7 +20,7 @@ def masters(document: model.Document) -> list[names.SiteName]:
 
 
 def one_master(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S04: exactly one master site."""
+    """S04: the document has exactly one master site."""
     have = masters(judged.document)
     if not have and not judged.doubt.fields("sites", "type"):
         collector.error(
@@ -150,7 +150,9 @@ def _or_misspelt(
     missing: findings.Finding,
     site: names.SiteName | None = None,
 ) -> findings.Finding:
-    """Return the finding about a missing role type, moved to a role whose type is probably a misspelling of it."""
+    """Return the error about a missing role type. If another role's type is probably a misspelling of the missing
+    type, the error points to that role.
+    """
     for placed in judged.doubt.misspelt.get(kind, ()):
         if site in {None, placed.site}:
             path = rule_input.written_at(judged, placed, "type")
@@ -174,7 +176,7 @@ def orders(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def addresses(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S14: addresses are valid, belong to one server each, and are loopback addresses for all servers or none."""
+    """S14: addresses are valid and belong to one server each. Either all servers or none use loopback addresses."""
     owner: dict[tuple[str, _Address], str] = {}
     private = networks.private_servers(judged.document)
     valid = list(_addresses(judged.document, collector))
@@ -250,8 +252,8 @@ def domains(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def _served(known: Mapping[str, model.Domain], served: Collection[str], collector: findings.Findings) -> None:
-    """S16: a site serves every domain, and each fqdn is unique. If `served` contains the root, all count as
-    served.
+    """S16: every domain is served by a site, and each fqdn is unique. If `served` contains the root, all domains
+    count as served.
     """
     owner: dict[str, str] = {}
     for name, domain in known.items():

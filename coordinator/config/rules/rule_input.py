@@ -17,9 +17,11 @@ class Scope(msgspec.Struct, frozen=True):
     places: Mapping[names.ServerName, names.SiteName]
     catalogue: role.Catalogue
     body: bytes
-    """Canonical bytes."""
+    """The canonical bytes of the document."""
     doubt: unknown_parts.Doubt
-    """The parts that other errors leave unknown. Rules about the whole document do not report their consequences."""
+    """The parts that are unknown because of other errors. Document-wide rules do not report errors that result
+    from these parts.
+    """
 
 
 def of(document: model.Document, catalogue: role.Catalogue, lost: Sequence[findings.Path] = ()) -> Scope:
@@ -54,7 +56,9 @@ def of_type(scope: Scope, kind: names.RoleTypeName, site: names.SiteName) -> int
 def written_at(
     scope: Scope, placed: expansion.PlacedRole, field: str, below: findings.Path = ()
 ) -> findings.Path:
-    """Return the path of a role's value: in the role itself if it sets the value, and otherwise in its template."""
+    """Return the path at which a role's value is written: in the role if the role sets the value, and otherwise
+    in the role's template.
+    """
     given = scope.document.roles[placed.name]
     template = scope.document.templates.get(given.like or "")
     own = _has(getattr(given, field), below)

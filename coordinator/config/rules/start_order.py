@@ -1,7 +1,7 @@
-"""Rule S08 for `start_after`: it lists other roles of the document, and the roles do not wait for each other in a
-cycle.
+"""Checks `start_after` (rule S08): it must list other roles of the document, and must not create a cycle.
 
-A listed role that is disabled or on another server is only a warning, because that state may be temporary.
+If a listed role is disabled or on another server, the result is only a warning, because that state may be
+temporary.
 """
 
 import graphlib
