@@ -31,8 +31,8 @@ def private_servers(document: model.Document) -> Mapping[names.ServerName, str]:
 
 
 def across(old: model.Document, new: model.Document) -> Mapping[names.ServerName, str]:
-    """Return the network of each server on a private site in either document. The new document takes precedence,
-    because a site may be renamed.
+    """Return the network of each private server: from `new`, or from `old` if the change removes the server.
+    `new` takes precedence, because a site may be renamed.
     """
     removed = {
         server: network for server, network in private_servers(old).items() if server not in new.servers

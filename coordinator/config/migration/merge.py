@@ -48,7 +48,8 @@ def merged(
 ) -> tuple[Merged, tuple[str, ...]]:
     """Merge like `merge`, but also return the conflicting paths instead of raising `DisagreementError`.
 
-    Conflicting paths keep their values. Raises `msgspec.ValidationError` if a result is not a valid document.
+    Conflicting paths keep their values. Raises `msgspec.ValidationError` if a result does not have the shape of a
+    document.
     """
     plain = [_plain(document) for document in (active, goal, base, new)]
     places: list[str] = []

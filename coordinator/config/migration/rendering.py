@@ -48,7 +48,7 @@ def difference(step: steps.Step, *, full: bool, room: int) -> rendering.Rendered
 
 
 def back(way: steps.Way) -> str:
-    """Describe the last step at which the migration can still be undone."""
+    """Describe how to undo the migration, or name the first step that cannot be undone."""
     last = next((number for number, step in enumerate(way.steps, 1) if step.final), 0)
     if last:
         return f"step {last} cannot be undone: {way.steps[last - 1].final}"

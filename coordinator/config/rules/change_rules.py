@@ -74,8 +74,8 @@ def _mic_servers(between: document_pair.Pair) -> Iterator[Obstacle]:
 
 
 def _mic_without_store(between: document_pair.Pair) -> Iterator[Obstacle]:
-    """Yield an obstacle if the store would lose its majority, because no coordinator could then become the leader
-    or be moved again.
+    """Yield an obstacle if the coordinator's new servers lack a majority of the store's members. Without that
+    majority, no coordinator could become the leader or be moved again.
     """
     old, new = document_pair.servers_of_mic(between.old), document_pair.servers_of_mic(between.new)
     members = between.members
