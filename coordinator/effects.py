@@ -65,7 +65,7 @@ class Bounds(msgspec.Struct, frozen=True):
     user: int = -1
     group: int = -1
     groups: tuple[int, ...] = ()
-    """The supplementary groups. They apply only if `user` is set."""
+    """The supplementary groups. They apply only if `group` is set."""
     umask: int = 0o077
     nice: int = 0
     io_priority: int = 0
