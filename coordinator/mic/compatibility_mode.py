@@ -1,6 +1,8 @@
-"""Decides whether the system is in the compatibility mode (`host.compatibility`), publishes the mode and switches it.
+"""Decides whether the system is in the compatibility mode (`host.compatibility`), publishes the mode and switches
+it.
 
-The mode is stored under its own key as well as in the target, because an older coordinator issues targets without it.
+The mode is part of the target, the signed object that identifies the active revision. The mode is also stored
+under its own key, because an older coordinator omits it from the targets that it issues.
 """
 
 import msgspec

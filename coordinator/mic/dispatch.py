@@ -15,7 +15,7 @@ from coordinator.support import redaction
 MOST = 2**63  # the largest number that store and links can encode
 
 Verb = Callable[[context.RequestContext, context.Caller, bytes], Awaitable[msgspec.Struct]]
-"""Takes the request as JSON and returns the answer; raises `TiercastError`."""
+"""A handler that takes the request as JSON and returns the response, or raises `TiercastError`."""
 Handler = Callable[[context.RequestContext, context.Caller, msgspec.Struct], Awaitable[msgspec.Struct]]
 
 
@@ -45,7 +45,7 @@ def _verb(route: routes.Route) -> Verb:
 
 
 def _numbers(value: object) -> Iterator[int]:
-    """All integers in a request."""
+    """Yield all integers in a request."""
     if isinstance(value, int):
         yield value
     elif isinstance(value, msgspec.Struct):
@@ -64,4 +64,6 @@ PROVEN: Mapping[permissions.Proven, Verb] = {
     permissions.Proven.RENEW: renew_certificate.renew,
     permissions.Proven.SECRET: delivery.deliver,
 }
-"""Handlers of requests that carry their own proof; they decode their body themselves."""
+"""The handlers of requests that authenticate themselves without a user's token. Each handler decodes the request
+body itself.
+"""

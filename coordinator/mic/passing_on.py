@@ -51,7 +51,7 @@ class PassingOn:
         act(self.machine.serve(self._served, self._clock.monotonic()))
 
     def perform(self, output: object) -> None:
-        """Carry out an output that does not concern links."""
+        """Carry out an output of the state machine that does not concern connections."""
         match output:
             case requests.Asked(link, number):
                 now = self._clock.monotonic()

@@ -22,7 +22,9 @@ from coordinator.trust import secret_values
 
 
 async def put(ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Put) -> secrets.Stored:
-    """Set a secret, and roll it out if it is in use. Raises `TooLargeError`, `NoSpaceError` or like an apply."""
+    """Set a secret, and roll it out if it is in use. Raises `TooLargeError`, `NoSpaceError` or the errors of an
+    apply.
+    """
     name, options = arguments.name, msgspec.convert(arguments, stages.Options, from_attributes=True)
     _check(caller, arguments)
     request.check_options(request.ChangeRequest(source=base.Source(), options=options))
@@ -74,9 +76,10 @@ async def _new_version(
     arguments: secrets.Put,
     active: secret_references.Reference | None,
 ) -> secret_pins.Rotation:
-    """Return the version that has the value, and the writes that store it.
+    """Return the secret version for the requested value, and the writes that store that version.
 
-    The current and the newest version are reused, so repeating a request or an aborted rotation adds no version.
+    If the current or the newest version already has the value, that version is reused. Repeating a request or an
+    aborted rotation therefore adds no version.
     """
     stored = await records.load(ctx)
     secret = stored.get(arguments.name) or secret_index.Secret(arguments.name, 0, ())
@@ -172,7 +175,7 @@ async def remove(
 async def reveal(
     ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Reveal
 ) -> secrets.Value:
-    """Return a value once the request is in the audit log. Raises `NotFoundError`."""
+    """Write the request to the audit log, and then return the secret's value. Raises `NotFoundError`."""
     name = arguments.name
     access.check(caller, name)
     async with ctx.write_lock:

@@ -135,7 +135,7 @@ class Mic:
         )
 
     def perform(self, output: object) -> None:
-        """Carry out an output of the state machine that does not concern links."""
+        """Carry out an output of the state machine that does not concern connections."""
         match output:
             case requests.Asked() | master.Released() | master.NewerAdmission():
                 self._inbox.append(output)
@@ -227,7 +227,7 @@ class Mic:
                 await anyio.sleep(leadership.RETRY_S)
 
     async def _depart(self) -> None:
-        """Step down once the store has moved and the request that moved it has its response."""
+        """Step down after the store has moved and the response to the request that moved it has been sent."""
         while not self.ctx.moving:
             await self.ctx.notifier.changed()
         await anyio.sleep(ANSWERED_S)
@@ -327,7 +327,7 @@ class Mic:
         self.ctx.publish_owed()
 
     async def _of_role(self, verb: str, child: children.Child | None, data: bytes) -> tuple[str, bytes]:
-        """Respond to a web role or a domain centre, which its connection has authenticated."""
+        """Respond to a web role or a domain centre. The caller is authenticated by its connection."""
         try:
             if verb == ws_certificate.CERTIFICATE:
                 return "", msgspec.json.encode(ws_certificate.issue(self.ctx, child, data))
@@ -415,8 +415,8 @@ class Mic:
 
 
 def _entry(child: children.Child | None) -> document_pair.Entry:
-    """Return the web role through which a request came. Its server is authenticated, but the role states its own
-    name.
+    """Return the web role through which a request came. The role's server is authenticated, but the role's name
+    is self-reported.
     """
     if child is None or child.hello.kind is not messages.ChildKind.WS:
         return document_pair.Entry()

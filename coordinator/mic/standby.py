@@ -14,10 +14,10 @@ _IDLE_S = 3600.0
 
 
 class Standby:
-    """The state machine that the driver of the hop runs."""
+    """The state machine that the connection driver runs on a standby coordinator."""
 
     def __init__(self, mics: Callable[[], tuple[objects.ParentAddress, ...]] = tuple) -> None:
-        """`mics` returns the addresses of all coordinators in the current document."""
+        """Create the state machine. `mics` returns the addresses of all coordinators in the current document."""
         self._mics = mics
         self._deadline = 0.0
 
@@ -27,7 +27,7 @@ class Standby:
         return self._deadline
 
     def handle(self, event: events.Input, now: float) -> tuple[object, ...]:
-        """Answer the first message of a link with `bye`."""
+        """Respond to the first message on a connection with `bye`."""
         self._deadline = now + _IDLE_S
         if not isinstance(event, events.Heard):
             return ()

@@ -83,7 +83,9 @@ async def _serve_previous(ctx: context.RequestContext) -> None:
 async def _remember(
     mark: high_water_mark.HighWater, content: mirror.Content, held: leadership.Office
 ) -> None:
-    """Raise the high-water mark, or give up the leadership if that fails. Raises `NoSpaceError` or `OSError`."""
+    """Record the latest issued revision in the high-water mark file, or give up the leadership if that fails.
+    Raises `NoSpaceError` or `OSError`.
+    """
     try:
         await anyio.to_thread.run_sync(mark.raise_to, high_water_mark.mark_of(content))
     except OSError as problem:
@@ -98,7 +100,9 @@ async def _remember(
 
 
 async def _keep(held: leadership.Office) -> None:
-    """Renew the lease, because reading the store can use up most of it on a slow machine. Raises `DeposedError`."""
+    """Renew the lease, because reading the store on a slow machine can take most of the lease's time to live.
+    Raises `DeposedError`.
+    """
     if math.isfinite(held.left_s):
         with contextlib.suppress(errors.NoQuorumError, errors.NoSpaceError, errors.UnknownOutcomeError):
             await held.renew()  # the running coordinator tries again

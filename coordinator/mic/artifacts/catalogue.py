@@ -1,4 +1,5 @@
-"""The names of the artifacts. They are in the replicated store, whereas the content is in files beside it.
+"""Maps the names of artifacts to their digests. The names are in the replicated store, and the content is in
+files outside the store.
 
 Invariant: a name keeps its digest permanently. A removed artifact leaves a record, so that its name can never be
 given to other content.
@@ -17,7 +18,7 @@ PREFIX = b"/private/artifacts/"
 
 
 class Record(msgspec.Struct, frozen=True):
-    """One name, as it is stored."""
+    """The stored record of one artifact name."""
 
     name: str
     digest: str
@@ -29,7 +30,7 @@ class Record(msgspec.Struct, frozen=True):
 
 
 class Catalogue:
-    """The active coordinator's copy of the records, and its content."""
+    """Holds the active coordinator's copy of the artifact records, and gives access to the artifacts' content."""
 
     def __init__(self) -> None:
         self.records: dict[str, Record] = {}
@@ -37,7 +38,9 @@ class Catalogue:
 
     @property
     def depot(self) -> depot.Depot:
-        """Raises `NoCoordinatorError`."""
+        """Return the local storage for the content of artifacts. Raises `NoCoordinatorError` if it is not open
+        yet.
+        """
         if self.attached is None:
             raise errors.NoCoordinatorError(
                 "the coordinator has not opened its artifacts yet", hint="try again"
@@ -46,11 +49,11 @@ class Catalogue:
 
     @property
     def stored(self) -> list[Record]:
-        """The artifacts that have not been removed, the oldest first."""
+        """Return the artifacts that have not been removed, oldest first."""
         return sorted((one for one in self.records.values() if not one.removed), key=lambda one: one.created)
 
     def find(self, name: str) -> Record:
-        """Raises `NotFoundError`."""
+        """Return the record of an artifact. Raises `NotFoundError` if the artifact does not exist or was removed."""
         record = self.records.get(name)
         if record is None or record.removed:
             raise self.not_found(name)

@@ -47,7 +47,7 @@ class Uploads:
 async def upload(
     ctx: context.RequestContext, _caller: context.Caller, request: artifacts.UploadPart
 ) -> artifacts.Received:
-    """Append a part to an incomplete pack. Raises `UsageError`, `TooLargeError` or `NoSpaceError`."""
+    """Append a part to an incomplete upload. Raises `UsageError`, `TooLargeError` or `NoSpaceError`."""
     if request.size > PACK_BYTES:
         raise errors.TooLargeError(f"the upload is too large: {request.size} bytes (limit {PACK_BYTES})")
     if not 0 <= request.offset <= request.offset + len(request.data) <= request.size:
@@ -78,7 +78,10 @@ def _append(artifact_store: store.Store, path: pathlib.Path, request: artifacts.
 async def put(
     ctx: context.RequestContext, caller: context.Caller, request: artifacts.Put
 ) -> artifacts.Stored:
-    """Name uploaded content once it is safe. Raises `UsageError`, `ConflictError`, `NoSpaceError` or `NoQuorumError`."""
+    """Give uploaded content its name, after the content has been verified and replicated.
+
+    Raises `UsageError`, `ConflictError`, `NoSpaceError` or `NoQuorumError`.
+    """
     _check(ctx, request)
     known, admissions = catalogue.of(ctx), ctx.component(Uploads).admissions
     for digest, earlier in tuple(

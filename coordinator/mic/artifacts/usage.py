@@ -39,7 +39,7 @@ class Use(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Layouts:
-    """The references of each document that has been looked at, by the document's digest."""
+    """Caches the artifact references of each document, keyed by the document's digest."""
 
     def __init__(self) -> None:
         self.by_digest: dict[names.Digest, Layout] = {}
@@ -140,7 +140,9 @@ def versions(roles: Iterable[Use]) -> artifacts.Versions:
 
 
 _OWN = frozenset({artifacts.OFFLINE, artifacts.FAILED})
-"""The states that also apply to those of a role's artifacts that are not being replaced."""
+"""The role states that count for all of a role's artifacts. In any other state, an artifact that is not being
+replaced counts as running.
+"""
 
 
 def is_downloading(facts: convergence.Facts) -> bool:

@@ -59,7 +59,9 @@ class Prepared(msgspec.Struct, frozen=True):
     texts: tuple[records.Text, ...]
     """The uploaded files, if there are any."""
     has_new_source: bool = False
-    """The document is the active one, but the files replace its `tiercast/2` source, so they need a revision."""
+    """Whether the files replace the `tiercast/2` source of the active document without changing the document.
+    Such files still need a new revision.
+    """
 
 
 def faults(
@@ -180,7 +182,9 @@ def with_warning(ready: Prepared, message: str, hint: str) -> Prepared:
 
 
 def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
-    """Warn once about the placeholders that have their meaning of release 0.1.0 in the compatibility mode."""
+    """Return a single warning for the placeholders to which the compatibility mode gives the meaning that they
+    had in release 0.1.0.
+    """
     roles = expansion.expand(document).roles.values()
     texts = {
         placed.name: found for placed in roles if (found := compatibility.differing_placeholders(placed))
@@ -198,7 +202,9 @@ def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
 
 
 def _with_active_pins(ctx: context.RequestContext, ready: Prepared) -> Prepared:
-    """Add the pins of the active revision, so that the files from which it was made compare equal to it."""
+    """Add the active revision's pinned versions to a document, so that uploading that revision's files again is
+    not a change.
+    """
     active, document = ctx.state.expanded, ready.document
     if digests := dict(reference for _role, reference in artifact_references.in_use(active)):
         document = artifact_references.pinned(document, digests)
@@ -208,7 +214,9 @@ def _with_active_pins(ctx: context.RequestContext, ready: Prepared) -> Prepared:
 
 
 def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:
-    """Return the document in the notation of the active one, so that another notation is not a change."""
+    """Return the document in the notation of the active document, so that a difference in notation alone does not
+    count as a change.
+    """
     document = equivalence.kept(ctx.state.document, ready.document, (file.text for file in ready.texts))
     if document is ready.document:
         return ready
@@ -249,7 +257,7 @@ async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
 
 
 async def draft(ctx: context.RequestContext, draft_id: str) -> tuple[base.File, ...]:
-    """The files of a draft. Raises `NotFoundError`."""
+    """Return the files of a draft. Raises `NotFoundError`."""
     if draft_id not in ctx.state.drafts:
         raise errors.NotFoundError(
             f"there is no draft {draft_id[:64]}", hint="upload it again; only the most recent drafts are kept"
@@ -276,8 +284,9 @@ async def kept_revision(ctx: context.RequestContext, revision: int) -> Prepared:
 
 
 async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
-    """The document of a revision, validated again: role types may have changed since. Raises `NotFoundError`,
-    `InvalidError`.
+    """Return the document of a revision after validating it again, because role types may have changed.
+
+    Raises `NotFoundError` or `InvalidError`.
     """
     body = await ctx.body(revision)
     if body is None:

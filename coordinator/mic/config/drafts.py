@@ -102,7 +102,9 @@ async def validate(
 async def history(
     ctx: context.RequestContext, _caller: context.Caller, request: base.History
 ) -> base.HistoryView:
-    """List the revisions, newest first. With `server` set to `*`, each has a summary of all that it changed."""
+    """List the revisions, newest first. If `server` is `*`, each entry includes a summary of all changes in that
+    revision.
+    """
     await long_poll.until_above(ctx, request.index, request.wait_s)
     limit = min(max(request.limit, 1), PAGE)
     result = sorted((n for n in ctx.state.records if not request.before or n < request.before), reverse=True)
@@ -184,13 +186,13 @@ def _state(ctx: context.RequestContext, version: names.Version) -> str:
 async def drafts(
     ctx: context.RequestContext, _caller: context.Caller, _request: views.Drafts
 ) -> views.DraftsView:
-    """Drafts, newest first, at most `DRAFTS_KEPT`."""
+    """List at most `DRAFTS_KEPT` drafts, newest first."""
     newest = sorted(ctx.state.drafts.values(), key=lambda draft: (-draft.saved, draft.id))
     return views.DraftsView(tuple(_draft(draft) for draft in newest))
 
 
 async def show(ctx: context.RequestContext, _caller: context.Caller, request: base.Show) -> base.Shown:
-    """A revision or a draft, with its uploaded text on request. Raises `NotFoundError`."""
+    """Return a revision or a draft, including its uploaded text if requested. Raises `NotFoundError`."""
     if request.draft:
         files = await document_source.draft(ctx, request.draft)
         return base.Shown(None, files if request.document else (), _draft(ctx.state.drafts[request.draft]))
@@ -238,6 +240,6 @@ async def whoami(ctx: context.RequestContext, caller: context.Caller, _request: 
 
 
 def problem(error: errors.TiercastError) -> base.Problem:
-    """An error as an API problem."""
+    """Convert an error to the `Problem` that the API returns."""
     result: tuple[base.Fault, ...] = error.findings if isinstance(error, document_source.FoundError) else ()
     return base.Problem(error.code, error.message, error.hint, result)

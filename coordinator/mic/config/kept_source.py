@@ -1,6 +1,8 @@
-"""Finds the files that a revision was written as, so that a `tiercast/2` source survives generated revisions.
+"""Finds the source files of a revision, so that a `tiercast/2` source is not lost when the coordinator generates
+revisions.
 
-A revision stores its uploaded files. The steps of a migration have none, so they borrow the source of another revision.
+A revision stores its uploaded files. The steps of a migration have no files, so they use the source of another
+revision.
 """
 
 from collections.abc import Sequence
@@ -18,7 +20,9 @@ def is_source(texts: Sequence[records.Text]) -> bool:
 
 
 def differ(old: Sequence[records.Text], new: Sequence[records.Text]) -> bool:
-    """Compare the contents of files. Their names depend on the working directory of the command, so they do not count."""
+    """Return whether the contents of two sets of files differ. File names are ignored, because they depend on the
+    working directory of the command.
+    """
     return sorted(file.text for file in old) != sorted(file.text for file in new)
 
 
@@ -45,7 +49,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Texts:
 
 
 async def of_migration(ctx: context.RequestContext) -> tuple[Texts, Texts]:
-    """Return the files of the document that the migration in progress is leaving, and of the one it is heading for."""
+    """Return the files of the origin and of the destination of the migration in progress."""
     latest = ctx.state.latest_rollout
     record = latest.in_progress
     if record is None or record.migration is None or latest.documents is None:
@@ -58,13 +62,18 @@ async def of_migration(ctx: context.RequestContext) -> tuple[Texts, Texts]:
 
 
 async def current(ctx: context.RequestContext) -> Texts:
-    """Return the files that the next change should start from. During a migration, that is the source it is heading for."""
+    """Return the files that the next change should start from. During a migration, these are the files of the
+    migration's destination.
+    """
     _origin, destination = await of_migration(ctx)
     return destination if is_source(destination) else await of_revision(ctx, ctx.state.version.revision)
 
 
 async def last_source_revision(ctx: context.RequestContext) -> int:
-    """Return the newest revision with files, up to the active one, if its files are a source. Otherwise return 0."""
+    """Return the newest revision that has uploaded files and is not newer than the active revision.
+
+    Return 0 if there is no such revision, or if its files are not a `tiercast/2` document.
+    """
     for revision in sorted(ctx.state.records, reverse=True):
         if revision <= ctx.state.version.revision and (texts := await _stored(ctx, revision)):
             return revision if is_source(texts) else 0

@@ -32,7 +32,9 @@ LARGE_BYTES = 64 * 1024  # planning for 1,000 servers takes most of a second
 
 
 class _Outlines(dict[names.Digest, names.Digest]):
-    """Maps the digest of a document to the digest of its outline, which is all that the rules of change read."""
+    """Maps the digest of a document to the digest of its outline. The outline is the part of a document that the
+    change rules read.
+    """
 
 
 def ranges(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
@@ -59,8 +61,8 @@ def _oldest(ctx: context.RequestContext, facts: convergence.Facts, *, leaving: b
 
 
 async def held(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
-    """Return the servers that may run each revision. Of revisions with the same outline, only the oldest is
-    listed.
+    """Return the servers that may run each revision. If the change rules cannot tell several revisions apart
+    (they have the same outline), only the oldest is listed.
     """
     result: dict[int, frozenset[names.ServerName]] = {}
     active, kept = ctx.state.version.revision, sorted(ctx.state.records)
@@ -139,7 +141,8 @@ def older(ctx: context.RequestContext) -> dict[names.ServerName, int]:
 
 
 async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
-    """Return the servers that are members of the store, or those that it is ready to move to.
+    """Return the servers that are members of the store, or the future members if a move of the store is ready to
+    commit.
 
     An unknown server is listed by its id, which matches no name in a document.
     """
@@ -162,8 +165,8 @@ async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
 
 
 async def _placed(ctx: context.RequestContext) -> frozenset[names.ServerName]:
-    """Return the servers that have the settings of the external store, or only this server if none were
-    distributed.
+    """Return the servers that have the settings of the external store. If no server was sent the settings, return
+    only this server.
     """
     admissions = ctx.state.content.admissions
     result = {

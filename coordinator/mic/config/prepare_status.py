@@ -74,7 +74,11 @@ def _linked(ctx: context.RequestContext) -> list[names.ServerId]:
 
 
 def _state(answer: prepare_answers.Answer | str | None, digest: str) -> str:
-    """Return `silent`, `refused`, `held` or `coming`. A server may still report the previously prepared revision."""
+    """Classify a server's response as `silent` (no response), `refused`, `held` (revision stored) or `coming`
+    (not stored yet).
+
+    A server that still reports the previously prepared revision counts as `coming`.
+    """
     if not isinstance(answer, prepare_answers.Answer):
         return "silent"
     if answer.digest != digest:

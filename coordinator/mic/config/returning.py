@@ -30,8 +30,8 @@ def returning(
     *,
     settled: bool,
 ) -> _Servers:
-    """Return the servers that have just disconnected. Until a new coordinator has `settled`, that is every
-    offline server.
+    """Return the servers that have just disconnected. While a new coordinator is still waiting for servers to
+    connect (`settled` is false), return every offline server.
     """
     return frozenset(
         item.name

@@ -1,7 +1,9 @@
-"""Pins the versions of secrets in a document before it is planned, and warns about programs that can read them.
+"""Sets (pins) the version of each secret in a document before the document is planned, and warns about programs
+that can read secrets.
 
-Every apply, rollback and plan passes through `pinned`, which ignores the pins that a document already has. A secret
-that is in use keeps its version unless the request rotates it, so an old document never brings back an old value.
+Every apply, rollback and plan passes through `pinned`, which ignores the versions that a document already
+specifies. A secret that is in use keeps its version unless the request rotates it, so an old document never
+brings back an old value.
 """
 
 from collections.abc import Iterator, Mapping
@@ -34,7 +36,9 @@ class Rotation(msgspec.Struct, frozen=True):
 
 
 async def active_document(ctx: context.RequestContext) -> document_source.Prepared:
-    """Return the document that a rotation starts from. It keeps the uploaded files, which contain no pins."""
+    """Return the document that a rotation starts from. The result keeps the uploaded files, which specify no
+    secret versions.
+    """
     state = ctx.state
     texts = await kept_source.of_revision(ctx, state.version.revision)
     return document_source.Prepared(state.document, state.body, state.content.digest, (), texts)
@@ -43,7 +47,9 @@ async def active_document(ctx: context.RequestContext) -> document_source.Prepar
 async def pinned(
     ctx: context.RequestContext, ready: document_source.Prepared, rotation: Rotation | None
 ) -> document_source.Prepared:
-    """Return the document with the current pins. Raises `InvalidError` if a secret is missing or unsuitable."""
+    """Return the document with each secret pinned to its current version. Raises `InvalidError` if a secret is
+    missing or unsuitable.
+    """
     if not secret_references.may_be_in(ready.body):
         return ready
     stored = await records.load(ctx)
@@ -93,7 +99,7 @@ def _pinned(
 def _problems(
     roles: list[expansion.PlacedRole], stored: Mapping[str, secret_index.Secret], pins: Mapping[str, str]
 ) -> Iterator[findings.Finding]:
-    """Yield one finding for each kind of problem, however many roles have it."""
+    """Yield one validation result for each kind of problem, regardless of how many roles have that problem."""
     missing: list[tuple[str, expansion.PlacedRole]] = []
     lost: list[tuple[str, expansion.PlacedRole]] = []
     unfit: list[tuple[str, expansion.PlacedRole]] = []
@@ -124,7 +130,7 @@ def _problems(
 def _newer_than_written(
     roles: list[expansion.PlacedRole], pins: Mapping[str, str], rotation: Rotation | None
 ) -> Iterator[findings.Finding]:
-    """Point out that an old revision does not get its old values back."""
+    """Warn that restoring an earlier revision does not restore the earlier values of its secrets."""
     written = (reference for placed in roles for reference in secret_references.of_params(placed.params))
     changed = sorted({reference.name for reference in written if reference.pin != pins[reference.name]})
     if changed and rotation is None:

@@ -1,7 +1,8 @@
 """Warns in a plan if the new document would undo the changes of recent revisions.
 
-The check goes back from the active revision until it finds one whose changes are all present in the new document.
-If several revisions changed the same setting and the document has an older value, the newest of them is reported.
+The check goes back from the active revision until it finds a revision whose changes are all present in the new
+document. If several revisions changed the same setting and the document has an older value, the newest of those
+revisions is reported.
 """
 
 import functools
@@ -39,7 +40,7 @@ async def warnings(
 def _with(
     found: dict[int, undone.Found], number: int, bodies: tuple[bytes, bytes, bytes, bytes]
 ) -> dict[int, undone.Found]:
-    """Add one older revision to the findings, unless the new document contains all of its changes."""
+    """Add an older revision to `found`, unless the new document contains all changes of that revision."""
     before, after, active, target = bodies
     changes = undone.places(before, after, active, target)
     replaced = [place for newer in found.values() for place in newer.replaced]

@@ -35,8 +35,8 @@ def forbidden(ctx: context.RequestContext, difference: diff.Difference, document
 def _found(
     ctx: context.RequestContext, difference: diff.Difference, document: model.Document
 ) -> tuple[str, str]:
-    """Return the reason and the frozen site. The site is empty for a freeze of everything, and both are empty
-    without a freeze.
+    """Return why a freeze forbids the change, and the frozen site. The site is empty for a system-wide freeze.
+    Both strings are empty if no freeze forbids the change.
     """
     current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
     for freeze in current:
@@ -71,8 +71,8 @@ def reached(
 def _concerned(
     difference: diff.Difference, places: tuple[Mapping[names.ServerName, names.SiteName], ...]
 ) -> Iterator[tuple[names.SiteName | None, str]]:
-    """Yield each site with an item that the change affects there. `places` has the sites of the servers before
-    and after.
+    """Yield a site and an item for each item that the change affects. `places` gives the sites of the servers
+    before and after the change.
     """
     for change in difference.roles:
         yield from (

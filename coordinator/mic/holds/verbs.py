@@ -17,7 +17,7 @@ from coordinator.store import commands
 
 LOOK_S = 1.0
 KIND = "hold"
-"""The kind of the events about holds."""
+"""The event kind for maintenance periods and freezes."""
 _LOG = logs.Log("mic")
 _Subject = tuple[str, str]
 """A server and a site, one of which is empty."""
@@ -26,12 +26,12 @@ _Subject = tuple[str, str]
 async def listed(
     ctx: context.RequestContext, _caller: context.Caller, _request: apitypes_holds.ListHolds
 ) -> apitypes_holds.Holds:
-    """Return all holds in force."""
+    """Return all maintenance periods and freezes that are in force."""
     return apitypes_holds.Holds(views(ctx))
 
 
 def views(ctx: context.RequestContext) -> tuple[apitypes_holds.Hold, ...]:
-    """Return the holds in force, ordered by their end."""
+    """Return the maintenance periods and freezes that are in force, ordered by end time."""
     current = sorted(holds.in_force(ctx.state.holds, ctx.clock.wall()), key=lambda item: item.until)
     return tuple(msgspec.convert(msgspec.structs.asdict(item), apitypes_holds.Hold) for item in current)
 
@@ -78,7 +78,9 @@ async def end_maintenance(
 
 
 def _held(name: str, current: Iterable[_Subject]) -> _Subject:
-    """Find a name among the holds in force, because its server or site may no longer be in the document."""
+    """Look up a server or site name in the current maintenance periods and freezes, because the document may no
+    longer list that name.
+    """
     subjects = {
         word: item for item in current for word in (f"site:{item[1]}" if item[1] else f"server:{item[0]}",)
     }
@@ -170,7 +172,7 @@ def _subject(site: str) -> str:
 
 
 def _lasting(ctx: context.RequestContext, until: float, seconds: float, message: str) -> tuple[float, str]:
-    """Validate the end time and the reason of a hold, and return them. Raises `UsageError`."""
+    """Validate and return the end time and the reason of a maintenance period or freeze. Raises `UsageError`."""
     wall = ctx.clock.wall()
     if bool(until) == bool(seconds) or not math.isfinite(until + seconds):
         raise errors.UsageError(
@@ -193,8 +195,9 @@ async def _commit(
     detail: str,
     ended: Iterable[tuple[str, str, str]] = (),
 ) -> None:
-    """Store the new set of holds. The caller must hold `write_lock`. Raises `NoSpaceError` and what a commit
-    raises.
+    """Store the new set of maintenance periods and freezes. The caller must hold `write_lock`.
+
+    Raises `NoSpaceError` or the errors of a commit.
     """
     added = tuple(new)
     gone = {*ended, *(item.subject for item in added)}
@@ -239,7 +242,9 @@ def _event(
 
 
 async def expire(ctx: context.RequestContext) -> float:
-    """Remove the holds that have ended, so that their servers count again."""
+    """Remove the maintenance periods and freezes that have expired, so that their servers are treated normally
+    again.
+    """
     if len(holds.in_force(ctx.state.holds, ctx.clock.wall())) != len(ctx.state.holds):
         async with ctx.write_lock:
             await _commit(ctx, None, (), "")

@@ -35,7 +35,7 @@ class _Progress:
     def __init__(self) -> None:
         self.saved_at = 0.0
         self.delivery: dict[tuple[str, str], float] = {}
-        """By run and role, when a queued request may be sent again."""
+        """The time at which a queued request may be sent again, keyed by run and role."""
         self.delivered: set[tuple[str, str]] = set()
 
 
@@ -105,7 +105,7 @@ class _Collector:
             tasks.start_soon(servers.each, due, deliver, job_table.RETRY_S)
 
     async def _save_queue(self, run: str) -> None:
-        """Remove the delivered jobs from a queued request, and the whole request once it has expired."""
+        """Remove the delivered jobs from a queued request. If the request has expired, remove the whole request."""
         ctx = self._ctx
         async with ctx.write_lock:
             queued, key = servers.known(ctx).queue[run], job_table.QUEUE + run.encode()
@@ -154,7 +154,9 @@ class _Collector:
     async def _commit(
         self, operations: Sequence[commands.Operation], news: Sequence[tuple[names.ServerName, str, str]]
     ) -> None:
-        """Commit the operations and an event for each server, state and reason. The caller holds the write lock."""
+        """Commit the operations, together with one event for each combination of server, state and reason. The
+        caller must hold the write lock.
+        """
         ctx = self._ctx
         log, wall, version = await past_events.log(ctx), ctx.clock.wall(), ctx.state.version
         sites = topology.places(ctx.state.document) if news else {}
@@ -178,7 +180,9 @@ class _Collector:
 
 
 def _has_caught_up(ctx: context.RequestContext, job: servers.Job) -> bool:
-    """Return whether a server is connected and has dealt with the active revision, whose parameters a run must use."""
+    """Return whether the job's server is connected and has processed the active revision. A run must use that
+    revision's parameters.
+    """
     ack = servers.ack(ctx, job)
     if ack is None or ack.version < ctx.state.version:
         return False

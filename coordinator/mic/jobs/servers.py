@@ -30,7 +30,7 @@ class Job(msgspec.Struct, frozen=True):
 
 
 def placed(ctx: context.RequestContext, roles: Iterable[expansion.PlacedRole] | None = None) -> list[Job]:
-    """Return those of the roles, by default of all roles, that are enabled jobs on a server."""
+    """Return the roles that are enabled jobs and are placed on a server. By default, all roles are considered."""
     roles = ctx.state.expanded.by_type.get(references.JOB, ()) if roles is None else roles
     jobs = [role for role in roles if role.type == references.JOB and role.enabled]
     ids = (
@@ -69,7 +69,7 @@ def known(ctx: context.RequestContext) -> job_table.Table:
 
 
 async def table(ctx: context.RequestContext) -> job_table.Table:
-    """Return the table of jobs, which each leader reads from the store once."""
+    """Return the table of jobs. Each leader reads the table from the store on first use."""
     jobs = known(ctx)
     if not jobs.loaded:
         reports, queue = await ctx.store.scan(job_table.REPORTS), await ctx.store.scan(job_table.QUEUE)

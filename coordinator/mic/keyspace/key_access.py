@@ -22,7 +22,7 @@ hashes of tokens and passwords.
 
 
 def full(name: bytes) -> bytes:
-    """The key in the store. Raises `UsageError`, `TooLargeError`."""
+    """Return the store key for the name of a user's key. Raises `UsageError` or `TooLargeError`."""
     key = name if name.startswith(b"/") else keys.KV + name
     if key == keys.KV:
         raise errors.UsageError(
@@ -47,7 +47,7 @@ def _bounded(key: bytes) -> bytes:
 
 
 def of_domain(domain: str) -> bytes:
-    """Prefix of the keys of a domain's accounts."""
+    """Return the prefix of the keys that a domain's accounts may use."""
     return keys.KV + b"@" + domain.encode() + b"/"
 
 
@@ -59,7 +59,7 @@ class Rights:
         self._of_master = person.domain in {master, ""}
 
     def may_read(self, key: bytes) -> None:
-        """Check a key, or every key with this prefix. Raises `NotAllowedError`."""
+        """Raise `NotAllowedError` unless the account may read this key, or every key with this prefix."""
         if key.startswith(keys.KV):
             self._below(key, writes=False)
         elif not key.startswith(SHOWN):
@@ -75,7 +75,7 @@ class Rights:
             self._narrowed(key, writes=False)
 
     def may_write(self, key: bytes) -> None:
-        """Check a key, or every key with this prefix. Raises `NotAllowedError`."""
+        """Raise `NotAllowedError` unless the account may write this key, or every key with this prefix."""
         if not key.startswith(keys.KV):
             raise errors.NotAllowedError(
                 f"{shown(key)!r} is a system key and cannot be written",

@@ -28,11 +28,15 @@ class QuietRanges:
         self._past: dict[Range, _Past] = {}
 
     def begin(self, wanted: Range, watch: object, quiet: Callable[[], tuple[int, int]]) -> None:
-        """`quiet` returns the first and the last revision of the latest period without a change in the watch's range."""
+        """Register an open watch. `quiet` returns the first and the last revision of the latest period in which
+        the watch's range did not change.
+        """
         self._open.setdefault(wanted, {})[watch] = quiet
 
     def end(self, wanted: Range, watch: object) -> None:
-        """Remember the period of a watch that ends, until many others have ended."""
+        """Unregister a watch, and remember the period in which its range did not change. The period is forgotten
+        after watches on many other ranges have ended.
+        """
         same = self._open.get(wanted, {})
         quiet = same.pop(watch, None)
         if not same:
@@ -49,7 +53,9 @@ class QuietRanges:
             del self._past[next(iter(self._past))]
 
     def reach(self, wanted: Range, revision: int) -> int:
-        """The revision up to which nothing has changed since `revision`, inclusive; 0 if unknown."""
+        """Return the last revision up to which the range is known to be unchanged, counting from `revision`
+        inclusive. Return 0 if that is unknown.
+        """
         seen = [_Past(*quiet()) for quiet in self._open.get(wanted, {}).values()]
         if wanted in self._past:
             seen.append(self._past[wanted])

@@ -18,7 +18,7 @@ COUNTED_S = 15.0  # counting a full quota takes about a second
 
 
 class Usage:
-    """Counts the users' keys. `follow` runs for as long as this coordinator is the leader."""
+    """Counts the users' keys. `follow` runs until this coordinator stops being the leader."""
 
     def __init__(self, store: port.Store) -> None:
         self._store = store
@@ -34,7 +34,9 @@ class Usage:
         return len(self._sizes)
 
     def by_site(self, sites: site_quota.Sites) -> site_quota.SiteQuota:
-        """Count the current keys for another assignment of published prefixes."""
+        """Return the usage that each site would have with the current keys if the published prefixes were those
+        in `sites`.
+        """
         return site_quota.SiteQuota(sites, self._sizes)
 
     async def follow(self) -> None:
@@ -65,7 +67,7 @@ class Usage:
         self._counted.set()
 
     async def counted(self) -> None:
-        """Wait until all keys have been counted once. Raises `NoCoordinatorError`."""
+        """Wait until the initial count of all keys is complete. Raises `NoCoordinatorError`."""
         with anyio.move_on_after(COUNTED_S):
             await self._counted.wait()
             return
@@ -75,8 +77,10 @@ class Usage:
 
     @contextlib.asynccontextmanager
     async def room(self, puts: dict[bytes, int]) -> AsyncIterator["Held"]:
-        """Reserve space for these keys and value sizes until the count includes them. Raises `NoSpaceError`,
-        `NoCoordinatorError`.
+        """Reserve quota for a write until the usage count includes that write. `puts` maps each key to the size
+        of its value.
+
+        Raises `NoSpaceError` or `NoCoordinatorError`.
         """
         await self.counted()
         held = Held(

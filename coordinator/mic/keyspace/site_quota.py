@@ -14,7 +14,7 @@ class SiteQuota:
     """The usage under each published prefix."""
 
     def __init__(self, sites: Sites, sizes: Mapping[bytes, int]) -> None:
-        """`sizes` has the size of every key, including the key's name."""
+        """Count the existing keys. `sizes` gives the size of every key, including the key's name."""
         self.sites = sites
         self._used = {prefix: [0, 0] for prefixes in sites.values() for prefix in prefixes}
         self._matcher = published_keys.Matcher(self._used)

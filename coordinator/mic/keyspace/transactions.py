@@ -1,8 +1,8 @@
 """Runs users' transactions on the store, with lower priority than configuration changes.
 
-Every transaction and lease command is conditional on this coordinator's leadership term (invariant I7), and a
-lost term never selects a branch that writes. Each request id is executed once. A transaction that was
-acknowledged is in the store, and one whose outcome is unknown is reported as unknown.
+Every transaction and lease command is conditional on this coordinator's leadership term (invariant I7). If the
+term has ended, no branch that writes is executed. A request is not executed a second time under the same id. An
+acknowledged transaction is in the store, and a transaction whose outcome is unknown is reported as unknown.
 """
 
 import contextlib
@@ -37,7 +37,7 @@ class BusyError(errors.TiercastError):
 
 
 class Branches(msgspec.Struct, frozen=True):
-    """A user's transaction in absolute keys."""
+    """A user's transaction, with its key names converted to store keys."""
 
     compare: tuple[commands.Compare, ...] = ()
     success: tuple[commands.Operation, ...] = ()
@@ -86,23 +86,27 @@ class Keyspace:
         self._marker_lease = 0
         self._marker_made = 0.0
         self._remembered: deque[tuple[float, int]] = deque()
-        """Creation time of each lease for request markers, and the number of markers under it."""
+        """For each lease that expires idempotency records (`_Marker`), its creation time and the number of
+        records attached to it.
+        """
         self.renewed: dict[int, float] = {}
         """The monotonic time of each lease's last renewal."""
 
     async def commit(self, arguments: Branches, request: str = "") -> port.TxnResult:
-        """Run a transaction, once per `request`.
+        """Run a transaction, unless the same `request` has already been executed.
 
-        Raises `ConflictError` (its keys keep changing), `ReusedKeyError`, `DeposedError`, `NoSpaceError`,
-        `UnknownOutcomeError`, and what the store raises where nothing was done.
+        Raises `ConflictError` if the transaction's keys keep changing, `ReusedKeyError`, `DeposedError`,
+        `NoSpaceError` or `UnknownOutcomeError`. Any other error of the store means that nothing was written.
         """
         async with self._lock.shared(), self._slots:
             return await self._committed(arguments, request)
 
     @contextlib.asynccontextmanager
     async def alone(self) -> AsyncIterator[Callable[[Branches], Awaitable[port.TxnResult]]]:
-        """Block all other users' writes for the duration of the block; only leases can still expire. Yields a
-        function to use instead of `commit`.
+        """Block all other writes to users' keys until the context exits. Leases can still expire during that
+        time.
+
+        Yields a function to use instead of `commit`.
         """
         async with self._lock.alone():
             yield self._committed
@@ -124,15 +128,17 @@ class Keyspace:
     # --- leases -----------------------------------------------------------------------------------------------------
 
     async def grant(self, ttl_s: float) -> int:
-        """Create a lease, conditional on the term. Raises `DeposedError`, what the store raises."""
+        """Create a lease if this coordinator is still the leader. Raises `DeposedError` or the errors of the
+        store.
+        """
         return await self._bound(self.store.grant(ttl_s, (self._office.guard,)))
 
     async def keep_alive(self, lease: int) -> None:
-        """Raises `NotFoundError`, `DeposedError`, what the store raises."""
+        """Renew a lease. Raises `NotFoundError`, `DeposedError` or the errors of the store."""
         await self._bound(self.store.keep_alive(lease, (self._office.guard,)))
 
     async def revoke(self, lease: int) -> None:
-        """Raises `NotFoundError`, `DeposedError`, what the store raises."""
+        """Revoke a lease. Raises `NotFoundError`, `DeposedError` or the errors of the store."""
         async with self._lock.shared():
             await self._bound(self.store.revoke(lease, (self._office.guard,)))
 
@@ -279,7 +285,7 @@ class Keyspace:
 
 
 class _Marker(msgspec.Struct, frozen=True):
-    """The record that is stored with the writes of a repeatable request."""
+    """The idempotency record of a request, which is stored together with the request's writes."""
 
     key: bytes
     digest: bytes
@@ -287,7 +293,7 @@ class _Marker(msgspec.Struct, frozen=True):
     lease: int
 
     def result(self, item: port.KeyValue) -> port.TxnResult:
-        """The result of the first execution. Raises `ReusedKeyError`."""
+        """Return the result of the request's first execution. Raises `ReusedKeyError`."""
         if item.value[1:] != self.digest:
             raise errors.ReusedKeyError(
                 "this request id was already used for a different change",
@@ -309,7 +315,7 @@ def _marked(
 
 
 def _own(result: port.TxnResult, request: tuple[commands.Operation, ...]) -> tuple[port.Response, ...]:
-    """The user's responses, without those of operations that this module added."""
+    """Return the responses to the user's operations, omitting the responses to operations that this module added."""
     return result.responses[: len(request)]
 
 

@@ -1,7 +1,7 @@
 """A readers-writer lock for users' writes.
 
-Most writes run concurrently. A write that depends on keys which no store condition can express takes the lock
-exclusively, and has priority over writes that arrive later.
+Most writes run concurrently. If a write depends on keys in a way that no store condition can express, it takes
+the lock exclusively and has priority over writes that arrive later.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""Keeps the keys under `/acks/` current for as long as clients read or watch them."""
+"""Keeps the keys under `/acks/` up to date while clients are reading or watching them."""
 
 from collections.abc import AsyncIterator
 from typing import Final

@@ -1,7 +1,7 @@
 """Tells a client which servers have stored a change of a published key.
 
-The relays are asked only while a client waits, so the coordinator's work for other changes does not depend on the
-number of servers.
+The relays are queried only while a client is waiting. If no client waits for a change, the coordinator's work for
+that change does not depend on the number of servers.
 """
 
 import anyio

@@ -63,7 +63,7 @@ async def revoke(
 async def listed(
     ctx: context.RequestContext, caller: context.Caller, _request: asked_of.Nothing
 ) -> asked_of.Leases:
-    """All leases, the oldest first; users of another domain see only their own."""
+    """List all leases, oldest first. Users outside the master domain see only their own leases."""
     space = operations.Access(ctx, caller).space
     now = ctx.clock.monotonic()
     result = (await space.store.scan(keys.KV_LEASES)).items

@@ -46,12 +46,16 @@ class Access:
             )
 
     def charge(self, keys_read: int) -> None:
-        """Count a read of many keys as several requests: it delays the following ones."""
+        """Charge a read of many keys to the rate limit as several requests, which delays the caller's next
+        requests.
+        """
         now = self._clock.monotonic()
         self.space.rates.spend(self._token, self.space.pace, keys_read / limits.KV_KEYS_PER_REQUEST, now)
 
     def key(self, text: str, encoding: asked_of.Encoding, *, writes: bool) -> bytes:
-        """The store's key for a key of the request. Raises `UsageError`, `NotAllowedError`, `TooLargeError`."""
+        """Return the store key for a key in the request. Raises `UsageError`, `NotAllowedError` or
+        `TooLargeError`.
+        """
         return self._allowed(key_access.full(key_access.given(text, encoding)), writes=writes)
 
     def prefix(self, text: str, encoding: asked_of.Encoding, *, writes: bool) -> bytes:
@@ -102,7 +106,7 @@ def _items(items: Sequence[port.KeyValue], request: asked_of.Range) -> tuple[ask
 def _fitting(
     items: Sequence[port.KeyValue], *, keys_only: bool, room: int = limits.KV_PAGE_BYTES, least: int = 1
 ) -> int:
-    """The number of items that fit into `room` bytes of an answer, at least `least`."""
+    """Return how many items fit into `room` bytes of a response. The result is at least `least`."""
     size = 0
     for count, item in enumerate(items):
         size += len(item.key) + (0 if keys_only else len(item.value))
@@ -114,8 +118,9 @@ def _fitting(
 async def watch(
     ctx: context.RequestContext, caller: context.Caller, request: asked_of.Watch
 ) -> asked_of.Watched:
-    """Respond as soon as a key changes, or without events after `wait_s`. Raises `NotAllowedError` or the errors
-    of a watch.
+    """Respond as soon as a key changes. If none changes within `wait_s`, respond without events.
+
+    Raises `NotAllowedError` or the errors of a watch.
     """
     access = Access(ctx, caller)
     exact = b"" if request.prefix else access.key(request.key, request.encoding, writes=False)
@@ -322,8 +327,8 @@ def _operation(
 def _response(
     operation: asked_of.Operation, response: port.Response, encoding: asked_of.Encoding, room: int
 ) -> asked_of.Response:
-    """The response within `room` bytes, which all operations of a transaction share; `more` is set if items are left
-    out.
+    """Build one operation's response within `room` bytes, a budget that all operations of the transaction share.
+    Set `more` if items are left out.
     """
     match response:
         case port.PutDone():

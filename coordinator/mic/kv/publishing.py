@@ -1,4 +1,6 @@
-"""Publishes keys from the active coordinator: follows the store and the document, and feeds the sites' connections."""
+"""Publishes keys from the active coordinator. The publisher watches the store and the document, and sends updates
+over the sites' connections.
+"""
 
 import contextlib
 import sys
@@ -37,7 +39,7 @@ class Publisher:
             ctx.kv.publisher = self
 
     def sites(self) -> origin.Sites:
-        """Return the prefixes of each site in the active document, after adapting to a new document."""
+        """Return the published prefixes of each site. If the active document has changed, update them first."""
         document = self._ctx.state.document
         if document is not self._document:
             self._document, sites = document, published_keys.by_site(document)
@@ -51,7 +53,9 @@ class Publisher:
         return self._sites
 
     def required(self, site: names.SiteName, revision: int) -> tuple[int, int] | None:
-        """Return what a server of a site must have stored to include `revision`, or None while that is unknown."""
+        """Return the generation and revision that a server of the site must have stored to include the change at
+        `revision`, or None while they are unknown.
+        """
         if self.origin is None or self._watch is None or site not in self.origin.revisions:
             return None
         if max(self.origin.revision, self._watch.revision) < revision:

@@ -1,5 +1,5 @@
-"""Completes a move of the store: once every new member has all data, the former members delete their store and
-keys.
+"""Completes a move of the store. After every new member has copied all data, the former members delete their
+store and keys.
 
 Until then, the old group's files and keys are kept so that the move can be rolled back. The record of the move is
 deleted last, so that another coordinator can resume the cleanup after a crash.

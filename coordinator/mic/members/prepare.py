@@ -33,7 +33,7 @@ LAG = 1000  # entries; it takes them in a moment
 _LOG = logs.Log("mic")
 
 Wanted = Mapping[names.ServerName, str]
-"""The address of each future member by its server."""
+"""Maps the server of each future member to the member's address."""
 
 
 class _Orders:
@@ -145,8 +145,8 @@ async def decision(
 
 
 def leaves(decided: tuple[commands.Operation, ...]) -> bool:
-    """Return whether committing these operations of `decision` stops this coordinator, which then does not
-    publish the revision.
+    """Return whether committing these operations of `decision` stops this coordinator. A coordinator that stops
+    does not publish the revision.
     """
     return any(isinstance(one, commands.Delete) and one.key == keys.LEASE for one in decided)
 
@@ -219,8 +219,8 @@ async def _begun(
     *,
     abandoned: tuple[names.ServerId, ...],
 ) -> moves.Move:
-    """Start a move. The servers in `abandoned` hold data from an earlier move, and delete it as former members
-    do.
+    """Start a move. The servers in `abandoned` still have data from an earlier move, and must delete that data
+    like former members.
     """
     made = [
         seats.Seat(ctx.deps.random.token(seats.TOKEN_BYTES), server, address)
@@ -306,8 +306,8 @@ def _server(member: port.MemberStatus) -> names.ServerId | None:
 
 
 def _standing(status: port.StoreStatus, member: port.MemberStatus | None) -> str:
-    """Describe a member's problem. Only the store's leader has this information; on other members, the followers
-    are trusted.
+    """Describe a member's problem, or return an empty string. Only the store's leader tracks its followers, so
+    any other member assumes that they are healthy.
     """
     if member is None or member.silent_s is None or member.matched is None:
         return ""
@@ -358,9 +358,8 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
 
 
 async def left(ctx: context.RequestContext, server: names.ServerId) -> str:
-    """Tell the server to delete its store and keys, and return why it still has them.
-
-    The result is empty if the server has deleted them or has been expelled.
+    """Tell the server to delete its store and keys, and return why it has not done so yet. The result is empty if
+    the server has deleted them or has been revoked.
     """
     seat = ctx.state.content.admissions.get(server)
     if seat is None or seat.content.state is objects.AdmissionState.EXPELLED:
@@ -380,7 +379,9 @@ async def act(ctx: context.RequestContext, arguments: Mapping[str, Any]) -> tupl
 
 
 async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
-    """Return the observed value of `migration.mic.FACT`."""
+    """Return the store's members as the observed value `migration.mic.FACT`. If a move is ready to commit, return
+    the future members.
+    """
     move, present = await ready(ctx), await _present(ctx)
     held = present.addresses if move is None else {seat.server: seat.address for seat in move.seats}
     if present.status.shared:

@@ -17,13 +17,15 @@ from coordinator.propagation.protocol import port_messages
 from coordinator.support import endpoints
 
 SERVERS = 50
-"""The number of servers that are queried at once. For a larger change, these are the first by name."""
+"""The maximum number of servers that are queried. If a change affects more servers, the first ones by
+name are queried.
+"""
 ASK_S = 3.0
 
 
 async def fact(ctx: context.RequestContext, goal: model.Document) -> Mapping[str, str]:
-    """Return the ports that are in use, with the program that holds each. A server that does not respond reports
-    none.
+    """Return the ports that are in use, each with the program that uses it. The ports of a server that does not
+    respond are omitted.
     """
     places = await plan.beside(ctx.state, functools.partial(_needed, ctx, goal))
     known, result = membership.by_name(ctx.state.content), dict[str, str]()

@@ -1,7 +1,7 @@
 """Merges other changes into a migration in progress.
 
-An ordinary change is applied to the active document, to the goal, and to the document that an abort returns to, so it
-survives however the migration ends.
+An ordinary change is applied to the active document, to the goal, and to the document that an abort returns to.
+The change therefore remains in effect whether the migration completes or is aborted.
 """
 
 import contextlib
@@ -84,7 +84,7 @@ async def _sources(
 
 
 async def _describes(ready: document_source.Prepared, document: model.Document) -> bool:
-    """Return whether the files of `ready` can stand for the document."""
+    """Return whether the files of `ready` describe the same system as the document."""
     return document == ready.document or (
         kept_source.is_source(ready.texts)
         and await plan.beside(ready, functools.partial(equivalence.same_system, document, ready.document))
@@ -119,9 +119,10 @@ def _updated(
 
 
 async def adopt_older_changes(ctx: context.RequestContext, office: leadership.Office) -> None:
-    """Merge the revisions that a coordinator of 0.1.0, which knows no migrations, issued during this one.
+    """Merge the revisions that a 0.1.0 coordinator issued during this migration. Release 0.1.0 does not support
+    migrations.
 
-    If those revisions overlap with the migration, it pauses before overwriting them.
+    If those revisions overlap with the migration, the migration pauses before overwriting them.
     """
     before = ctx.state.latest_rollout
     record, migration, documents = before.in_progress, before.migration, before.documents
@@ -145,7 +146,9 @@ async def adopt_older_changes(ctx: context.RequestContext, office: leadership.Of
 
 
 async def _last_known(ctx: context.RequestContext, start: int) -> int:
-    """Return the newest revision that a coordinator with migrations issued. Version 0.1.0 stores no traces."""
+    """Return the newest revision that was issued by a coordinator that supports migrations. Such a revision has a
+    trace, whereas release 0.1.0 stores no traces.
+    """
     for revision in sorted(ctx.state.records, reverse=True):
         is_issued = revision <= ctx.state.version.revision
         if is_issued and (revision <= start or await revision_traces.of_revision(ctx, revision) is not None):

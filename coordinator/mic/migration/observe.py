@@ -18,8 +18,8 @@ from coordinator.mic.views import status
 from coordinator.propagation import convergence
 
 Fact = Callable[[context.RequestContext, model.Document], Awaitable[Mapping[str, str]]]
-"""A function that observes facts for a goal document. Each fact's name starts with its kind, as in
-`stateful.redis1`.
+"""A function that returns named observations (facts) for a goal document. Each name starts with the kind of
+observation, as in `stateful.redis1`.
 """
 
 
@@ -69,14 +69,16 @@ async def observe(
 def _without(
     stranded: frozenset[names.ServerName], live: Sequence[transition.Live]
 ) -> Iterator[transition.Live]:
-    """Return the live documents, ignoring those that only the skipped offline servers hold."""
+    """Return the documents that servers may still run, ignoring documents that only the skipped offline servers
+    have.
+    """
     for index, item in enumerate(live):
         if index == 0 or item.servers - stranded:
             yield msgspec.structs.replace(item, servers=item.servers - stranded)
 
 
 def _of(stranded: frozenset[names.ServerName], live: Sequence[transition.Live]) -> Iterator[transition.Live]:
-    """The live documents that these servers may hold."""
+    """Yield the documents that the servers in `stranded` may still run."""
     for item in live:
         if item.servers & stranded:
             yield msgspec.structs.replace(item, servers=item.servers & stranded)

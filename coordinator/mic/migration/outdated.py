@@ -1,4 +1,6 @@
-"""Lists the join tokens and contexts whose addresses a migration removes, each with what to type instead."""
+"""Lists the join tokens and contexts that use an address which a migration removes, and shows the replacement for
+each.
+"""
 
 import functools
 

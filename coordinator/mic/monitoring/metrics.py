@@ -88,7 +88,7 @@ async def _of_server(ctx: context.RequestContext, name: names.ServerName) -> tup
 
 
 async def _count(ctx: context.RequestContext) -> None:
-    """Poll the servers whose acks have changed for their restart counts, as far as time allows."""
+    """Fetch the restart counts from the servers whose acks have changed, until the time limit is reached."""
     facts, totals = ctx.master.convergence.facts, ctx.component(server_counts.Totals)
     room = anyio.CapacityLimiter(COUNTED_AT_ONCE)
 

@@ -156,7 +156,7 @@ async def _traced(
 def _sites(
     ctx: context.RequestContext,
 ) -> tuple[list[traces.SiteTrace], dict[names.SiteName, names.ServerId]]:
-    """All sites with a ready server, the slowest first, and the slowest server of each."""
+    """Return the sites that have a ready server, slowest first, and the slowest server of each site."""
     picture = ctx.master.convergence
     ready = collections.defaultdict[names.SiteName, dict[float, list[names.ServerId]]](dict)
     others = collections.Counter[names.SiteName]()

@@ -72,7 +72,7 @@ def check_reach(caller: context.Caller, *ranks: accounts.Rank) -> None:
 
 
 def name_meant(name: str, what: str = "an account") -> str:
-    """Raises `UsageError`."""
+    """Validate a name and return it. Raises `UsageError` if the name is invalid."""
     if not _NAME.fullmatch(name):
         raise errors.UsageError(
             f"{name[:80]!r} is not a valid name for {what}",
@@ -91,7 +91,7 @@ def account(name: str, domain: str) -> str:
 
 
 def note_meant(note: str) -> str:
-    """Raises `UsageError`."""
+    """Validate a note and return it. Raises `UsageError` if the note is too long or not one printable line."""
     if len(note) > limits.NOTE_CHARACTERS or not note.isprintable():
         raise errors.UsageError(
             f"a note must be a single line of at most {limits.NOTE_CHARACTERS} characters"

@@ -1,9 +1,9 @@
 """Reads the audit log: in pages, with filters, as a stream, or completely for an export.
 
-Each change is logged in its own transaction, and each rejection in a separate write. The number and size of
-entries are limited and the oldest entries are deleted, so every page reports the number of the oldest entry that
-remains. One request examines about `limits.AUDIT_LOOKED_AT` entries at most, and its response says where to
-continue.
+A change is logged in the transaction that makes the change, and a rejection is logged in a separate write. The
+number and size of entries are limited and the oldest entries are deleted, so every page reports the number of the
+oldest entry that remains. One request examines about `limits.AUDIT_LOOKED_AT` entries at most, and its response
+says where to continue.
 """
 
 import anyio
@@ -26,8 +26,8 @@ _Found = tuple[int, records.AuditEntry]
 async def listed(
     ctx: context.RequestContext, _caller: context.Caller, request: people.ListAudit
 ) -> people.AuditPage:
-    """Return one page of entries: newest first below `before`, or oldest first above `after`. With `after`, wait
-    until there is an entry.
+    """Return one page of entries: newest first below `before`, or oldest first above `after`. If `after` is
+    given, wait until there is an entry.
     """
     if request.oldest_first and request.wait_s > 0:
         with anyio.move_on_after(min(request.wait_s, WAIT_S)):
@@ -66,7 +66,7 @@ async def _page(
 
 
 async def _read(ctx: context.RequestContext, numbers: range) -> list[_Found]:
-    """The entries with these numbers, in their order."""
+    """Return the entries with these numbers, in the order of `numbers`."""
     low, high = min(numbers), max(numbers)
     after = keys.audit(low - 1) if low else b""
     items = (await ctx.store.scan(keys.AUDIT, limit=high - low + 1, after=after)).items

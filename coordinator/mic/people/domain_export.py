@@ -1,5 +1,5 @@
-"""Exports the accounts and entities of one domain to a file, and imports such a file into another system or as a
-backup.
+"""Exports the accounts and entities of one domain to a file, and imports such a file to copy the domain to
+another system or to restore a backup.
 
 The file contains password hashes but no tokens. A file with a wrong digest is rejected. If an account already
 exists with different content, the import lists the conflict and imports nothing, unless `replace` is set.
@@ -24,7 +24,7 @@ NAMED = 20  # conflicts listed in one sentence
 
 
 def digest(file: apitypes_people.Carried) -> str:
-    """Digest of all fields except the digest."""
+    """Return the digest of an export file, computed over all fields except the digest field."""
     return hashlib.sha256(digests.exported(file)).hexdigest()
 
 
@@ -171,6 +171,6 @@ def _called(entity: _Record) -> str:
 
 
 def _same(entity: _Record, other: _Record) -> bool:
-    """Whether two records are equal, apart from creation time and author."""
+    """Return whether two records are equal, apart from creation time and author."""
     plain = {"made": 0.0, "by": ""} | ({"request": ""} if isinstance(entity, accounts.PersonRecord) else {})
     return bool(msgspec.structs.replace(entity, **plain) == msgspec.structs.replace(other, **plain))

@@ -1,7 +1,7 @@
 """Ensures that at least one administrator of the master domain can always log in.
 
-An account with a password counts, and so does the one-time secret of `server init` while it exists. Other tokens
-do not count, because they expire.
+An administrator with a password meets this requirement. So does the one-time secret of `server init`, while that
+secret exists. Other tokens do not meet it, because they expire.
 """
 
 from collections.abc import Sequence

@@ -53,8 +53,10 @@ async def renew(
 
 
 def _has(ctx: context.RequestContext, token: str, pem: str) -> bool:
-    """Return whether the coordinator issued this certificate for the token. The certificate's mark proves that
-    or, after a rotation of the signing key, its CA.
+    """Return whether the coordinator issued this certificate for the token.
+
+    The proof is an HMAC of the token's id in the certificate (`mark`). Rotating the signing key invalidates that
+    HMAC, so a signature by a trusted CA is also accepted.
     """
     data, roots = pem.encode(errors="replace"), ctx.state.content.trust.content.roots
     try:

@@ -1,4 +1,6 @@
-"""Validates the limit of an account to sites, and converts it between the API and the stored record."""
+"""Validates the setting that limits an account to certain sites, and converts the setting between its API form
+and its stored form.
+"""
 
 from coordinator import errors
 from coordinator.apitypes import people
@@ -43,7 +45,9 @@ def requested(ctx: context.RequestContext, limit: people.SiteLimit | None) -> ac
 
 
 def check_rank(name: str, rank: accounts.Rank, sites: accounts.Sites | None) -> None:
-    """Raise `UsageError` for a limited administrator, who could simply remove the limit."""
+    """Raise `UsageError` if an administrator would be limited to sites, because an administrator could simply
+    remove the limit.
+    """
     if sites is not None and rank is accounts.Rank.ADMINISTRATOR:
         raise errors.UsageError(
             f"{name} cannot be an administrator and be limited to sites",
@@ -57,5 +61,7 @@ def view(sites: accounts.Sites | None) -> people.SiteLimitView | None:
 
 
 def suffix(sites: accounts.Sites | None) -> str:
-    """Return the words that follow a role in a message."""
+    """Return the description of a site limit that follows an account's role in a message, or an empty string if
+    there is no limit.
+    """
     return "" if sites is None else f", limited to the sites {sites}"

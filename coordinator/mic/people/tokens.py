@@ -1,7 +1,8 @@
 """Creates, lists and revokes API tokens and login tokens.
 
-A token is shown once and stored only as a hash. Every token expires, has at most the rank of its account, and has
-no scope that the token which created it lacks. Expired tokens are deleted when space is needed.
+A token is shown when it is created, and only its hash is stored. Every token expires and has at most the rank of
+its account. A token's scopes cannot exceed those of the token that created it. Expired tokens are deleted when
+space is needed.
 """
 
 import msgspec
@@ -71,8 +72,8 @@ async def made(
 
 
 def _too_many(person: accounts.PersonRecord, own: list[accounts.TokenRecord]) -> list[accounts.TokenRecord]:
-    """If the account has reached its token limit, return its oldest login, which is then replaced. Raises
-    `RefusedError` if there is none.
+    """If the account has reached its token limit, return its oldest login token, which the new token replaces.
+    Raises `RefusedError` if there is no login token to replace.
     """
     if len(own) < limits.TOKENS_PER_PERSON:
         return []

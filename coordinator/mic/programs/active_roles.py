@@ -1,6 +1,8 @@
-"""The coordinator's I/O for programs with standbys: poll the servers, store the votes, and publish the state.
+"""Performs the coordinator's I/O for programs with standbys: polls the servers, stores the votes, and publishes
+the state.
 
-`failover.coordinating` decides. A server is sent only what is in the store, and only by the current leader.
+`failover.coordinating` makes the decisions. Only the current leader sends messages to a server, and it sends only
+what is already in the store.
 """
 
 from collections.abc import Mapping
@@ -22,11 +24,13 @@ from coordinator.store import commands
 from coordinator.support import redaction
 
 EVERY_S = 1.5
-"""Between two polls of a server. The shortest lease outlasts several of them."""
+"""The interval between two polls of a server. Even the shortest lease lasts for several intervals."""
 TURN_S = 0.25
 ANSWER_S = 3.0
 SETS_PER_COMMIT = 30
-"""Keeps a transaction below the store's limit on operations."""
+"""The maximum number of standby groups per commit, which keeps a transaction below the store's limit on
+operations.
+"""
 EVENT = "failover"
 _LOG = logs.Log("mic.active")
 
@@ -49,7 +53,7 @@ class ActiveRoles:
 
     @property
     def stored_records(self) -> dict[str, records.Record]:
-        """The stored record of each set."""
+        """Return the stored record of each standby group."""
         return {name: vote.record for name, vote in self._stored.items()}
 
     async def run(self) -> None:
@@ -79,7 +83,9 @@ class ActiveRoles:
                 await self._ctx.notifier.changed()
 
     async def turn(self, tasks: anyio.abc.TaskGroup) -> None:
-        """Decide, store, and start the polls that are due. Raises what a commit raises."""
+        """Make the failover decisions, store them, and start the polls that are due. Raises the errors of a
+        commit.
+        """
         machine, board, now = self._machine, self._ctx.component(failover.Board), self._ctx.clock.monotonic()
         contests = self._current_contests()
         if not contests and not machine.participants:
@@ -104,7 +110,7 @@ class ActiveRoles:
             tasks.start_soon(self._poll, fleet.contacts[server], boot, message)
 
     def _publish(self, contests: Mapping[str, standby.Contest], fleet: electorate.Fleet) -> None:
-        """Make the state of the sets available to migrations and to requests."""
+        """Make the state of the standby groups available to migrations and to requests."""
         ctx, board, now = self._ctx, self._ctx.component(failover.Board), self._ctx.clock.monotonic()
         sets = {name: (one.record, one.view(now)) for name, one in self._machine.participants.items()}
         board.sets = {name: pair for name, pair in sets.items() if pair[0].instances}
@@ -129,7 +135,9 @@ class ActiveRoles:
     # --- the document and the servers -------------------------------------------------------------------------------
 
     def _current_contests(self) -> Mapping[str, standby.Contest]:
-        """Return the sets of the active document, and what is left of the sets of earlier documents."""
+        """Return the standby groups of the active document, and the remaining instance of each group that only
+        earlier documents define.
+        """
         expanded = self._ctx.state.expanded
         if self._contests is None or self._contests[0] is not expanded:
             self._contests = expanded, standby.contests(expanded)
@@ -235,7 +243,9 @@ class ActiveRoles:
                 _LOG.info("active instance changed", server=event.server, reason=event.reason)
 
     def _event(self, record: records.Record) -> stored.Event | None:
-        """Return the event for a new holder, including one that a site has chosen while it was offline."""
+        """Return the event that announces a new active instance, even if a site chose that instance while the
+        site was offline.
+        """
         previous = self._stored.get(record.name)
         before = None if previous is None else previous.record
         if record.holder is None or before is None or before.holder is None or before.fence == record.fence:
@@ -254,7 +264,9 @@ class ActiveRoles:
 
 
 def _operations(vote: records.Vote) -> tuple[commands.Operation, ...]:
-    """The holder is also stored in the format of release 0.2.0, in case such a coordinator becomes the leader."""
+    """Return the writes that store a vote. The active instance is also stored in the format of release 0.2.0, in
+    case a coordinator of that release becomes the leader.
+    """
     record = vote.record
     put = commands.put(keys.VOTES + record.name.encode(), msgspec.msgpack.encode(vote))
     if record.holder is not None:

@@ -1,8 +1,9 @@
-"""Tells servers which instance of a standby group is active, if their programs refer to it (`{address:redis1}`).
+"""Tells a server which instance of a standby group is active, if the server's programs refer to that group
+(`{address:redis1}`).
 
 A server is told only what the store records, and learns of a new instance only after that instance is active. The
-message is repeated until the server has saved it, and the server keeps using it while the coordinator is
-unreachable.
+message is repeated until the server has saved it. While the coordinator is unreachable, the server keeps using
+the saved instance.
 """
 
 import math
@@ -48,7 +49,7 @@ class Followers:
         self._looked = -math.inf
 
     async def run(self) -> None:
-        """Send updates for as long as this coordinator is the leader."""
+        """Send updates until this coordinator stops being the leader."""
         while self._ctx.office is not None and not self._ctx.recovery and self._ctx.step_down_reason is None:
             await self.turn()
             await anyio.sleep(LOOK_S)

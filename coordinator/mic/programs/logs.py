@@ -61,8 +61,10 @@ def _runs_there(ctx: context.RequestContext, place: places.Place) -> bool:
 
 
 def _check_rank(ctx: context.RequestContext, caller: context.Caller, place: places.Place) -> None:
-    """Raise `NotAllowedError` unless an administrator reads Tiercast's own logs, which record denied requests as
-    the audit log does.
+    """Raise `NotAllowedError` if a caller who is not an administrator requests the log of one of Tiercast's own
+    roles.
+
+    These logs are restricted because they record denied requests, as the audit log does.
     """
     known = ctx.state.expanded.roles.get(place.role)
     ours = known is not None and known.type in model.CORE_TYPES

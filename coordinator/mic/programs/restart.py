@@ -13,7 +13,7 @@ from coordinator.propagation.protocol import orders
 async def restart(
     ctx: context.RequestContext, caller: context.Caller, request: programs.Restart
 ) -> programs.Restarted:
-    """Order the restart and return while the role is stopping. Raises `NotFoundError`, `RefusedError`,
+    """Order the restart, and return without waiting for the role to stop. Raises `NotFoundError`, `RefusedError`,
     `UnreachableError` or `UnknownOutcomeError`.
     """
     found = places.role(ctx, caller, request.role)

@@ -58,7 +58,9 @@ async def switch(
 
 
 def _is_settled(ctx: context.RequestContext, contest: standby.Contest, asked: programs.Switchover) -> bool:
-    """Whether waiting is pointless, because a suitable standby is ready or none is about to be."""
+    """Return whether the request can stop waiting, because a suitable standby is ready or no standby will be
+    ready soon.
+    """
     named = [one for one in contest.instances if asked.to in {"", one.role, one.server}]
     states = {ctx.component(failover.Board).instances.get((one.server, one.role), "") for one in named}
     if asked.force:
@@ -67,7 +69,7 @@ def _is_settled(ctx: context.RequestContext, contest: standby.Contest, asked: pr
 
 
 def _contest(ctx: context.RequestContext, caller: context.Caller, group: str) -> standby.Contest:
-    """Return the set with this name, if the caller may see all its instances."""
+    """Return the standby group with this name, if the caller may see all its instances."""
     sites, expanded = visibility.sites(ctx, caller.person), ctx.state.expanded
     roles = [one for one in expanded.roles.values() if sites is None or one.site in sites]
     contests = standby.contests(expanded)

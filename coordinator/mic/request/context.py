@@ -1,9 +1,9 @@
 """The core that all request handlers and controllers of the coordinator share: the state in memory, the tree of
 servers, and the commit that changes both.
 
-A commit writes the store, then the high-water mark, then the state in memory, and then publishes. `write_lock`
-must be held from reading the state until the commit. State that only one module needs belongs in a component of
-that module; see `RequestContext.component`.
+A commit updates the store, then the high-water mark (the latest issued revision, kept outside the store), then
+the state in memory, and finally publishes the change. `write_lock` must be held from reading the state until the
+commit. State that only one module needs belongs in a component of that module; see `RequestContext.component`.
 """
 
 import contextlib
@@ -53,7 +53,9 @@ class Dependencies(msgspec.Struct, frozen=True):
     server: names.ServerName
     authority: _Authority
     catalogues: Callable[[], role.Catalogue]
-    """Importable by name, because a child process calls it too."""
+    """Returns the catalogue of role types. The function must be importable by name, because a child process calls
+    it too.
+    """
     clock: effects.Clock
     random: effects.Random
     password_cost: passwords.Cost = passwords.Cost()
@@ -62,7 +64,7 @@ class Dependencies(msgspec.Struct, frozen=True):
     save_authority: Callable[[_Authority], None] = lambda _authority: None
     """Saves a newer certificate authority on this machine. The store has an encrypted copy in any case."""
     lineage: port.Lineage | None = None
-    """Detects whether the store has lost data, if its backend can."""
+    """Detects whether the store has lost data, if the store's backend supports that check."""
     copies: moves.Copies | None = None
     """Serves copies of the store to its future members."""
     previous_leader_until: float = 0.0
@@ -104,8 +106,8 @@ class Change(msgspec.Struct, frozen=True):
 class Notifier:
     """Wakes the tasks that wait for the state to change.
 
-    During a rollout, hundreds of reports arrive that only change the counts. These wake `wait`, but not
-    `changed`.
+    During a rollout, hundreds of reports arrive that only change the counts. Those reports wake the callers of
+    `wait`, but not the callers of `changed`.
     """
 
     def __init__(self) -> None:
@@ -146,8 +148,8 @@ class RequestContext:
     """The shared core of the active coordinator."""
 
     moving = False
-    """The store is moving to other members. The coordinator commits nothing more, and steps down after its last
-    responses.
+    """Whether the store is moving to other members. If so, the coordinator commits nothing more, and steps down
+    after sending its last responses.
     """
 
     def __init__(  # noqa: PLR0913 each part of the startup state by name
@@ -161,7 +163,9 @@ class RequestContext:
         mark: high_water_mark.HighWater | None = None,
         fallback: accounts.TokenRecord | None = None,
     ) -> None:
-        """`held` is None if and only if `recovery` gives a reason why nothing may be changed."""
+        """Create the context. `held` is the leadership term. It is None if and only if `recovery` gives a reason
+        why nothing may be changed.
+        """
         self.deps = deps
         self.store = store
         self.office = held
@@ -197,9 +201,10 @@ class RequestContext:
     # --- state ----------------------------------------------------------------------------------------------------
 
     def component(self, kind: type[_Component]) -> _Component:
-        """Return this coordinator's one instance of a class, creating it on first use.
+        """Return this coordinator's single instance of a class, and create the instance on first use.
 
-        A module that needs state in memory defines its own class for it, and is the only one that changes that state.
+        A module that needs state in memory defines its own class for that state. No other module changes the
+        state.
         """
         if kind not in self._components:
             self._components[kind] = kind()
@@ -269,7 +274,7 @@ class RequestContext:
 
     @property
     def queues(self) -> dict[str, float]:
-        """The number of changes waiting for the write lock, of open requests to servers, and of logins in
+        """Return the numbers of changes waiting for the write lock, open requests to servers, and logins in
         progress.
         """
         return {
@@ -354,8 +359,8 @@ class RequestContext:
             await anyio.to_thread.run_sync(self.mark.prepare, mark)
 
     async def expect_revision(self) -> None:
-        """Prepare the high-water mark of the next revision in advance, so that an apply does not wait for that
-        write.
+        """Write the next revision's high-water mark to a staging file in advance, so that an apply does not wait
+        for that write.
         """
         async with self.write_lock:
             content = self.state.content
@@ -368,8 +373,8 @@ class RequestContext:
                 await self._prepare_mark(high_water_mark.Mark(following, after))
 
     async def _issued(self, past: state.State, revision: int) -> state.State:
-        """Raise the high-water mark after a commit. If that fails, the memory is behind the store, so this
-        coordinator steps down.
+        """Record a committed revision in the high-water mark file. If that fails, the state in memory is behind
+        the store, so this coordinator steps down.
         """
         if past.content.target == self.state.content.target:
             return past
@@ -405,7 +410,9 @@ class RequestContext:
         self.notifier.notify()
 
     def publish_after_response(self) -> None:
-        """Postpone the publication of the last commit, because it may end the connection that carries the response."""
+        """Postpone publishing the last commit, because publishing may close the connection that carries the
+        response.
+        """
         self._publication_is_owed = True
 
     def publish_owed(self) -> None:
@@ -420,7 +427,7 @@ class RequestContext:
         self.notifier.notify()
 
     def step_down(self, problem: errors.TiercastError) -> None:
-        """Stop changing anything. The role `mic` then ends this coordinator."""
+        """Stop making changes. The `mic` role then shuts down this coordinator."""
         if self.step_down_reason is None:
             self.step_down_reason = problem
         if self.office is not None:

@@ -19,9 +19,11 @@ class Controller(msgspec.Struct, frozen=True):
 
     name: str
     reconcile: Callable[[context.RequestContext], Awaitable[float | None]]
-    """Runs once, and returns the seconds until it should run again, or None if only a change can give it work."""
+    """Runs one pass, and returns the seconds until the next pass, or None if there is no work until the state
+    changes.
+    """
     wakes_on_change: bool = False
-    """Run it early whenever `Notifier.notify` is called."""
+    """Whether `Notifier.notify` starts the controller's next pass early."""
 
 
 async def run(ctx: context.RequestContext, controller: Controller) -> None:

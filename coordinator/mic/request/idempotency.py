@@ -1,4 +1,4 @@
-"""Detects repeated requests, so that a change is made only once.
+"""Detects repeated requests, so that a retry does not make a change twice.
 
 A request with the same caller, idempotency key and content gets the first response again. A request that reuses a
 key with different content is rejected.
@@ -50,7 +50,9 @@ def activation(ctx: context.RequestContext, caller: context.Caller, request: str
 def preparation(
     ctx: context.RequestContext, caller: context.Caller, request: str
 ) -> records.Preparation | None:
-    """Return what an earlier attempt of this request prepared or withdrew. Raises like `activation`."""
+    """Return what an earlier attempt of this request prepared or withdrew. Raises `ReusedKeyError` if the content
+    differs.
+    """
     for earlier in ctx.state.preparations:
         if not caller.request or (earlier.request, earlier.author) != (caller.request, caller.name):
             continue

@@ -94,7 +94,7 @@ AT_SITES = frozenset(
         *(_V.JOBS, _V.JOB_START, _V.JOB_RESULTS, _V.WHOAMI, _V.LOGOUT, _V.PERSON_PASSWORD, _V.TOKEN_RENEW),
     }
 )
-"""The operations of an account that is limited to sites. Their handlers apply `visibility.sites`."""
+"""The operations that an account may use if it is limited to sites. Their handlers apply `visibility.sites`."""
 
 
 def check(person: accounts.Person, request: routes.Route, master: str) -> None:

@@ -1,4 +1,5 @@
-"""Reports how the rollout of each revision stands or ended, and chooses the target of a rollback.
+"""Reports the current state or the final outcome of each revision's rollout, and chooses the revision that a
+rollback restores.
 
 After a failover, the active revision keeps its stored state until the servers have had time to connect.
 """
@@ -125,7 +126,8 @@ def superseded(ctx: context.RequestContext, rollout: state_records.Rollout) -> s
 
 
 def outcome(ctx: context.RequestContext, revision: int) -> str:
-    """Return how the rollout of a revision stands or ended, or an empty string if that is unknown.
+    """Return the current state or the final outcome of a revision's rollout, or an empty string if that is
+    unknown.
 
     A revision that was failing when it was superseded stays `failed`, even if it had converged before.
     """
@@ -176,8 +178,10 @@ def _between_steps(ctx: context.RequestContext) -> range:
 def back(ctx: context.RequestContext) -> int:
     """Return the revision that a rollback restores by default, or 0 if there is none before the active one.
 
-    That is the newest revision with another document that ran on all reachable servers. Failing that, it is the newest
-    one that did not fail, and then the newest one that was not undone. Intermediate steps of a migration never count.
+    The first choice is the newest revision that has a different document and ran on all reachable servers. The
+    second choice is the newest revision with a different document that did not fail, and was neither reverted nor
+    aborted. The last choice is the newest revision that was neither reverted nor aborted, preferably with a
+    different document. Intermediate steps of a migration are never chosen.
     """
     active, records, between = ctx.state.version.revision, ctx.state.records, _between_steps(ctx)
     older = sorted((number for number in records if number < active and number not in between), reverse=True)

@@ -1,5 +1,5 @@
-"""Detects whether the store has lost writes that it had acknowledged, by comparing it with what its members and
-the servers have seen.
+"""Detects whether the store has lost acknowledged writes, by comparing the store with what its members and the
+servers have seen.
 
 Without a quorum no loss is reported, but nothing can be changed then either.
 """
@@ -17,7 +17,7 @@ LOOK_S = 1.0  # the check reads memory, and queries the store only after a misma
 
 
 async def watch(at: context.RequestContext, recover: Callable[[names.Version, str], None]) -> None:
-    """Check the store until cancelled, and call `recover` once if it has lost data."""
+    """Check the store until cancelled. If the store has lost data, call `recover` a single time."""
     while at.deps.lineage is not None and not at.recovery:
         seen = [port.Point(one.group, one.index, one.term) for one in at.master.signs.points]
         try:
@@ -37,7 +37,7 @@ def point(at: context.RequestContext) -> objects.StorePoint | None:
 
 
 async def until_moved(at: context.RequestContext, most_s: float) -> None:
-    """Wait for up to `most_s`, or until the store has advanced, so that servers learn its position within
+    """Wait until the store has advanced, for at most `most_s`, so that servers learn the store's position within
     seconds.
     """
     begun, before = at.clock.monotonic(), None if at.deps.lineage is None else at.deps.lineage.revision

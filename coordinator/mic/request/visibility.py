@@ -42,7 +42,7 @@ def _meets(labels: Mapping[str, str], condition: str) -> bool:
 
 
 def serving(document: model.Document, domain: str) -> frozenset[names.SiteName]:
-    """Sites that serve a domain."""
+    """Return the sites that serve a domain."""
     known = document.domains.get(domain)
     by_fqdn = {item.fqdn.lower(): name for name, item in document.domains.items()}
     fqdn = "" if known is None else known.fqdn.lower()

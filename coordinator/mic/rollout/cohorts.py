@@ -29,7 +29,9 @@ class Member(msgspec.Struct, frozen=True):
     labels: Mapping[str, str] = {}
     """The labels of its site, overridden by its own."""
     active: bool = False
-    """The change touches an active instance on the server, so the servers of the standbys should come first."""
+    """Whether the change affects an active instance on this server. If so, the servers of the standbys should be
+    updated first.
+    """
 
 
 _Unit = tuple[Member, ...]
@@ -41,8 +43,9 @@ def divide(
 ) -> tuple[records.Cohort, ...]:
     """Return the servers that each stage adds, ending with `rest`.
 
-    Raises `UsageError` if a named stage matches nothing, and `ConflictError` if all its servers are offline. A lenient
-    policy drops such stages. A number that adds nothing, because the system is small, is always dropped.
+    Raises `UsageError` if a named stage matches no server, and `ConflictError` if all servers of that stage are
+    offline. A lenient policy drops such stages instead. A stage that is given as a number is always dropped if it
+    adds no server because the system is small.
     """
     units = _units(members, version, by_site=policy.by_site)
     remaining, cohorts = units, list[records.Cohort]()
@@ -62,7 +65,9 @@ def divide(
 
 
 def _units(members: Collection[Member], version: names.Version, *, by_site: bool) -> list[_Unit]:
-    """Order the servers by their position, which lets `early` describe a large stage with one number."""
+    """Order the servers by their rollout position (`effective.position`), so that `early` can describe a large
+    stage with one number.
+    """
     ordered = sorted(members, key=lambda member: _position(version, member.id))
     grouped: dict[str, list[Member]] = {}
     for member in ordered:
@@ -72,7 +77,9 @@ def _units(members: Collection[Member], version: names.Version, *, by_site: bool
 
 
 def _standbys_first(units: Sequence[_Unit], stage_size: int) -> Sequence[_Unit]:
-    """Move the servers of active instances back, unless the stage is so large that `early` needs the order of positions."""
+    """Move the servers of active instances towards the end of the order. If the stage is so large that `early`
+    must describe it by position, keep the order.
+    """
     if stage_size > limits.EARLY_SERVERS:
         return units
     return sorted(units, key=lambda unit: (any(member.last for member in unit), unit[0].active))
@@ -126,10 +133,10 @@ def early(
     sites: Mapping[names.ServerId, names.SiteName],
     optional: Collection[names.ServerId] = (),
 ) -> Early:
-    """Describe the `released` servers among those in `sites`, which are all that the change affects.
+    """Describe the `released` servers compactly. `sites` contains all servers that the change affects.
 
-    A small set is listed by id. A large one is described by whole sites and by a range of positions, and only the servers
-    that these miss are listed. The range may also include `optional` servers.
+    A small set is listed by id. A large set is described by whole sites and by a range of positions, and only the
+    remaining servers are listed by id. The range may also include `optional` servers.
     """
     if len(released) <= limits.EARLY_SERVERS:
         return Early(servers=tuple(sorted(released)))

@@ -97,7 +97,7 @@ class Revert(msgspec.Struct, frozen=True):
 
     reason: str
     is_expired: bool = False
-    """The cause is a missing confirmation, not a failure."""
+    """Whether the revert is caused by a missing confirmation rather than by a failure."""
 
 
 class Migrate(msgspec.Struct, frozen=True):
@@ -168,7 +168,9 @@ def decide(record: Record, observed: Observed, now: float) -> Decision:
 
 
 def _while_halted(record: Record, observed: Observed) -> Decision:
-    """Let a site that has begun finish during a pause, so that it does not keep running two versions."""
+    """Decide what a paused or stopped rollout does. During a pause, a partly updated site is completed, so that
+    the site does not keep running two versions.
+    """
     servers = list(observed.servers.values())
     if failed := next(
         (server for server in servers if server.released and server.health is Health.FAILED), None
@@ -308,14 +310,16 @@ def _short_of(
 
 
 def _batch(record: Record, observed: Observed, candidates: Sequence[Server]) -> tuple[names.ServerId, ...]:
-    """Return the servers to release next. Sites that have begun come first."""
+    """Return the servers to update next. Servers of partly updated sites come first."""
     begun = _begun_sites(record, observed)
     ordered = sorted(candidates, key=lambda server: server.site not in begun)
     return _addressable(record, observed, _keeping(record, observed, ordered))
 
 
 def _addressable(record: Record, observed: Observed, chosen: Sequence[Server]) -> tuple[names.ServerId, ...]:
-    """Shorten the batch until a target can describe it, and complete its sites with their offline servers."""
+    """Shorten the batch until the signed target can describe it. In a rollout by site, also add the offline
+    servers of each site whose online servers are all updated or in the batch.
+    """
     servers = observed.servers.values()
     while chosen:
         batch = dict.fromkeys(server.id for server in chosen)

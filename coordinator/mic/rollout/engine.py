@@ -60,7 +60,7 @@ def release(txn: transaction.Transaction, record: Record, early: objects.Early) 
 
 
 async def activate_prepared(txn: transaction.Transaction, record: Record) -> Record:
-    """Activate the prepared revision. Raises `RefusedError` if a rule or a freeze forbids that by now."""
+    """Activate the prepared revision. Raises `RefusedError` if a rule or a freeze now forbids the activation."""
     ctx = txn.ctx
     document = await document_source.of_revision(ctx, record.version.revision)
     change_plan = await plan.plan(ctx, document)
@@ -109,7 +109,9 @@ def _start_confirmation(ctx: context.RequestContext, record: Record) -> tuple[Re
 def supersede(
     txn: transaction.Transaction, record: Record, successor: document_source.Prepared | None
 ) -> None:
-    """End a rollout in progress because another document takes its place, or the active one if None."""
+    """End a rollout in progress because `successor` replaces its document. If `successor` is None, the active
+    document stays in place.
+    """
     is_prepared = bool(record.steps) and not record.activated
     if is_prepared and (successor is None or successor.digest != record.steps[0].digest):
         txn.record_outcome(record, ABORTED)
@@ -124,9 +126,11 @@ def supersede(
 
 
 async def revert(txn: transaction.Transaction, record: Record, reason: str, outcome: str) -> Record:
-    """Return to the document that the rollout started from. `outcome` is how the history lists the revision.
+    """Return to the document that the rollout started from. `outcome` is the result that the history shows for
+    the reverted revision.
 
-    A freeze does not hold up a rollout in progress here. Raises `RefusedError` if the rules of change forbid the way back.
+    A freeze does not block reverting a rollout that is still in progress. Raises `RefusedError` if the change
+    rules forbid the rollback.
     """
     ctx, unconfirmed = txn.ctx, txn.target.unconfirmed
     issued = 0 if record.migration is None else record.migration.done

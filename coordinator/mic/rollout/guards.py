@@ -34,8 +34,8 @@ class Guard(msgspec.Struct, frozen=True):
 
     check: Callable[[context.RequestContext, request.Proposal], None]
     in_plan: str | None = None
-    """How `plan` reports a rejection: as a warning with this rule name, as an error if None, or not at all if empty,
-    because the text of the plan already shows the cause.
+    """How `plan` reports a rejection by this guard. A rule name produces a warning with that name, and None
+    produces an error. An empty string produces nothing, because the text of the plan already shows the cause.
     """
     even_if_unchanged: bool = False
 

@@ -140,7 +140,9 @@ class Observer:
         return "" if window.is_open(wall, zone) else f"opens at {window.opens:%H:%M} {zone}"
 
     async def _next_step(self, ctx: context.RequestContext, record: Record) -> steps.Outcome:
-        """Ask the migration planner, immediately after a change that can open a gate and otherwise at a limited rate."""
+        """Ask the migration planner for the next step. The planner runs immediately after a change that may
+        satisfy a precondition, and otherwise at a limited rate.
+        """
         migration, documents, view = (
             record.migration,
             ctx.state.latest_rollout.documents,
@@ -296,6 +298,6 @@ async def _no_server_is_reconnecting(
 
 
 PRECONDITIONS: tuple[Check, ...] = (_no_freeze, _servers_can_run_it, _no_server_is_reconnecting)
-"""Checked in this order before a step releases or activates anything. They run under the write lock, so they must not
-wait for the network. A check that returns `Stop` fails the step.
+"""The checks that run, in this order, before a step releases or activates anything. They run under the write
+lock, so they must not wait for the network. A check that returns `Stop` fails the step.
 """

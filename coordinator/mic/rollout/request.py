@@ -22,7 +22,7 @@ _DEFAULTS = stage_types.Options()
 
 
 class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """An apply, a rollback, a preparation or a plan, in one form."""
+    """The common representation of an apply, a rollback, a preparation or a plan."""
 
     source: base.Source
     options: stage_types.Options = _DEFAULTS
@@ -34,7 +34,9 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     dry_run: bool = False
     allow_removals: int = removal_guard.UNSAID
     steps: int = 0
-    """0 rejects a change that needs a migration, -1 runs all of its steps, and a positive number pauses after that many."""
+    """How many migration steps to run. 0 rejects a change that needs a migration, -1 runs all steps, and a
+    positive number pauses the migration after that many steps.
+    """
     is_rollback: bool = False
     prepare_only: bool = False
     digest: str = ""
@@ -107,7 +109,7 @@ class RuledOutError(errors.RefusedError):
 
 
 def check_options(request: ChangeRequest) -> None:
-    """Raise `UsageError` if the rollout options are invalid whatever the document contains."""
+    """Raise `UsageError` for rollout options that are invalid regardless of the document's content."""
     options = request.options
     if request.prepare_only and (options.is_given or options.stages or options.auto_revert):
         raise errors.UsageError(

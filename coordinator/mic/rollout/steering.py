@@ -46,7 +46,7 @@ async def steer(
 async def steer_migration(
     ctx: context.RequestContext, caller: context.Caller, request: migration.Act
 ) -> migration.MigrationView:
-    """Apply an action to the migration in progress. Raises like `steer`."""
+    """Apply an action to the migration in progress. Raises the same errors as `steer`."""
     async with ctx.write_lock:
         ctx.may_change()
         record = ctx.state.latest_rollout.in_progress

@@ -95,7 +95,9 @@ def check_stages(
     goal: document_source.Prepared,
     difference: diff.Difference,
 ) -> None:
-    """Reject stages that fit no part of a migration. Each of its steps later drops the stages that it cannot use."""
+    """Reject stages that do not fit the migration as a whole. Each migration step later drops the stages that do
+    not fit that step.
+    """
     if policy.stages and (members := affected(ctx, goal.document, difference)):
         cohorts.divide(policy, members, ctx.state.version)
 

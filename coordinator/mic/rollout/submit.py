@@ -45,7 +45,9 @@ async def apply(ctx: context.RequestContext, caller: context.Caller, arguments: 
 async def rollback(
     ctx: context.RequestContext, caller: context.Caller, arguments: base.Rollback
 ) -> base.Applied:
-    """Restore the document of an earlier revision, or abort the migration in progress. Raises like `apply`."""
+    """Restore the document of an earlier revision, or abort the migration in progress. Raises the same errors as
+    `apply`.
+    """
     source = base.Source(revision=arguments.to)
     return await submit(ctx, caller, _change_request(caller, arguments, source=source, is_rollback=True))
 
@@ -53,7 +55,7 @@ async def rollback(
 async def prepare(
     ctx: context.RequestContext, caller: context.Caller, arguments: base.Apply
 ) -> prepare_types.Prepared:
-    """Distribute a document without running it. Raises like `apply`."""
+    """Distribute a document without running it. Raises the same errors as `apply`."""
     change = _change_request(caller, arguments, source=arguments.source, prepare_only=True, steps=0)
     applied = await submit(ctx, caller, change)
     earlier = idempotency.preparation(ctx, caller, change.digest)
@@ -265,7 +267,9 @@ def _may_merge(
 
 
 def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_record.Record:
-    """Return the record of the proposed rollout. Raises if the stages do not fit the change."""
+    """Return the record of the proposed rollout. Raises the errors of `strategy.with_steps` if the stages do not
+    fit the change.
+    """
     change, policy, state = proposal.request, proposal.policy, ctx.state
     record = rollout_record.Record(
         id="",

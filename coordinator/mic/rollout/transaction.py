@@ -1,7 +1,8 @@
 """Builds and commits the single store transaction of one rollout action.
 
-The transaction is conditional on the target that the action was planned against. A revision number is issued once, and
-a revision that any server may have run stays in the history. The caller must hold `write_lock`.
+The transaction succeeds only if the signed target has not changed since the action was planned. A revision number
+is never issued twice, and a revision that any server may have run stays in the history. The caller must hold
+`write_lock`.
 """
 
 import functools
@@ -52,7 +53,7 @@ class Transaction:
     def __init__(
         self, ctx: context.RequestContext, caller: context.Caller | None, request_digest: str = ""
     ) -> None:
-        """`caller` is recorded in the audit log and is the author of new revisions."""
+        """Start an empty transaction. `caller` is recorded in the audit log and is the author of new revisions."""
         self.ctx = ctx
         self.caller = caller
         self.state = ctx.state
@@ -136,7 +137,8 @@ class Transaction:
     async def _store(self, revision: Revision) -> tuple[mirror.SignedRecord, change_summary.Summary]:
         """Write the record, the document and the summary of a revision.
 
-        The prepared revision keeps its number, and its message unless the request has one.
+        A revision that was already prepared keeps its number. It also keeps its message, unless the request gives
+        a new message.
         """
         ctx, document, caller = self.ctx, revision.document, self.caller
         assert caller is not None
@@ -207,7 +209,7 @@ class Transaction:
         self.add_to_history(msgspec.structs.replace(entry, overtaken=outcome))
 
     def _supersede_active(self) -> None:
-        """Fix the outcome of the revision that was active until now."""
+        """Record the final outcome of the revision that was active until now."""
         entry = self.state.rollouts.get(self.state.rollout)
         if entry is not None:
             self.add_to_history(history.superseded(self.ctx, entry))
@@ -272,7 +274,9 @@ class Transaction:
 
 
 def _removes_entry(expanded: expansion.Expanded, caller: context.Caller) -> bool:
-    """Return whether the change stops the web role that carries the request, which must deliver the response first."""
+    """Return whether the change stops the web role that carries the request. That role must deliver the response
+    before it stops.
+    """
     through = caller.entry.through
     placed = None if through is None else expanded.roles.get(through.role)
     return through is not None and (placed is None or not placed.running or placed.server != through.server)

@@ -21,7 +21,9 @@ _UNFINISHED = {"running": State.RUNNING, "failed": State.STOPPED}
 
 
 def selected(ctx: context.RequestContext, *, any_kind: bool) -> Record:
-    """Return the current rollout, or without `any_kind` the most recent staged one. Raises `NotFoundError`."""
+    """Return the current rollout if `any_kind` is set, and otherwise the most recent staged rollout. Raises
+    `NotFoundError`.
+    """
     state, record = ctx.state, ctx.state.latest_rollout.record
     if not any_kind:
         staged = (
@@ -87,13 +89,17 @@ def is_unfinished(ctx: context.RequestContext, record: Record) -> bool:
 async def look(
     ctx: context.RequestContext, _caller: context.Caller, request: stages.Look
 ) -> stages.StagesView:
-    """Return the current rollout once the index exceeds the given one. Raises `NotFoundError`."""
+    """Return the current rollout as soon as the long-poll index exceeds the index in the request. Raises
+    `NotFoundError`.
+    """
     await long_poll.until_above(ctx, request.index, request.wait_s)
     return view(ctx, selected(ctx, any_kind=request.any_kind), any_kind=request.any_kind)
 
 
 def view(ctx: context.RequestContext, record: Record, *, any_kind: bool) -> stages.StagesView:
-    """Describe a rollout. Without `any_kind`, a rollout is done as soon as its revision is active."""
+    """Describe a rollout. Unless `any_kind` is set, a rollout is reported as done as soon as its revision is
+    active.
+    """
     outcome, waiting = _outcome(ctx, record), _waiting(ctx, record)
     state = _UNFINISHED.get(outcome, record.state)
     if not any_kind and record.activated and record.state is not State.ABORTED:
@@ -157,7 +163,9 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
 async def look_at_migration(
     ctx: context.RequestContext, _caller: context.Caller, request: migration.Look
 ) -> migration.MigrationView:
-    """Return the most recent migration once the index exceeds the given one. Raises `NotFoundError`."""
+    """Return the most recent migration as soon as the long-poll index exceeds the index in the request. Raises
+    `NotFoundError`.
+    """
     await long_poll.until_above(ctx, request.index, request.wait_s)
     return await migration_view(ctx)
 

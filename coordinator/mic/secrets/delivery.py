@@ -1,7 +1,8 @@
 """Sends secrets to the servers that need them, and records which server has received which secret.
 
-Invariants: a server receives a version only if a distributed revision pins it for one of that server's roles. The
-delivery is in the store before the response leaves, so `known_to` never omits a secret.
+Invariants: a server receives a version only if a distributed revision specifies that version for one of the
+server's roles. The delivery is recorded in the store before the response is sent, so `known_to` never omits a
+secret.
 """
 
 import anyio
@@ -26,14 +27,16 @@ class _Deliveries:
 
     def __init__(self) -> None:
         self.payloads: dict[str, bytes] = {}
-        """The most recently requested payloads by pin, so that a rotation reads the store once and not per server."""
+        """Caches the most recently requested payloads by pinned version, so that a rotation does not read the
+        store again for each server.
+        """
         self.reading = anyio.Lock()
         self._committed: dict[bytes, int] | None = None
         self._pending: dict[bytes, int] = {}
         self._writing = anyio.Lock()
 
     async def record(self, ctx: context.RequestContext, key: bytes, version: int) -> None:
-        """Return once the store says that the server has at least this version. Raises the errors of a commit."""
+        """Wait until the store records that the server has at least this version. Raises the errors of a commit."""
         self._pending[key] = max(version, self._pending.get(key, 0))
         async with self._writing:
             if self._committed is None:

@@ -1,6 +1,8 @@
-"""The secrets in the coordinator's store: an index entry for each secret, and an encrypted value for each version.
+"""Stores secrets in the coordinator's store, as an index entry for each secret and an encrypted value for each
+version.
 
-Invariant: no value reaches the store unencrypted, and the key never does. The key is part of the authority.
+Invariant: no value is written to the store unencrypted, and neither is the encryption key. That key is kept with
+the certificate authority's keys.
 """
 
 import contextlib
@@ -19,7 +21,9 @@ VALUES = b"/private/secrets/values/"
 
 
 class Lock:
-    """Serialises changes of the index. Acquire it before `write_lock`, which a rotation does not hold throughout."""
+    """Serialises changes of the index. Acquire this lock before `write_lock`. A rotation does not hold
+    `write_lock` for its whole duration.
+    """
 
     def __init__(self) -> None:
         self.writing = anyio.Lock()

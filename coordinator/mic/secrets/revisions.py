@@ -9,7 +9,9 @@ from coordinator.propagation.protocol import effective
 
 
 class _Expansions:
-    """The other revisions of the target, expanded once however many servers ask about them."""
+    """Caches the expanded documents of the distributed revisions other than the active one, so that they are not
+    expanded again for each server.
+    """
 
     def __init__(self) -> None:
         self.lock = anyio.Lock()

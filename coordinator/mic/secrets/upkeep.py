@@ -21,7 +21,9 @@ class _Encrypted:
 
 
 async def on_activation(ctx: context.RequestContext, after: state.State) -> list[commands.Operation]:
-    """Return the writes that record the last version in use of each secret that the next revision stops using."""
+    """For each secret that the next revision stops using, return the writes that record which version was last in
+    use.
+    """
     before = {} if after.expanded is ctx.state.expanded else revisions.active_pins(ctx)
     unused = before.keys() - secret_references.newest(after.expanded).keys() if before else ()
     stored = await records.load(ctx) if unused else {}

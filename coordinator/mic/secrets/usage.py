@@ -1,7 +1,8 @@
 """The API operations that list secrets and report which servers use which version.
 
-The version that a role uses is derived from its server's last acknowledgement and the revision that it names. A role that
-does not run that revision's parameters, for example after a fallback, lists its pins in the acknowledgement.
+The version that a role uses is derived from the revision in its server's last acknowledgement. If a role does not
+run that revision's parameters, for example after a fallback, the acknowledgement lists the role's secret
+versions.
 """
 
 import collections
@@ -17,13 +18,13 @@ from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages
 
 Pins = dict[tuple[str, names.RoleName], secret_references.Reference]
-"""The versions on one server, by secret and role."""
+"""The secret versions on one server, keyed by secret and role."""
 
 
 async def listed(
     ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Query
 ) -> secrets.Listing:
-    """List the secrets, including those that the active revision pins and the store has lost."""
+    """List the secrets, including those that the active revision uses but the store has lost."""
     stored, pins = (
         await records.load(ctx, arguments.prefix[: limits.STORE_KEY_BYTES // 8]),
         revisions.active_pins(ctx),
@@ -107,7 +108,7 @@ def _uses(
 def _listed_version(
     facts: convergence.Facts | None, role_name: names.RoleName, secret: secret_index.Secret | None
 ) -> int:
-    """Return the version of the secret whose pin the role has listed in the acknowledgement, or 0."""
+    """Return the version of the secret that the acknowledgement lists for the role, or 0 if it lists none."""
     if facts is None or facts.ack is None or secret is None:
         return 0
     pins = (pin for role in facts.ack.roles if role.role == role_name for pin in role.secrets)

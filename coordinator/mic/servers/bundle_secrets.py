@@ -1,4 +1,5 @@
-"""Encrypts a site's secrets for a bundle, each to the one server that uses it.
+"""Encrypts a site's secrets for a bundle. Each secret is encrypted with the public key of the server that uses
+it.
 
 A connected server presents its public key with each request. For bundles, the key is remembered from the server's
 enrolment or from its last receipt.
@@ -19,7 +20,9 @@ from coordinator.trust import certificates, secret_transfer
 async def collect(
     ctx: context.RequestContext, servers: Mapping[names.ServerId, names.ServerName]
 ) -> tuple[dict[str, bytes], list[str]]:
-    """Return the responses to all requests that these servers can make, and a warning for each that is missing."""
+    """Return the responses to all secret requests that these servers can make, and warnings about the secrets
+    that cannot be included.
+    """
     responses, warnings = dict[str, bytes](), list[str]()
     documents = await revisions.distributed(ctx)
     for server_id, name in servers.items():

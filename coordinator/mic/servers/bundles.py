@@ -1,7 +1,9 @@
-"""Creates the bundle of a site without a line, and turns the receipt of its import into acks.
+"""Creates the bundle for a site that has no network connection, and converts the receipt of the bundle's import
+into acks.
 
-A receipt counts as much as a report over a connection would: the server of a relay speaks for its site, and any other
-server only for itself. It never makes a server count as connected, and never replaces a newer ack.
+A receipt is trusted like a report over a connection: the server of a site relay may report for its whole site,
+and any other server only for itself. A receipt never makes a server count as connected, and never replaces a
+newer ack.
 """
 
 import anyio.to_thread

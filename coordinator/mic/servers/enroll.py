@@ -69,7 +69,7 @@ def proven_key(request: x509.CertificateSigningRequest) -> ec.EllipticCurvePubli
 
 
 def public_pem(key: ec.EllipticCurvePublicKey) -> bytes:
-    """The key in the form that `authority.issue` takes."""
+    """Return the public key as PEM, the form that `authority.issue` takes."""
     form = serialization.PublicFormat.SubjectPublicKeyInfo
     return key.public_bytes(serialization.Encoding.PEM, form)
 
@@ -98,8 +98,8 @@ def admission(ctx: context.RequestContext, name: names.ServerName, key_digest: s
 
 
 async def park(ctx: context.RequestContext, server: names.ServerId) -> None:
-    """Mark a server as unassigned (parked) once nothing runs on it, until a revision lists it again. Other
-    servers are left unchanged.
+    """Mark a server as unassigned (parked) after all its roles have stopped. The server stays unassigned until a
+    revision lists it again. Other servers are left unchanged.
     """
     async with ctx.write_lock:
         request = ctx.master.convergence.asked.get(server)

@@ -32,7 +32,7 @@ def change(
     caller: context.Caller | None = None,
     detail: str = "",
 ) -> context.Change:
-    """The change that revokes `server`; hold `ctx.write_lock` until it is committed."""
+    """Build the change that revokes `server`. Hold `ctx.write_lock` until the change is committed."""
     content = ctx.state.content
     body = content.trust.content
     revoked = (*(server_id for server_id in body.revoked if server_id != server), server)

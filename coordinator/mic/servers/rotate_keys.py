@@ -188,8 +188,8 @@ def _target(ctx: context.RequestContext, held: objects.Target) -> list[mirror.An
 
 
 async def _records(ctx: context.RequestContext) -> None:
-    """Sign the records of earlier revisions too, because the next leader could not verify them once the old key
-    is retired.
+    """Sign the records of earlier revisions again, because the next leader could not verify their old signatures
+    after the old key is retired.
     """
     async with ctx.write_lock:
         ctx.may_change()
@@ -216,7 +216,7 @@ def _old(ctx: context.RequestContext, raw: bytes) -> bool:
 
 
 def progress(ctx: context.RequestContext) -> Progress:
-    """The keys in use, and the servers that have not adopted the newest."""
+    """Return the keys in use, and the servers that have not adopted the newest keys."""
     body = ctx.state.content.trust.content
     active = len(body.keys) - len(body.retired)
     under_way = len(body.roots) > 1 or active > 1
@@ -237,7 +237,9 @@ def _waited(ctx: context.RequestContext, seat: objects.Admission) -> Waited:
 
 
 def _has_taken(ctx: context.RequestContext, seat: objects.Admission) -> bool:
-    """Whether this server has reported that it holds all present objects, and a certificate of the newest CA."""
+    """Return whether the server has reported that it has all current signed objects and a certificate from the
+    newest CA.
+    """
     content = ctx.state.content
     ack = unplaced.ack(ctx, seat.server_id)
     if ack is None:

@@ -28,12 +28,12 @@ def admissions(ctx: context.RequestContext) -> tuple[objects.Admission, ...]:
 
 
 def views(ctx: context.RequestContext) -> tuple[base.ServerView, ...]:
-    """All unplaced servers as views."""
+    """Return the views of all unassigned servers."""
     return tuple(view(ctx, admission) for admission in admissions(ctx))
 
 
 def view(ctx: context.RequestContext, admission: objects.Admission) -> base.ServerView:
-    """An unplaced server, as `status` and `describe` show it."""
+    """Describe an unassigned server for `status` and `describe`."""
     server = admission.server_id
     link = place(ctx, server)
     why = "waiting for a name" if membership.is_unnamed(admission.name) else "not listed in the document"

@@ -1,8 +1,9 @@
-"""Issues the HTTPS certificate of a web role or of a relay's etcd port, signed by the CA that contexts pin.
+"""Issues the HTTPS certificate of a web role or of a relay's etcd port. The certificate is signed by the CA that
+CLI contexts trust.
 
-The request needs no user token: the connection has authenticated the server, and the document must place the
-role on that server. The certificate covers the addresses that the active document gives the server, regardless of
-what the request contains.
+The request needs no user token: the connection has authenticated the server, and the document must place the role
+on that server. The certificate covers the addresses that the active document gives the server, regardless of what
+the request contains.
 """
 
 import msgspec
@@ -28,7 +29,7 @@ class Wanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Issued(msgspec.Struct, frozen=True):
-    """The new certificate and the CA that contexts pin, both as PEM."""
+    """The new certificate and the CA that CLI contexts trust, both as PEM."""
 
     certificate_pem: str
     ca_pem: str

@@ -1,8 +1,8 @@
-"""The seed of a new system: generation 1, revision 1, signed by `server init`. An empty store adopts the seed
-exactly once.
+"""Creates and encodes the seed, which is the initial configuration of a new system (generation 1, revision 1)
+that `server init` signs.
 
-Invariants: `decode(encode(seed)) == seed`, and every adopted object was signed with the certificate authority's
-own key.
+An empty store adopts the seed exactly once. Invariants: `decode(encode(seed)) == seed`, and every adopted object
+was signed with the certificate authority's own key.
 """
 
 import msgspec
@@ -39,13 +39,13 @@ class _File(msgspec.Struct, frozen=True, array_like=True):
 
 
 class First(msgspec.Struct, frozen=True):
-    """The first server, from its identity."""
+    """Describes the first server, with values taken from that server's identity."""
 
     server_id: names.ServerId
     name: names.ServerName
     key_digest: str = ""
-    """The digest of the server's public key. Without it, only the id is pinned until the first certificate
-    renewal.
+    """The digest of the server's public key. If the digest is empty, only the server's id is checked until the
+    first certificate renewal.
     """
 
 
@@ -95,7 +95,7 @@ def coordinator_addresses(expanded: expansion.Expanded) -> tuple[objects.ParentA
 
 
 def content(seed: Seed, cluster: names.ClusterId) -> mirror.Content:
-    """The verified content of a seed. Raises `SignatureError`."""
+    """Verify a seed and return its content. Raises `SignatureError`."""
     keyring = signing.Keyring.trusting(seed.trust, cluster)
     raws = (seed.target, seed.record, seed.admission)
     taken = mirror.Content(mirror.SignedTrust(seed.trust, keyring.body))

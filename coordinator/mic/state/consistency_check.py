@@ -135,7 +135,7 @@ def _version(signed: Iterable[mirror.AnySigned], items: list[str]) -> names.Vers
 
 
 def _bodies(items: Sequence[port.KeyValue], values: list[str]) -> frozenset[str]:
-    """Digests of the bodies whose content matches their name."""
+    """Return the digests of the stored documents whose content matches the digest in their key."""
     good = []
     for prefix, group in _groups(items, BODIES):
         digest = prefix.removeprefix(BODIES).rstrip(b"/").decode(errors="replace")
@@ -154,7 +154,7 @@ def _bodies(items: Sequence[port.KeyValue], values: list[str]) -> frozenset[str]
 def _groups(
     items: Sequence[port.KeyValue], start: bytes
 ) -> Iterable[tuple[bytes, tuple[port.KeyValue, ...]]]:
-    """The keys below `start`, grouped by all but their last part."""
+    """Return the keys under `start`, grouped by the key without its last path segment."""
     groups: dict[bytes, list[port.KeyValue]] = {}
     for item in items:
         if item.key.startswith(start):

@@ -61,7 +61,7 @@ class Journal:
         return f"{self._term}.{self._number}"
 
     def look(self, now: Look, reasons: Mapping[names.ServerId, str]) -> None:
-        """Record the differences to the last observation; the first one is the starting point."""
+        """Record the differences from the previous observation. The first observation only sets the baseline."""
         before, self._last = self._last, now
         if before is not None:
             for event in _differences(before, now, reasons):
@@ -92,7 +92,7 @@ class Book:
         self.seen = -1
         """Index of the state at the last observation."""
         self.looked = 0.0
-        """Monotonic second of the last observation."""
+        """The monotonic time of the last observation, in seconds."""
 
 
 def _differences(before: Look, now: Look, reasons: Mapping[names.ServerId, str]) -> Iterator[views.Event]:

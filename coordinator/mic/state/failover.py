@@ -1,4 +1,6 @@
-"""What the coordinator's request handlers know about the sets of standbys, and what they ask of them."""
+"""Holds the state of the standby groups for the coordinator's request handlers, and the switchovers and retries
+that the handlers request.
+"""
 
 from collections.abc import Container
 
@@ -14,25 +16,29 @@ class Pending(msgspec.Struct, frozen=True):
 
     request: succession.Request
     until: float
-    """The monotonic second at which the request expires."""
+    """The monotonic time at which the request expires, in seconds."""
 
 
 class Board(msgspec.Struct):
-    """Shared between `programs.active_roles` and the handlers. Mappings other than `instances` are keyed by the name of the set."""
+    """The state that `programs.active_roles` and the request handlers share. All mappings except `instances` are
+    keyed by the name of the standby group.
+    """
 
     sets: dict[str, tuple[records.Record, succession.View]] = {}
     limitations: dict[str, tuple[names.SiteName | None, str]] = {}
-    """The site of a group whose active instance stops if it loses the coordinator, and the reason."""
+    """The site and the reason for each group whose active instance stops if the coordinator becomes unreachable."""
     waits: dict[str, str] = {}
-    """Why no other instance of a set is active yet."""
+    """For each standby group, why no other instance is active yet."""
     instances: dict[tuple[names.ServerName, names.RoleName], str] = {}
     """The state of each instance, by server and role: `active`, `synced`, `standby`, `stopped` or `unknown`."""
     requests: dict[str, Pending] = {}
     retries: set[str] = set()
-    """The sets whose failed move is to be tried again."""
+    """The standby groups whose failed move is to be retried."""
 
     def dependent_groups(self, sites: Container[str] | None) -> dict[str, str]:
-        """Return the limitations by the name of the group, for these sites or for all."""
+        """Return the groups whose active instance depends on the coordinator, each with the reason. If `sites` is
+        None, all sites are included.
+        """
         return {
             standby.title(name): reason
             for name, (site, reason) in sorted(self.limitations.items())
@@ -40,11 +46,13 @@ class Board(msgspec.Struct):
         }
 
     def retry_failed_moves(self) -> None:
-        """Let every abandoned handover of a move be tried again."""
+        """Request a retry of every move whose handover was abandoned."""
         self.retries |= {name for name, (record, _view) in self.sets.items() if record.failure}
 
     def failure(self, name: str) -> str:
-        """Return why the last handover of a set was abandoned, unless another attempt has been requested."""
+        """Return why the last handover of a standby group was abandoned, unless another attempt has been
+        requested.
+        """
         if name not in self.sets or name in self.retries:
             return ""
         record, pending = self.sets[name][0], self.requests.get(name)

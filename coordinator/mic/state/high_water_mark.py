@@ -1,10 +1,10 @@
-"""Decides whether the coordinator may issue revisions, by comparing its store with the high-water mark, the
-ledger and the seed.
+"""Decides whether the coordinator may issue revisions, by comparing its store with the high-water mark, this
+server's local configuration cache (ledger) and the initial configuration (seed).
 
-The mark is kept outside the store to detect a store that was lost, emptied or restored from an old copy. Such a
-store would issue a revision number twice (invariant I1). Recovery is never automatic.
-
-The mark never decreases, and the seed is adopted only if there is no evidence that a revision was ever issued.
+The high-water mark is the greatest version ever issued. It is kept outside the store to detect a store that was
+lost, emptied or restored from an old copy. Such a store would issue a revision number twice (invariant I1).
+Recovery is never automatic. The high-water mark never decreases, and the seed is adopted only if there is no
+evidence that a revision was ever issued.
 """
 
 import threading
@@ -43,12 +43,12 @@ class Staging(Protocol):
 
 
 class HighWater:
-    """The file that holds the mark. It is thread-safe, because the need for recovery may be stored while a change
-    is prepared.
+    """The file that holds the high-water mark. The class is thread-safe, because the coordinator may record that
+    it needs recovery while it is preparing a change.
     """
 
     def __init__(self, disk: effects.Disk) -> None:
-        """Raises `NewerError`."""
+        """Read the high-water mark from the disk. Raises `NewerError` if the file has a newer format."""
         self._disk = disk
         self._writing = threading.Lock()
         self.damaged = False
@@ -68,7 +68,7 @@ class HighWater:
             return None
 
     def raise_to(self, mark: Mark) -> None:
-        """Raise the mark durably, blocking for an fsync. A lower mark is ignored."""
+        """Raise the high-water mark durably, blocking for an fsync. A value below the current one is ignored."""
         with self._writing:
             mark = self._raised(mark)
             if mark == self.mark and not self.damaged:
@@ -97,8 +97,8 @@ class HighWater:
         return mark == self._staged and self._disk.is_staged(NAME)
 
     def prepare(self, mark: Mark) -> None:
-        """Stage the mark before a revision is issued, so that `raise_to` succeeds even if the disk fills up in
-        between.
+        """Write the high-water mark to a staging file before a revision is issued, so that `raise_to` succeeds
+        even if the disk fills up in between.
 
         Blocks for an fsync. Raises `NoSpaceError`, in which case the revision must not be issued.
         """
@@ -123,12 +123,12 @@ class HighWater:
 
 
 def mark_of(content: mirror.Content) -> Mark:
-    """The mark after this content has been issued."""
+    """Return the high-water mark that applies after this content has been issued."""
     return Mark(content.version, content.numbers.target)
 
 
 def outdated(content: mirror.Content, version: names.Version, reason: str) -> Mark:
-    """Return a mark that makes a store with this content count as outdated."""
+    """Return a high-water mark that makes a store with this content count as outdated."""
     have = content.numbers.target
     return Mark(version, names.Serial(have.generation, have.seq + 1), reason)
 
@@ -142,7 +142,7 @@ class Sound(msgspec.Struct, frozen=True):
 
 
 class Recover(msgspec.Struct, frozen=True):
-    """The store is older than the mark; nothing may be issued."""
+    """The store is older than the high-water mark, so no revision may be issued."""
 
     reason: str
 

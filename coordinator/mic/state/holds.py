@@ -15,7 +15,7 @@ MAINTENANCE, FREEZE = "maintenance", "freeze"
 
 
 def in_force(held: Iterable[records.Hold], wall: float, kind: str = "") -> tuple[records.Hold, ...]:
-    """Return the holds that have not expired."""
+    """Return the maintenance periods and freezes that have not expired."""
     return tuple(one for one in held if one.until > wall and kind in {"", one.kind})
 
 
@@ -40,6 +40,6 @@ def over(held: Iterable[records.Hold], item: convergence.Asked, wall: float) -> 
 
 
 def told(one: records.Hold) -> str:
-    """Describe a hold, for example `until 2026-12-18 18:00:00Z by ann: reason`."""
+    """Describe a maintenance period or freeze, for example `until 2026-12-18 18:00:00Z by ann: reason`."""
     why = f": {one.message}" if one.message else ""
     return f"until {dt.datetime.fromtimestamp(one.until, dt.UTC):%Y-%m-%d %H:%M:%SZ} by {one.author}{why}"

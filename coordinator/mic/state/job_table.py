@@ -51,7 +51,7 @@ class Table:
         self._due: dict[names.ServerName, tuple[float, object]] = {}
 
     def load(self, reports: Mapping[bytes, bytes], queue: Iterable[bytes]) -> None:
-        """Take the stored reports, by key, and the stored queue. Only the first call has an effect."""
+        """Load the stored reports, keyed by store key, and the stored queue. Only the first call has an effect."""
         if self.loaded:
             return
         for key, value in reports.items():
@@ -78,7 +78,9 @@ class Table:
         return now >= due or asked_over != connection
 
     def asking(self, server: names.ServerName, connection: object, now: float) -> None:
-        """Note that the server is being asked. It is asked again later unless its report arrives."""
+        """Record that the server is being polled. If its report does not arrive, the server is polled again
+        later.
+        """
         self._due[server] = (now + 2 * RETRY_S, connection)
 
     def expect(self, server: names.ServerName, now: float) -> None:

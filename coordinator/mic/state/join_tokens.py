@@ -35,7 +35,7 @@ class Join(msgspec.Struct, frozen=True, array_like=True):
         return PREFIX + self.id.encode()
 
     def state(self, wall: float) -> str:
-        """The state in one word."""
+        """Return the token's state as one word."""
         if self.key_digest:
             return "used"
         if self.revoked:

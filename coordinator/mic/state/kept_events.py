@@ -92,7 +92,7 @@ class Log:
     def unwell(self) -> AbstractSet[str]:
         """Return the names of the servers that have not converged according to the log.
 
-        `look` needs any other server only while that server has not converged.
+        An observation for `look` must include these servers. It may omit any other server that has converged.
         """
         return self._unwell
 

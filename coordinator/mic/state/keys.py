@@ -62,7 +62,7 @@ def record(revision: int) -> bytes:
 
 
 def body(digest: str) -> bytes:
-    """Prefix of the chunks of a body."""
+    """Return the key prefix for the chunks of the document with this digest."""
     return b"/config/bodies/" + digest.encode() + b"/"
 
 
@@ -84,7 +84,7 @@ def active(name: str) -> bytes:
 
 
 def document(revision: int) -> bytes:
-    """Prefix of the chunks of this revision's uploaded text."""
+    """Return the key prefix for the chunks of a revision's uploaded text."""
     return b"/private/documents/" + _number(revision) + b"/"
 
 
@@ -94,7 +94,7 @@ def events(number: int) -> bytes:
 
 
 def changes(revision: int) -> bytes:
-    """Prefix of the chunks of what a revision changed."""
+    """Return the key prefix for the chunks of a revision's change summary."""
     return CHANGES + _number(revision) + b"/"
 
 
@@ -107,13 +107,15 @@ def draft(draft_id: str) -> bytes:
 
 
 def draft_text(draft_id: str) -> bytes:
-    """Prefix of the chunks of a draft's text; not below the drafts, so that listing drafts does not read the texts."""
+    """Return the key prefix for the chunks of a draft's text. It is outside the prefix of the drafts, so that
+    listing drafts does not read their texts.
+    """
     return b"/private/draft-texts/" + draft_id.encode() + b"/"
 
 
 def kv_lease(lease: int) -> bytes:
-    """Return the key that marks a user's lease. It exists as long as the lease, and users can revoke only leases
-    that have one.
+    """Return the key that identifies a lease as a user's lease. The key is deleted when the lease ends, and users
+    can revoke only leases that have such a key.
     """
     return KV_LEASES + _number(lease)
 
@@ -124,12 +126,12 @@ def kv_request(digest: str) -> bytes:
 
 
 def draft_body(draft_id: str) -> bytes:
-    """Prefix of the chunks of a valid draft's canonical form."""
+    """Return the key prefix for the chunks of a valid draft's canonical form."""
     return b"/private/draft-bodies/" + draft_id.encode() + b"/"
 
 
 def migration_document(kind: str, digest: str) -> bytes:
-    """Prefix of the chunks of a document (`body`) or of its uploaded files (`text`)."""
+    """Return the key prefix for the chunks of a document (`body`) or of its uploaded files (`text`)."""
     return MIGRATION_DOCUMENTS + f"{kind}-{digest}/".encode()
 
 
@@ -138,7 +140,9 @@ def member(server: names.ServerId) -> bytes:
 
 
 def public_key(server: names.ServerId) -> bytes:
-    """The public key of a server, to which the secrets in a bundle are encrypted."""
+    """Return the store key that holds a server's public key. The secrets in a bundle are encrypted with that
+    public key.
+    """
     return b"/private/public-keys/" + server.encode()
 
 

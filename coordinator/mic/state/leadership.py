@@ -43,10 +43,11 @@ class HeldError(errors.ConflictError):
 
 
 async def holder(store: port.Store, server: names.ServerId) -> names.ServerId | None:
-    """Return the other server that holds the leadership, or None if it is free. Raises `NoQuorumError`.
+    """Return the other server that holds the leadership, or None if the leadership is free. Raises
+    `NoQuorumError`.
 
-    This server's own lease counts as free: its holder had this server's store open, which only one process can do
-    at a time.
+    A lease from this server counts as free. The process that acquired the lease had this server's store open, and
+    only one process can have the store open at a time.
     """
     item = await store.get(keys.LEASE)
     if item is None:
@@ -82,7 +83,7 @@ class Office:
     def __init__(self, store: port.Store, clock: effects.Clock, entry: records.Term, session: int) -> None:
         self.term = entry.term
         self.over = False
-        """Set once nothing may be written under this term, or a result is unknown."""
+        """Whether writing has stopped, because this term has ended or the outcome of a write is unknown."""
         self._store = store
         self._clock = clock
         self._value = records.encode(entry)
@@ -135,7 +136,7 @@ class Office:
 
     @property
     def left_s(self) -> float:
-        """Seconds for which the lease may be used without another renewal."""
+        """Return the seconds for which the lease may be used without another renewal."""
         if self.over:
             return 0.0
         return math.inf if self._alone else max(0.0, self._until - self._clock.monotonic())
@@ -227,7 +228,9 @@ class Office:
         )
 
     async def _why(self) -> None:
-        """Raise the error for a failed condition, which is either the term's or the caller's."""
+        """Raise the error for a failed transaction condition: either the term has changed, or the caller's own
+        condition failed.
+        """
         item = await self._store.get(keys.TERM)
         if item is None or item.value != self._value:
             self.over = True

@@ -49,7 +49,7 @@ def by_name(content: mirror.Content) -> Mapping[names.ServerName, objects.Admiss
 
 
 def asked(content: mirror.Content, expanded: expansion.Expanded) -> dict[names.ServerId, convergence.Asked]:
-    """All servers that must ack this configuration."""
+    """Return all servers that must acknowledge this configuration."""
     places, live = topology.places(expanded.document), by_name(content)
     result = {
         live[server].server_id if server in live else placeholder(server): convergence.Asked(server, site)
@@ -80,9 +80,9 @@ class LastAsked:
 
 
 def seated(content: mirror.Content, expanded: expansion.Expanded) -> tuple[objects.Admission, ...]:
-    """Return the renumbered membership records that this document changes.
+    """Return the membership records that this document changes, with new serial numbers.
 
-    These belong to placed servers, and to unassigned servers for which the coordinator's addresses change.
+    The records belong to placed servers, and to unassigned servers for which the coordinator's addresses change.
     """
     places = topology.places(expanded.document)
     parents = bootstrap.coordinator_addresses(expanded)
@@ -109,8 +109,8 @@ def parked(content: mirror.Content, server: names.ServerId) -> tuple[objects.Adm
 def readmitted(
     content: mirror.Content, expanded: expansion.Expanded, shown: objects.Admission
 ) -> objects.Admission:
-    """Replace a membership record that only its server still has. The new record has a higher number and this
-    document's placement.
+    """Replace a membership record that the store has lost but the server still has. The new record has a higher
+    serial number and the site that this document specifies.
     """
     place = topology.place(expanded.document, shown.name)
     if place is not None:

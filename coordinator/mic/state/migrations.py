@@ -23,7 +23,9 @@ class Documents(msgspec.Struct, frozen=True):
     texts: tuple[records.Text, ...] = ()
     """The uploaded files of the goal, with their comments."""
     base_texts: tuple[records.Text, ...] = ()
-    """The source of `base` once another change has been merged into it. Until then, its revision has the source."""
+    """The source files of `base`, set after another change has been merged into `base`. Until then, the source is
+    stored with the revision of `base`.
+    """
 
     def texts_of(self, document: model.Document) -> tuple[records.Text, ...]:
         """Return the files of either end of the migration. A document in between has none."""
@@ -32,7 +34,7 @@ class Documents(msgspec.Struct, frozen=True):
         return self.base_texts if document == self.base else ()
 
     def ends(self, migration: rollout_record.Migration) -> tuple[model.Document, model.Document]:
-        """Return the document that the migration is leaving and the one that it is heading for."""
+        """Return the migration's origin and destination documents."""
         return (self.goal, self.base) if migration.back else (self.base, self.goal)
 
     def named_in(self, record: rollout_record.Record) -> rollout_record.Record:

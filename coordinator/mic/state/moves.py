@@ -1,9 +1,9 @@
 """The record that the store keeps while it is being moved to other members.
 
-The record is written before the new members start copying. It is marked as decided in the transaction that issues
-the revision which places `mic` on them. From then on, any coordinator that finds the record shuts down the old
-group, and nothing is issued until the new group runs. The record is deleted once all new members have the data
-and the former members have deleted theirs.
+The record is written before the new members start copying. It is marked as decided in the same transaction as the
+revision that places `mic` on the new members. From then on, any coordinator that finds the record shuts down the
+old group, and nothing is issued until the new group runs. The record is deleted after all new members have copied
+the data and the former members have deleted their copies.
 """
 
 from typing import Protocol

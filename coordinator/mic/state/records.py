@@ -38,7 +38,7 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):
-    """The head of a draft; its text is stored in chunks under another key."""
+    """The metadata of a draft. The draft's text is stored in chunks under another key."""
 
     id: names.DraftId
     digest: names.Digest
@@ -101,7 +101,7 @@ class Holder(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def following(self) -> standby.Instance | None:
-        """The next instance."""
+        """Return the instance that takes over next, or None."""
         if not self.next_server:
             return None
         return standby.Instance(names.ServerName(self.next_server), names.RoleName(self.next_role))
@@ -186,7 +186,7 @@ class Tried(msgspec.Struct, frozen=True, array_like=True):
     """Counts of password attempts, as `domains.login_limits.Kept`."""
 
     wall: float
-    """Wall-clock seconds of the counts."""
+    """The Unix time at which the counts were taken."""
     spent: tuple[tuple[tuple[str, ...], float], ...] = ()
     entered: tuple[tuple[str, ...], ...] = ()
 
@@ -264,16 +264,18 @@ class Term(msgspec.Struct, frozen=True, array_like=True):
     term: int
     server: names.ServerId
     nonce: str
-    """Distinguishes two holders of the same number."""
+    """Distinguishes two coordinators that have the same term number."""
 
 
 class UserLease(msgspec.Struct, frozen=True, array_like=True):
-    """A lease created by users; its key contains the id."""
+    """A lease that a user created. The lease's id is part of this record's store key."""
 
     ttl_s: float
     holder: str
     scopes: tuple[str, ...] = ()
-    """Scopes of the token that created it: its keys may be outside the scopes of the account's other tokens."""
+    """The scopes of the token that created the lease. The lease's keys may be outside the scopes of the account's
+    other tokens.
+    """
 
 
 def encode(entry: msgspec.Struct) -> bytes:

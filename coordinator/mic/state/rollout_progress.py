@@ -1,4 +1,6 @@
-"""What the coordinator knows about the rollout in progress only in memory. A new coordinator works it out again."""
+"""The state of the rollout in progress that the coordinator keeps only in memory. A new coordinator computes this
+state again.
+"""
 
 import msgspec
 

@@ -1,8 +1,9 @@
-"""The record of one rollout: its steps, how far it has come, and how it ended.
+"""The record of one rollout: its steps, its progress, and its outcome.
 
-Every change is a rollout. A plain apply has one step, a staged rollout has one step per stage, and a migration replaces
-its steps each time the planner produces the next document. The coordinator stores the most recent record that outlives
-the request that created it. New fields must come last and have a default.
+Every change is a rollout. A plain apply has one step, a staged rollout has one step per stage, and a migration
+replaces its steps each time the planner produces the next document. The coordinator stores a record only if the
+rollout continues after the request that started it, and keeps only the most recent such record. New fields must
+come last and have a default.
 """
 
 import enum
@@ -49,7 +50,9 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
 
     stages: tuple[str, ...] = ()
     lenient: bool = False
-    """The stages are a default, so stages that do not fit the change are dropped instead of rejected."""
+    """Whether the stages come from a default. If so, stages that do not fit the change are dropped instead of
+    rejected.
+    """
     by_site: bool = False
     healthy_s: float = 0.0
     keep: int = 0
@@ -138,7 +141,9 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     skipped: tuple[names.ServerId, ...] = ()
     """Servers that an operator has told the rollout not to wait for."""
     released_offline: tuple[names.ServerId, ...] = ()
-    """Servers that were already offline when they were told to run the revision, so it cannot have cut them off."""
+    """Servers that were already offline when they were told to run the revision, so the revision cannot be why
+    they disconnected.
+    """
     retried: bool = False
     """An operator retried the current step, so failed servers get time to recover."""
     confirmation: Confirmation | None = None

@@ -18,7 +18,9 @@ class Stored(msgspec.Struct, frozen=True, array_like=True):
 
     record: rollout_record.Record
     fingerprint: bytes
-    """Identifies the summaries that were written with the record. If they differ now, 0.2.0 has changed them."""
+    """Identifies the summaries that were written with the record. If the stored summaries no longer match, a
+    0.2.0 coordinator has changed them.
+    """
 
 
 class Latest(msgspec.Struct, frozen=True):
@@ -73,7 +75,9 @@ async def _read(store: port.Store, key: bytes, decoder: msgspec.msgpack.Decoder[
 
 
 def _reconciled(record: rollout_record.Record, target: objects.Target) -> rollout_record.Record:
-    """Adjust a rollout in progress to the target, which an older coordinator may have changed without knowing of it."""
+    """Adjust a rollout in progress to the signed target. An older coordinator that was unaware of the rollout may
+    have changed the target.
+    """
     is_prepared = target.prepared is not None and target.prepared.revision == record.version.revision
     if is_prepared or not record.steps or (record.current is None and not record.awaits_confirmation):
         return rollout_record.finished_if_complete(record, target.active.digest)

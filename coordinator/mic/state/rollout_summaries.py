@@ -31,7 +31,9 @@ class Summaries(msgspec.Struct, frozen=True, array_like=True):
 
 
 def updated(summaries: Summaries, record: Record) -> Summaries:
-    """Return the summaries with every kind that the record belongs to replaced."""
+    """Return the summaries, updated from the record. Only the summaries that apply to the record (staged rollout,
+    confirmation, migration) are replaced.
+    """
     return Summaries(
         _staged(record) if record.is_staged else summaries.staged,
         _trial(record) or summaries.trial,

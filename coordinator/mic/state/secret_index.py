@@ -23,11 +23,14 @@ class Secret(msgspec.Struct, frozen=True, array_like=True):
 
     name: str
     current: int
-    """The version that a role gets if the active revision does not use the secret. While it does, its pin decides, and
-    this number may be that of an aborted rotation. `upkeep.on_activation` corrects it when the last use ends.
+    """The version that a role gets if the active revision does not use the secret.
+
+    While the active revision uses the secret, the version pinned in that revision applies instead, and this field
+    may refer to an aborted rotation. `upkeep.on_activation` corrects the field when the last use of the secret
+    ends.
     """
     versions: tuple[Version, ...]
-    """Oldest first."""
+    """The versions of the secret, oldest first."""
 
     def version(self, number: int) -> Version | None:
         return next((version for version in self.versions if version.number == number), None)

@@ -180,7 +180,9 @@ async def _seen(store: port.Store) -> dict[str, state_records.SiteSeen]:
 
 
 def prune(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, ...], State]:
-    """Remove all but the last `REVISIONS_KEPT` revisions and those in `held`, which some server still has."""
+    """Remove old revisions. Keep the last `REVISIONS_KEPT` revisions, and keep the revisions in `held`, which
+    some server still has.
+    """
     newest = sorted(past.records)[-limits.REVISIONS_KEPT :]
     kept = held.union(newest)
     return _without(past, [revision for revision in past.records if revision not in kept])

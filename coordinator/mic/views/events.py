@@ -42,8 +42,9 @@ async def _looked(ctx: context.RequestContext) -> event_log.Journal:
 def observe(
     ctx: context.RequestContext, unwell: AbstractSet[str] | None = None
 ) -> tuple[event_log.Look, dict[names.ServerId, str]]:
-    """Return the observed state, and the reason why each unconverged server has not converged. If `unwell` is
-    given, converged servers are omitted unless it lists them.
+    """Return the observed state, and the reason why each unconverged server has not converged.
+
+    If `unwell` is given, a converged server is included only if its name is in `unwell`.
     """
     picture, past = ctx.master.convergence, ctx.state
     held, record = past.rollouts.get(past.rollout), past.records.get(past.version.revision)
@@ -97,7 +98,7 @@ async def events(
 
 
 async def differ(ctx: context.RequestContext, _caller: context.Caller, request: views.Diff) -> views.Differs:
-    """The differences between two documents. Raises `InvalidError`, `NotFoundError`, `UsageError`."""
+    """Return the differences between two documents. Raises `InvalidError`, `NotFoundError` or `UsageError`."""
     old, old_name = await _document(ctx, request.old)
     new, new_name = await _document(ctx, request.new)
 
@@ -127,7 +128,7 @@ async def differ(ctx: context.RequestContext, _caller: context.Caller, request: 
 async def _document(
     ctx: context.RequestContext, source: base.Source | None
 ) -> tuple[document_source.Prepared, str]:
-    """The document and its name for messages."""
+    """Return the document, and the name to use for it in messages."""
     if source is None or not (source.files or source.draft or source.revision):
         source = base.Source(revision=ctx.state.version.revision)
         if not source.revision:

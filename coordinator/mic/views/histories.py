@@ -13,7 +13,9 @@ from coordinator.propagation.parent import requests
 async def asked(
     ctx: context.RequestContext, server: names.ServerId, role: str = ""
 ) -> Mapping[str, programs.History]:
-    """Return the exit history by role: for one role, or for all roles without their program output."""
+    """Return the exit history, keyed by role. If no role is given, return the history of all roles, but without
+    their program output.
+    """
     code, answer = await ctx.ask(server, requests.EXITS, msgspec.json.encode({"role": role}))
     if code:
         return {}

@@ -29,7 +29,9 @@ async def of(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.
 
 
 def _view(role: expansion.PlacedRole, ack: messages.AckState) -> base.RoleView:
-    """Return one role. An ack lists only the roles with problems, so the others are healthy if the server was ready."""
+    """Return the view of one role. An ack lists only the roles with problems, so an unlisted role is healthy if
+    the server was ready.
+    """
     revision = str(ack.version)
     problem = next((reported for reported in ack.roles if reported.role == role.name), None)
     if problem is not None:

@@ -187,7 +187,11 @@ class Watcher:
     def _change(
         self, moved: frozenset[names.ServerId], happened: Sequence[commands.Operation]
     ) -> context.Change | None:
-        """`moved` lists the servers that connected or disconnected, `happened` writes the events since the last commit."""
+        """Build the change that stores the servers' state, or return None if there is nothing to store.
+
+        `moved` lists the servers that connected or disconnected. `happened` contains the writes for the events
+        since the last commit.
+        """
         ctx = self._ctx
         operations, changed = list[commands.Operation](), dict[str, records.SiteSeen]()
         for site, item in picture(ctx, self._places).items():
@@ -212,7 +216,7 @@ def _traced(event: records.Event, trace: str) -> records.Event:
 
 
 def _differs(held: records.Rollout, current: records.Rollout) -> bool:
-    """Return whether the rollout must be stored again, which is the case when its state changes, but not for each
-    server's progress.
+    """Return whether the rollout must be stored again. A change of the rollout's state requires that, but the
+    progress of a single server does not.
     """
     return (held.state, held.converged_ms) != (current.state, current.converged_ms)

@@ -50,7 +50,7 @@ class _Place(msgspec.Struct, frozen=True):
 def _page(
     entries: Sequence[_Entry], key: Callable[[_Entry], str], after: str, limit: int
 ) -> tuple[Sequence[_Entry], str]:
-    """Entries after the cursor, sorted by `key`, and the next cursor."""
+    """Return one page of the entries after the cursor, and the next cursor. `entries` must be sorted by `key`."""
     begin = bisect.bisect_right(entries, after, key=key) if after else 0
     end = begin + min(max(limit, 1), PAGE)
     page = entries[begin:end]
@@ -107,7 +107,9 @@ def _first(entry: tuple[str, object]) -> str:
 def _places(
     ctx: context.RequestContext, caller: context.Caller, request: views.Nodes | views.Roles
 ) -> list[_Place]:
-    """Servers of the active document that match the request and that the caller may see, by site and name."""
+    """Return the servers of the active document that match the request and that the caller may see, sorted by
+    site and name.
+    """
     picture, seen = ctx.master.convergence, visibility.sites(ctx, caller.person)
     selected = selection.select(ctx.state.expanded, _selector(request), seen)
     ids = {item.name: server_id for server_id, item in picture.asked.items()}
@@ -122,20 +124,22 @@ def _places(
 
 
 def _troubles(place: _Place) -> Mapping[names.RoleName, messages.RoleAck]:
-    """Roles that a server lists in its ack."""
+    """Return the roles that a server lists in its ack, which are those that are unhealthy or not ready yet."""
     if place.facts is None or place.facts.ack is None:
         return {}
     return {role.role: role for role in place.facts.ack.roles}
 
 
 def _names_all(place: _Place) -> bool:
-    """Whether the server lists every role that is not ready, so that the others are ready."""
+    """Return whether the server's ack lists every role that is not ready. If it does, all unlisted roles are
+    ready.
+    """
     named = 0 if place.facts is None or place.facts.ack is None else len(place.facts.ack.roles)
     return place.speaks and 0 < named < limits.ACK_ROLES
 
 
 def _state(place: _Place, trouble: messages.RoleAck | None) -> tuple[str, str]:
-    """(state, reason) of a role."""
+    """Return the state of a role and the reason for that state."""
     if trouble is not None:
         return role_states.of(
             trouble
@@ -146,7 +150,7 @@ def _state(place: _Place, trouble: messages.RoleAck | None) -> tuple[str, str]:
 
 
 async def roles(ctx: context.RequestContext, caller: context.Caller, request: views.Roles) -> views.RolesView:
-    """Counts by type and state, and one page of names."""
+    """Return one page of the matching roles, and the number of matching roles by type and state."""
     uses: dict[tuple[str, ...], usage.Use] = {(use.server, use.role): use for use in await usage.uses(ctx)}
     places = _places(ctx, caller, request)
     counts: dict[str, collections.Counter[str]] = {}
@@ -175,7 +179,9 @@ def _with_artifacts(row: views.RoleRow, use: usage.Use | None) -> views.RoleRow:
 def _count_roles(
     laid: placement_index.Laid, place: _Place, wanted: str, counts: dict[str, collections.Counter[str]]
 ) -> None:
-    """Count by type; only the roles that the server reports are counted singly."""
+    """Add a server's roles to `counts`, by type and state. Only the roles that the server's ack lists are
+    examined individually.
+    """
     state, troubles = _state(place, None)[0], _troubles(place)
     for kind, number in laid.types.items():
         if wanted in {"", kind}:
@@ -213,7 +219,7 @@ def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[
 
 
 async def nodes(ctx: context.RequestContext, caller: context.Caller, request: views.Nodes) -> views.NodesView:
-    """Counts by state, and one page of names."""
+    """Return one page of the matching worker processes, and the number of matching worker processes by state."""
     places = _places(ctx, caller, request)
     counts: collections.Counter[str] = collections.Counter()
     for place in places:
@@ -242,7 +248,7 @@ def _nodes(ctx: context.RequestContext, place: _Place) -> Iterator[views.NodeRow
 
 
 def _from(places: Sequence[_Place], after: str) -> Iterable[_Place]:
-    """The places from the cursor's server on."""
+    """Return the servers in order, starting with the server that the cursor refers to."""
     if not after:
         return places
     return places[
@@ -259,7 +265,9 @@ def _cursor(after: str) -> _Key:
 def _paged(
     rows: Iterator[_Entry], key: Callable[[_Entry], _Key], after: str, limit: int
 ) -> tuple[tuple[_Entry, ...], str]:
-    """The next rows after the cursor, in order, and the next cursor; only the rows that are shown are created."""
+    """Return the next rows after the cursor, in order, and the next cursor. Only the rows that are shown are
+    created.
+    """
     begun = (row for row in rows if not after or key(row) > _cursor(after))
     page = tuple(itertools.islice(begun, min(max(limit, 1), PAGE)))
     more = next(begun, None) is not None

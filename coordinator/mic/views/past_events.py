@@ -1,5 +1,5 @@
-"""Answers queries for the events that are kept in the store. Each leader reads the log once, and `last_seen`
-appends to it.
+"""Responds to queries for the events that are kept in the store. Each leader reads the log on first use, and
+`last_seen` appends to the log.
 """
 
 from coordinator import names
@@ -26,7 +26,7 @@ async def log(ctx: context.RequestContext) -> kept_events.Log:
 async def past(
     ctx: context.RequestContext, _caller: context.Caller, request: views.PastEvents
 ) -> views.PastEventsView:
-    """The newest events that match, oldest first."""
+    """Return the newest events that match the request, ordered from oldest to newest."""
     held = await log(ctx)
     limit = min(max(request.limit, 1), PAGE)
     found: list[views.Event] = []

@@ -29,7 +29,7 @@ _NOTHING = Laid(names.SiteName(""), names.ServerName(""), (), (), {})
 
 
 def of(ctx: context.RequestContext) -> Sequence[Laid]:
-    """Every server of the active document, by site and name."""
+    """Return every server of the active document, sorted by site and name."""
     return _known(ctx)[0]
 
 

@@ -48,7 +48,9 @@ class _ShellStatus(msgspec.Struct, frozen=True):
 async def rollout(
     ctx: context.RequestContext, _caller: context.Caller, request: base.WaitRollout
 ) -> base.RolloutView:
-    """Return the rollout once the index exceeds the given one, or after `wait_s`. Raises `NotFoundError`."""
+    """Return the rollout as soon as the long-poll index exceeds the index in the request, or after `wait_s`.
+    Raises `NotFoundError`.
+    """
     if request_rollout.is_active(
         ctx, request_rollout.find(ctx, request.rollout)
     ):  # other rollouts do not change any more
@@ -108,10 +110,11 @@ def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView
 def _missing(
     ctx: context.RequestContext, *, ahead: bool
 ) -> tuple[tuple[base.Blocking, ...], tuple[base.Blocking, ...]]:
-    """Return the reachable servers that are not ready, and the offline servers, each with the worst first.
+    """Return two lists, each ordered by severity: the reachable servers that are not ready, and the offline
+    servers.
 
-    If `ahead` is set, only servers that should already run the next revision are considered; otherwise only the
-    others.
+    If `ahead` is set, only the servers that should already run the next revision are considered. Otherwise, only
+    the remaining servers are considered.
     """
     picture = ctx.master.convergence
     here: dict[convergence.Sync, list[names.ServerId]] = {}
@@ -126,8 +129,8 @@ def _missing(
 def _named(
     ctx: context.RequestContext, waited: dict[convergence.Sync, list[names.ServerId]]
 ) -> tuple[base.Blocking, ...]:
-    """Return the first servers by severity and name, without sorting all of them, which would dominate the
-    request's cost.
+    """Return the first servers by severity and name. The function avoids sorting all servers, because that would
+    dominate the request's cost.
     """
     request = ctx.master.convergence.asked
     result: list[names.ServerId] = []
@@ -171,7 +174,9 @@ def rollout_reason(ctx: context.RequestContext, record: rollout_record.Record) -
 
 
 def confirmation(ctx: context.RequestContext, record: rollout_record.Record) -> stages.Trial:
-    """Describe the confirmation that a rollout needs. Its time starts when the first server gets the change."""
+    """Describe the confirmation that a rollout needs. The confirmation period starts when the first server gets
+    the change.
+    """
     assert record.confirmation is not None
     until = record.confirmation.until or ctx.clock.wall() + record.policy.confirm_s
     return stages.Trial(
@@ -209,7 +214,8 @@ async def status(
     *,
     only: frozenset[names.SiteName] | None = None,
 ) -> base.StatusView:
-    """Return the status of the system, or of the sites in `only`, once the index exceeds the given one.
+    """Return the status of the system, or of the sites in `only`, as soon as the long-poll index exceeds the
+    index in the request.
 
     Raises `NotFoundError` for an unknown site.
     """
@@ -271,8 +277,8 @@ def _programs(
 
 
 def _remarked(ctx: context.RequestContext, sites: frozenset[str]) -> list[names.ServerId]:
-    """Return the converged servers of these sites that have a warning, by name. No other part of the response
-    lists them.
+    """Return the converged servers of these sites that have a warning, sorted by name. No other part of the
+    response lists these servers.
     """
     picture = ctx.master.convergence
     result = [
@@ -421,7 +427,9 @@ async def _with_programs(
 
 
 def _near(ctx: context.RequestContext, name: str) -> str:
-    """A suggestion for a wrong name: what it names instead, or a similar server name."""
+    """Return a hint for an unknown server name. The hint says what the name refers to instead, or suggests a
+    similar server name.
+    """
     known = [item.name for item in ctx.master.convergence.asked.values()]
     return other_names.hint(ctx.state.document, name, None) or findings.near(name, known, "tiercast servers")
 
