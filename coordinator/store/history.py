@@ -23,7 +23,7 @@ Events = tuple[port.Event, ...]
 
 
 class _Block:
-    """Consecutive changes, each of one revision."""
+    """A run of consecutive changes, with one change per revision."""
 
     __slots__ = ("before", "changes", "keys", "newest_s", "revision", "size_bytes")
 
@@ -33,7 +33,7 @@ class _Block:
         self.before = before
         self.changes: list[Events] = []
         self.keys: tuple[bytes, ...] = ()
-        """The changed keys of a full block, in order."""
+        """The keys that the block changed, in sorted order. The field is set when the block is full."""
         self.size_bytes = 0
         self.newest_s = 0.0
 
@@ -70,7 +70,7 @@ class History:
 
     @property
     def floor(self) -> int:
-        """The oldest revision whose keys are still known."""
+        """Return the oldest revision whose keys can still be read."""
         return max(self._blocks[0].revision, self._compacted)
 
     @property
@@ -79,7 +79,7 @@ class History:
         return max(self._blocks[0].revision + 1, self._compacted)
 
     def add(self, state: mvcc.State, events: Events, now: float) -> None:
-        """Add the changes of one command, if any, at the monotonic second `now`."""
+        """Add the changes of one command, if any. `now` is the monotonic time in seconds."""
         self._compacted = state.compacted
         if events:
             block = self._blocks[-1]
@@ -107,7 +107,9 @@ class History:
         return keys
 
     def since(self, revision: int, prefix: bytes) -> Iterator[list[port.Event]] | None:
-        """Changes of keys with the prefix at or after `revision`, one list per revision; None if some are compacted."""
+        """Return the changes to keys with this prefix at or after `revision`, as one list per revision. Return
+        None if some of those changes were compacted.
+        """
         return None if revision < self.oldest else self._since(revision, prefix)
 
     def _since(self, revision: int, prefix: bytes) -> Iterator[list[port.Event]]:

@@ -63,7 +63,7 @@ def encode(state: mvcc.State) -> Iterator[bytes]:
 
 
 def decode(chunks: Iterable[bytes]) -> mvcc.State:
-    """Decode the state; raises DamagedError for invalid chunks."""
+    """Decode the state. Raises `DamagedError` if a chunk is invalid."""
     head: _Head | None = None
     items: list[port.KeyValue] = []
     leases: list[tuple[bytes, mvcc.Lease]] = []

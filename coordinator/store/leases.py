@@ -1,7 +1,7 @@
 """Decides when the leader may propose that a lease has expired: after a full time to live without a renewal, on
 the leader's monotonic clock.
 
-This module does no I/O, and leases that are not due add nothing to its cost.
+This module does no I/O, and it spends no time on leases that are not due.
 
 Invariant: a lease never expires earlier than its time to live after the last renewal that this leader applied, or
 after this member became the leader. A new leader therefore restarts every lease's timer.
@@ -27,12 +27,12 @@ class LeaseClock:
             for key, lease in state.leases.pairs()
         }
         self._order: list[tuple[float, int]] = []
-        """A heap of expiry times, outdated ones included."""
+        """A heap of expiry times. It may contain outdated times."""
         self._sweep()
 
     @property
     def deadline(self) -> float | None:
-        """When `due` next returns something."""
+        """Return the time at which `due` next returns a command, or None."""
         while self._order and not self._counts(*self._order[0]):
             heapq.heappop(self._order)
         return self._order[0][0] if self._order else None
@@ -40,7 +40,7 @@ class LeaseClock:
     def applied(
         self, command: commands.Command | None, result: mvcc.Result, state: mvcc.State, now: float
     ) -> None:
-        """Update after a command that changed a lease."""
+        """Update a lease's deadline after a command has changed the lease."""
         match command:
             case commands.LeaseGrant():
                 if isinstance(result, mvcc.Applied) and isinstance(result.answer, int):
@@ -51,7 +51,9 @@ class LeaseClock:
                 pass
 
     def due(self, now: float) -> tuple[commands.LeaseExpire, ...]:
-        """The commands to propose now; a lost proposal is repeated after RETRY_S."""
+        """Return the expiry commands to propose now. If a proposal is lost, its command is returned again after
+        `RETRY_S`.
+        """
         result: list[commands.LeaseExpire] = []
         while self._order and self._order[0][0] <= now:
             now_s, lease = heapq.heappop(self._order)

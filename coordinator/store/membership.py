@@ -17,7 +17,7 @@ TOKEN_BYTES = 8
 
 
 class Seat(msgspec.Struct, frozen=True):
-    """One member of a group of several."""
+    """One member of a Raft group that has several members."""
 
     token: str
     server: names.ServerId
@@ -45,7 +45,9 @@ def seats(members: Iterable[str]) -> tuple[Seat, ...]:
 
 
 def wanted(text: str) -> dict[names.ServerName, str]:
-    """Addresses by server, from `c1=10.1.0.11,c2=10.1.0.12,c3=10.1.0.13`. Raises `UsageError`."""
+    """Parse a list such as `c1=10.1.0.11,c2=10.1.0.12,c3=10.1.0.13`, and return the addresses by server name.
+    Raises `UsageError`.
+    """
     result: dict[names.ServerName, str] = {}
     for word in text.split(","):
         name, equals, address = word.strip().partition("=")

@@ -55,12 +55,14 @@ class State(msgspec.Struct, frozen=True):
     keys: tree.Tree[port.KeyValue] = tree.Tree()
     leases: tree.Tree[Lease] = tree.Tree()
     attached: tree.Tree[bytes] = tree.Tree()
-    """An index of the keys that have a lease. It maps the lease id followed by the key to the key."""
+    """An index of the keys that have a lease. Each entry maps the concatenation of lease id and key to that key."""
     sessions: tree.Tree[Session] = tree.Tree()
 
 
 class Applied(msgspec.Struct, frozen=True):
-    """The command was applied; `answer` is a TxnResult for a Txn, else the new id or 0."""
+    """The command was applied. For a `Txn`, `answer` is a `TxnResult`. For other commands, it is the id that the
+    command created, or 0.
+    """
 
     answer: port.TxnResult | int = 0
     events: tuple[port.Event, ...] = ()
@@ -89,14 +91,16 @@ def apply(state: State, command: commands.Command | None) -> tuple[State, Result
 
 
 def id_key(number: int) -> bytes:
-    """A lease or session id as a key; every integer is valid, so that no command can make `apply` fail."""
+    """Encode a lease or session id as a key. Every integer is accepted, so that no command can make `apply` fail."""
     return (number & _ID_MASK).to_bytes(8, "big")
 
 
 def select(
     keys: tree.Tree[port.KeyValue], start: bytes, end: bytes, limit: int
 ) -> tuple[tuple[port.KeyValue, ...], bool]:
-    """The key, or those in [start, end), and whether `limit` omitted some."""
+    """Return the items in [start, end), and whether `limit` omitted any. If `end` is empty, look up only the key
+    `start`.
+    """
     if not end:
         item = keys.get(start)
         return ((item,) if item is not None else (), False)
@@ -183,7 +187,9 @@ def _txn(state: State, txn: commands.Txn) -> tuple[State, Result]:
 
 
 def _known(state: State, request: commands.RequestId | None) -> Result | None:
-    """The result of this request if it was applied before, or why it is unknown; None for a new request."""
+    """Return the recorded result of a request that was already applied, or a rejection if the store no longer
+    remembers the outcome. Return None for a new request.
+    """
     if request is None:
         return None
     session = state.sessions.get(id_key(request.session))
@@ -199,7 +205,7 @@ def _known(state: State, request: commands.RequestId | None) -> Result | None:
 
 
 def _place(outcomes: tuple[Outcome, ...], number: int) -> int:
-    """The position of the number among the sorted outcomes."""
+    """Return the position of this request number in the sorted outcomes."""
     return bisect.bisect_left(outcomes, number, key=lambda outcome: outcome.number)
 
 
@@ -234,7 +240,7 @@ _RELATIONS: Final[dict[commands.Relation, Callable[[int], bool]]] = {
 
 
 def holds(item: port.KeyValue | None, compare: commands.Compare) -> bool:
-    """Whether the condition holds for a key; None: the key is absent."""
+    """Return whether the condition is true for a key. `item` is None if the key does not exist."""
     operand = compare.operand
     if compare.target is commands.Target.VALUE:
         if item is None or not isinstance(operand, bytes):
@@ -261,8 +267,8 @@ def _number(item: port.KeyValue, target: commands.Target) -> int:
 
 
 def _refusal(state: State, operations: Iterable[commands.Operation]) -> Rejected | None:
-    """Return why these operations are invalid, or None. As in etcd, a key may change only once, and its lease
-    must exist.
+    """Return why these operations are invalid, or None. As in etcd, a transaction must not change a key twice,
+    and the key's lease must exist.
     """
     puts: set[bytes] = set()
     deletes: list[commands.Delete] = []

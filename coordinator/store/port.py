@@ -33,7 +33,9 @@ KeyRange = tuple[bytes, bytes]
 
 
 class Scan(msgspec.Struct, frozen=True):
-    """Keys in order, as of the store's `revision`. `more` is set if a limit omitted some."""
+    """The result of a scan: the keys in sorted order, as of the store's `revision`. `more` is set if the limit
+    omitted any keys.
+    """
 
     items: tuple[KeyValue, ...]
     revision: int
@@ -98,7 +100,7 @@ class Batch(msgspec.Struct, frozen=True):
 
 
 class Watch(Protocol):
-    """An iterator of batches; ends when it or the store is closed."""
+    """An iterator of batches of changes. It ends when the watch or the store is closed."""
 
     @property
     def revision(self) -> int:
@@ -106,7 +108,9 @@ class Watch(Protocol):
         ...
 
     async def next(self) -> Batch:
-        """Wait for the next batch; raises NoQuorumError once the store has closed or lost its members permanently."""
+        """Wait for the next batch. Raises `NoQuorumError` if the store has closed or has lost its members
+        permanently.
+        """
         ...
 
     def __aiter__(self) -> AsyncIterator[Batch]: ...
@@ -163,11 +167,11 @@ class StoreStatus(msgspec.Struct, frozen=True):
     backend: str
     members: tuple[MemberStatus, ...]
     leader: str | None
-    """Member id; None without a leader."""
+    """The leader's member id, or None if there is no leader."""
     revision: int
     compacted: int
     size_bytes: int
-    """Size of keys and values."""
+    """The total size of the keys and values."""
     keys: int
     term: int = 0
     committed: int = 0
@@ -182,9 +186,11 @@ class StoreStatus(msgspec.Struct, frozen=True):
     open the store.
     """
     next_level: int = 0
-    """The highest level that all members support or, if that is unknown, `level`."""
+    """The highest level that all members support. If that level is unknown, the field equals `level`."""
     hidden: str = ""
-    """If the backend does not report its size, log and leader, the reason."""
+    """The reason why the backend does not report its size, log and leader. It is empty if the backend reports
+    them.
+    """
 
 
 class Store(Protocol):
@@ -203,11 +209,11 @@ class Store(Protocol):
         after: bytes = b"",
         between: KeyRange | None = None,
     ) -> Scan:
-        """Read the keys that have the prefix and are greater than `after`, currently or at an older `revision`.
+        """Read the keys that have the prefix and are greater than `after`, at the current revision or at an older
+        `revision`.
 
-        `between` narrows the scan to a range of keys, and makes the result include their `count`.
-
-        Raises NoQuorumError, and ConflictError where that revision is compacted or in the future.
+        `between` narrows the scan to a range of keys, and makes the result include their `count`. Raises
+        `NoQuorumError`, or `ConflictError` if the revision is compacted or in the future.
         """
         ...
 
@@ -248,8 +254,8 @@ class Store(Protocol):
 
     @property
     def level(self) -> int:
-        """Return the feature level. A new kind of value, key or command may be stored only from the level that
-        introduced it.
+        """Return the feature level. A new kind of value, key or command must not be stored before the store has
+        reached the level that introduced it.
         """
         ...
 
@@ -277,7 +283,9 @@ class Store(Protocol):
 
 
 class CheckReport(msgspec.Struct, frozen=True):
-    """The number of records that `check` read, and the faults; empty `findings` mean that the store is sound."""
+    """The number of records that `check` read, and the faults that it found. If `findings` is empty, the store is
+    intact.
+    """
 
     records: int
     bytes_read: int
@@ -290,15 +298,15 @@ class StoreAdmin(Protocol):
     async def members(self) -> tuple[MemberStatus, ...]: ...
 
     async def snapshot(self, target: Path) -> int:
-        """Write everything, with digests, to a new file; returns the store's revision in it."""
+        """Write the store's content, with digests, to a new snapshot file. Return the snapshot's revision."""
         ...
 
     async def check(self) -> CheckReport:
-        """Read every record and digest on disk."""
+        """Check the store for damage by reading every record and digest on disk."""
         ...
 
     async def seal(self, members: tuple[str, ...]) -> int:
-        """Seal this group permanently, so that a group of `members` can take over. Return the revision of its
-        snapshot.
+        """Close (seal) this Raft group permanently, so that a new group of `members` can take over. Return the
+        revision of this group's final snapshot.
         """
         ...

@@ -58,7 +58,7 @@ class Tree(Generic[V]):
         return Tree(root, self._size + grown)
 
     def remove(self, key: bytes) -> "Tree[V]":
-        """The tree without the key; itself if the key is absent."""
+        """Return a tree without the key. If the key does not exist, return this tree."""
         if self.get(key) is None:
             return self
         root = _remove(self._root, key)
@@ -67,7 +67,7 @@ class Tree(Generic[V]):
         return Tree(root, self._size - 1)
 
     def pairs(self, start: bytes = b"", end: bytes | None = None) -> Iterator[tuple[bytes, V]]:
-        """Pairs with start <= key < end, in order; without `end` up to the last key."""
+        """Yield the pairs with start <= key < end, in order. Without `end`, continue to the last key."""
         for leaf, first in _leaves(self._root, start):
             last = len(leaf.keys) if end is None else bisect_left(leaf.keys, end)
             for position in range(first, last):
@@ -81,7 +81,9 @@ class Tree(Generic[V]):
 
 
 def build(pairs: Iterable[tuple[bytes, V]]) -> Tree[V]:
-    """A tree from pairs in strictly rising order of their keys; raises ValueError if they are not."""
+    """Build a tree from pairs whose keys are in strictly ascending order. Raises `ValueError` if the keys are not
+    in that order.
+    """
     source = iter(pairs)
     level: list[_Node[V]] = []
     last = b""
@@ -117,7 +119,9 @@ def _first(node: _Node[V]) -> bytes:
 
 
 def _put(node: _Node[V], key: bytes, value: V) -> tuple[int, tuple[_Node[V], ...]]:
-    """Whether a key was added, and the one or two nodes that replace this one."""
+    """Put the key into a copy of the node. Return whether the key is new, and the one or two nodes that replace
+    the node.
+    """
     if isinstance(node, _Leaf):
         return _put_leaf(node, key, value)
     position = bisect_right(node.bounds, key)
@@ -149,7 +153,9 @@ def _put_leaf(leaf: _Leaf[V], key: bytes, value: V) -> tuple[int, tuple[_Node[V]
 
 
 def _remove(node: _Node[V], key: bytes) -> _Node[V] | None:
-    """The node without the key, or None when it is empty; nodes with few keys are kept."""
+    """Return a copy of the node without the key, or None if the copy would be empty. Nodes with few keys are not
+    merged.
+    """
     if isinstance(node, _Leaf):
         position = bisect_left(node.keys, key)
         keys = (*node.keys[:position], *node.keys[position + 1 :])
@@ -164,7 +170,9 @@ def _remove(node: _Node[V], key: bytes) -> _Node[V] | None:
 
 
 def _leaves(node: _Node[V], start: bytes) -> Iterator[tuple[_Leaf[V], int]]:
-    """Leaves from the one that may contain `start`, each with the position to begin at."""
+    """Yield the leaves in order, starting with the one that may contain `start`. Each leaf comes with the
+    position at which to start reading it.
+    """
     if isinstance(node, _Leaf):
         yield node, bisect_left(node.keys, start)
         return

@@ -18,7 +18,7 @@ from coordinator.store import commands, history, mvcc, port, tree
 
 
 class Watcher:
-    """One watch with its pending changes, whole transactions only."""
+    """One watch and its queue of pending changes. The queue holds only whole transactions."""
 
     def __init__(self, prefix: bytes, from_revision: int) -> None:
         self.prefix = prefix
@@ -42,7 +42,7 @@ class Watcher:
         self._reset = True
 
     def offer(self, events: list[port.Event]) -> bool:
-        """Add the next change; returns whether it fitted."""
+        """Add the next change to the queue, and return whether it fitted."""
         if self._reset or self._behind or not events or events[0].item.mod_revision < self._from_revision:
             return not self._behind
         if self._events and self._full(len(events), history.size(events)):
@@ -53,7 +53,7 @@ class Watcher:
         return True
 
     def take(self, state: mvcc.State, past: history.History) -> port.Batch:
-        """Take the waiting changes, complete up to the revision of the batch."""
+        """Remove the pending changes and return them as a batch, which is complete up to its revision."""
         if self._reset:
             self._reset = False
             self.revision = max(self.revision, state.revision)
@@ -117,7 +117,7 @@ class Hub:
             self._measure()
 
     def publish(self, state: mvcc.State, events: tuple[port.Event, ...], now: float = 0.0) -> list[Watcher]:
-        """Deliver one command's changes at the monotonic second `now`; returns the watchers to wake."""
+        """Deliver one command's changes, and return the watchers to wake. `now` is the monotonic time in seconds."""
         self.history.add(state, events, now)
         woken: dict[bytes, list[port.Event]] = {}
         for event in events:
@@ -133,7 +133,7 @@ class Hub:
         return lines
 
     def restart(self, state: mvcc.State) -> list[Watcher]:
-        """The whole state was replaced by a snapshot: every watch continues with a reset."""
+        """Make every watch continue with a reset, because a snapshot has replaced the whole state."""
         self.history = history.History(state)
         watchers = [watcher for same in self._watchers.values() for watcher in same]
         for watcher in watchers:
@@ -145,7 +145,9 @@ class Hub:
 
 
 class Wanted(msgspec.Struct, frozen=True):
-    """Keys with the prefix and greater than `after`, at most `limit` of them (0: no limit)."""
+    """A request for the keys that have the prefix and are greater than `after`. It returns at most `limit` keys
+    (0: no limit).
+    """
 
     prefix: bytes
     limit: int = 0
@@ -154,7 +156,7 @@ class Wanted(msgspec.Struct, frozen=True):
 
     @property
     def bounds(self) -> port.KeyRange:
-        """The range of keys that satisfies all restrictions."""
+        """Return the range of keys that satisfies `prefix`, `after` and `between`."""
         start = max(self.prefix, self.after + b"\0") if self.after else self.prefix
         end = commands.prefix_end(self.prefix) or commands.EVERY_KEY_END
         return (
@@ -168,7 +170,7 @@ def scan(state: mvcc.State, wanted: Wanted) -> port.Scan:
 
 
 def scan_keys(keys: tree.Tree[port.KeyValue], revision: int, wanted: Wanted) -> port.Scan:
-    """The keys as of `revision`."""
+    """Scan `keys`, which are the store's keys as of `revision`."""
     start, end = wanted.bounds
     items, more = mvcc.select(keys, start, end, wanted.limit)
     return port.Scan(items, revision, more, 0 if wanted.between is None else keys.count(start, end))

@@ -25,7 +25,7 @@ class MemoryStore:
         return self._replica.state.revision == 0
 
     def tick(self) -> None:
-        """End the expired leases."""
+        """Remove the leases that have expired."""
         for expire in self._leases.due(self._clock.monotonic()):
             self._apply(expire)
 

@@ -26,12 +26,12 @@ _REFUSALS: Final[Mapping[str, type[errors.TiercastError]]] = {
 
 
 def refusal(rejected: mvcc.Rejected) -> errors.TiercastError:
-    """The error that a caller sees for a rejected command."""
+    """Return the error to raise for a rejected command."""
     return _REFUSALS[rejected.code](rejected.detail)
 
 
 class Replica:
-    """State, history and watches of one member."""
+    """Holds one member's state, change history and watches."""
 
     def __init__(self, state: mvcc.State) -> None:
         self.state = state
@@ -48,13 +48,13 @@ class Replica:
         return result
 
     def replace(self, state: mvcc.State) -> None:
-        """Replace the whole state by that of a snapshot."""
+        """Replace the whole state with a snapshot's state."""
         self.state = state
         for watcher in self.hub.restart(state):
             self._watches[watcher].wake()
 
     def scan(self, wanted: watch.Wanted, revision: int) -> port.Scan:
-        """Read locally; the caller ensures linearizability. Raises ConflictError."""
+        """Read keys from the local state. The caller must ensure linearizability. Raises `ConflictError`."""
         if revision in (0, self.state.revision):
             return watch.scan(self.state, wanted)
         keys = self.hub.history.keys_at(revision)
@@ -66,7 +66,7 @@ class Replica:
         return watch.scan_keys(keys, revision, wanted)
 
     def open_watch(self, prefix: bytes, from_revision: int) -> "LiveWatch":
-        """Open a watch; it must be closed."""
+        """Open a watch. The caller must close it."""
         watcher = self.hub.open(prefix, from_revision)
         live = LiveWatch(self, watcher)
         self._watches[watcher] = live
@@ -83,7 +83,7 @@ class Replica:
         return self._closed
 
     def close(self) -> None:
-        """End every watch."""
+        """Close every watch."""
         self._closed = True
         for live in list(self._watches.values()):
             live.wake()

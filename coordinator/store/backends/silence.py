@@ -13,8 +13,8 @@ _KEEPALIVES: Final = 3
 
 
 def bound(connected: socket.socket) -> None:
-    """Set the socket to fail after `limits.SILENT_S` without an acknowledgement, also when idle. A Unix socket is
-    unchanged.
+    """Make the socket fail after `limits.SILENT_S` without an acknowledgement, even while the connection is idle.
+    Unix sockets are left unchanged.
     """
     if connected.family not in {socket.AF_INET, socket.AF_INET6}:
         return

@@ -22,7 +22,7 @@ _OLDEST_34: Final = (3, 4, 22)  # the first version of its line with the fixes f
 
 
 class Address(msgspec.Struct, frozen=True):
-    """`etcd://host:port[,host:port]/prefix`."""
+    """A parsed etcd address of the form `etcd://host:port[,host:port]/prefix`."""
 
     endpoints: tuple[str, ...]
     """The endpoints as `host:port`, in the order in which they are tried."""
@@ -73,7 +73,9 @@ def parse_address(text: str) -> Address:
 
 
 def parse_user(text: str) -> tuple[str, str]:
-    """Parse `user:password` from the first line of a file. Raises `UsageError`, whose message reveals neither."""
+    """Parse `user:password` from the first line of a file. Raises `UsageError`, whose message contains neither
+    the user name nor the password.
+    """
     user, colon, password = text.split("\n", 1)[0].rstrip("\r").partition(":")
     if not user or not colon or not password:
         raise errors.UsageError("the first line of the user file must have the form `user:password`")
@@ -81,7 +83,9 @@ def parse_user(text: str) -> tuple[str, str]:
 
 
 def check(access: Access) -> Access:
-    """Raises `UsageError` if a password would be sent unencrypted over a network."""
+    """Validate the credentials and return `access`. Raises `UsageError` if a password would be sent unencrypted
+    over a network, or if a client certificate is set without TLS.
+    """
     clear = [item for item in access.address.endpoints if not _is_here(item)]
     if access.user and not access.ca_pem and clear:
         raise errors.UsageError(
@@ -96,7 +100,7 @@ def check(access: Access) -> Access:
 
 
 def check_version(version: str, endpoint: str) -> None:
-    """Raises `RefusedError` for versions of etcd that can lose acknowledged writes."""
+    """Check etcd's version, and raise `RefusedError` if that version can lose acknowledged writes."""
     match = _VERSION.match(version)
     parts = tuple(int(part) for part in match.groups()) if match else (0, 0, 0)
     good = parts >= _OLDEST_34 if parts < (3, 5, 0) else parts > _NEWEST_BROKEN

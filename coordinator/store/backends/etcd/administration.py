@@ -40,14 +40,14 @@ _HOLDERS: Final = msgspec.msgpack.Decoder(tuple[bytes, ...])
 
 
 class Found(msgspec.Struct, frozen=True):
-    """The guard, and the revision at which it was read."""
+    """The guard key's content, and the revision at which it was read."""
 
     guard: keys.Guard
     revision: int
 
 
 class Opened(msgspec.Struct, frozen=True):
-    """An open history below a prefix."""
+    """An open history (one complete set of the store's keys) under an etcd prefix."""
 
     ours: transactions.Ours
     root: keys.Root
@@ -61,7 +61,7 @@ class Opened(msgspec.Struct, frozen=True):
 
 
 class Whole(Protocol):
-    """The part of a store that is needed here."""
+    """The store methods that this module calls."""
 
     async def scan(self, prefix: bytes) -> port.Scan: ...
 
@@ -94,8 +94,10 @@ async def opened(
 
 
 async def find(through: gateway.Gateway, prefix: str, cluster: names.ClusterId) -> Found | None:
-    """Read the guard, or return None if the prefix is empty. Raises `IdentityError` if the prefix belongs to
-    another cluster, or `InUseError` if it has foreign keys.
+    """Read the guard key, or return None if the prefix is empty.
+
+    Raises `IdentityError` if the prefix belongs to another cluster, or `InUseError` if the prefix contains
+    another application's keys.
     """
     guard = keys.guard(prefix)
     start, end = keys.everything(prefix)
@@ -146,7 +148,9 @@ async def begin(through: gateway.Gateway, prefix: str, guard: keys.Guard) -> Fou
 async def put_in_force(
     through: gateway.Gateway, ours: transactions.Ours, cluster: names.ClusterId, level: int
 ) -> None:
-    """Point the guard at this root, with this feature level. Raises `ConflictError` or `UnknownOutcomeError`."""
+    """Make this history the current one, by writing its root and feature level to the guard key. Raises
+    `ConflictError` or `UnknownOutcomeError`.
+    """
     guard = keys.guard(ours.prefix)
     made = msgspec.json.encode(keys.Guard(keys.format_of(level), cluster, ours.root))
     same = transactions.compared(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)
@@ -157,7 +161,9 @@ async def put_in_force(
 
 
 async def copied(store: Whole, items: Iterable[port.KeyValue]) -> None:
-    """Write all items, in several transactions; keys under a lease are left out, because leases end with their store."""
+    """Write the items to the store in several transactions. Keys with a lease are skipped, because a lease is
+    valid only in the store that granted it.
+    """
     for batch in _batches(items):
         await store.commit(commands.Txn(success=batch))
 
@@ -181,7 +187,7 @@ def _batches(items: Iterable[port.KeyValue]) -> Iterator[tuple[commands.Put, ...
 
 
 def session_made(ours: transactions.Ours, session: int) -> messages.Message:
-    """The request that creates a session."""
+    """Return the etcd request that creates a session."""
     guard, name = keys.guard(ours.prefix), ours.keys.session(session)
     same = transactions.compared(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)
     request = [transactions.ranged(guard), transactions.ranged(name), transactions.ranged(name)]
@@ -193,7 +199,7 @@ def session_made(ours: transactions.Ours, session: int) -> messages.Message:
 
 
 async def trim_sessions(through: gateway.Gateway, ours: transactions.Ours, most: int) -> None:
-    """Delete the least recently used sessions."""
+    """Delete the least recently used sessions, so that at most `most` remain."""
     start, root = ours.keys.sessions, ours.keys
     request = {
         "key": start, "range_end": commands.prefix_end(start), "keys_only": True,
@@ -218,7 +224,7 @@ async def trim_sessions(through: gateway.Gateway, ours: transactions.Ours, most:
 
 
 async def tidy(through: gateway.Gateway, ours: transactions.Ours) -> None:
-    """Delete the pieces of large values whose keys were deleted or overwritten. Errors are ignored, because the
+    """Delete the chunks of large values whose keys were deleted or overwritten. Errors are ignored, because the
     next run deletes what remains.
     """
     start = ours.keys.holding
@@ -265,8 +271,8 @@ async def _sweep(through: gateway.Gateway, root: keys.Root, group: bytes, holder
 
 
 async def export(store: Whole, cluster: names.ClusterId, target: Path, level: int) -> int:
-    """Write the whole content, with digests, to a new file; keys under a lease are left out, because leases end with
-    their store.
+    """Write the store's content, with digests, to a new snapshot file. Keys with a lease are skipped, because a
+    lease is valid only in the store that granted it.
     """
     scan = await store.scan(b"")
     header = snapshot.Header(snapshot.FORMAT, cluster, log.NOTHING, ())
@@ -291,7 +297,7 @@ def _written(target: Path, header: snapshot.Header, state: mvcc.State) -> None:
 
 
 async def check(store: Whole) -> port.CheckReport:
-    """Read every key and every large value."""
+    """Check the store for damage by reading every key and every large value."""
     try:
         scan = await store.scan(b"")
     except errors.DamagedError as wrong:

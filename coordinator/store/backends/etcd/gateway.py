@@ -1,7 +1,7 @@
 """Makes one call to an etcd cluster, with failover, authentication, deadlines and safe retries.
 
-Invariants: a write is resent only if it is idempotent or is known not to have been executed. A response that is
-older than an earlier one is never returned, and the cluster is not used again after it.
+Invariants: a write is resent only if it is idempotent or is known not to have been executed. If a response has an
+older revision than an earlier response, it is not returned, and the gateway stops using the cluster.
 """
 
 import asyncio
@@ -46,7 +46,7 @@ class Gateway:
         self._logging_in = asyncio.Lock()
         self._newest = messages.Header()
         self.over: errors.TiercastError | None = None
-        """The error that every call raises once the cluster must no longer be used."""
+        """If set, the cluster must no longer be used, and every call raises this error."""
         self.doubtful = False
         """Whether the last call found no quorum. If so, a write first checks that there is one."""
         self.patience_s = 0.0
@@ -147,7 +147,9 @@ class Gateway:
             self._newest = header
 
     async def local(self, member: members.Member, path: str, message: messages.Message, answer: type[A]) -> A:
-        """Send one request to this member only, which may have no majority. Raises the errors of `members.ask`."""
+        """Send one request to this member only, even if the member has no quorum. Raises the errors of
+        `members.ask`.
+        """
         try:
             return await self._local(member, path, message, answer)
         except members.RefusedError as refused:
@@ -180,7 +182,7 @@ class Gateway:
         return sent
 
     async def stream_headers(self, member: members.Member) -> dict[str, str]:
-        """The headers for a watch, after a check of the member. Raises the errors of `members.ask` and
+        """Check the member and return the request headers for a watch. Raises the errors of `members.ask` and
         `members.look`.
         """
         call = _Call(self, Sending.READ)
@@ -225,8 +227,8 @@ class _Call:
 
     @property
     def _certain(self) -> bool:
-        """Return whether this is a write that no member has executed yet. Cutting its attempt short would make
-        the outcome unknown.
+        """Return whether this call is a write that no member can have executed yet. Cancelling an attempt of such
+        a write would make its outcome unknown.
         """
         return self._sending is not Sending.READ and not self.doubt
 
@@ -242,7 +244,7 @@ class _Call:
             self.last = error
 
     def turned_away(self, member: members.Member, error: errors.TiercastError) -> None:
-        """Record that nothing could be sent to this member. Raise its error if no member is usable."""
+        """Record that nothing could be sent to this member. Raise `error` if no member is usable."""
         if isinstance(error, errors.NoQuorumError):
             self.failed(error)
         else:

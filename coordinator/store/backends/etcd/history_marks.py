@@ -25,29 +25,31 @@ LOST: Final = "servers have seen a newer store than the one in this etcd"
 
 
 class Mark(msgspec.Struct, frozen=True):
-    """Stored as JSON, so that it is readable with etcdctl."""
+    """The write counter and the processes that incremented it. It is stored as JSON, so that etcdctl can display
+    it.
+    """
 
     number: int = 0
     writers: tuple[log.Position, ...] = ()
-    """The first number written by each writer. The writer's id takes the place of a Raft term."""
+    """The first counter value that each writer wrote. The writer's id takes the place of a Raft term."""
 
     def after(self, writer: int) -> "Mark":
-        """Return the next mark, as written by `writer`."""
+        """Return the write counter after `writer` has incremented it."""
         writers = self.writers
         if not writers or writers[-1].term != writer:
             writers = (*writers, log.Position(self.number + 1, writer))[-WRITERS:]
         return Mark(self.number + 1, writers)
 
     def lacks(self, seen: port.Point) -> bool:
-        """Return whether this history lacks the point `seen`. If its writer is too old to be remembered, only the
-        number is compared.
+        """Return whether the position `seen` is missing from this history. If the writer of that position is too
+        old to be remembered, only the counter values are compared.
         """
         writer = log.term_in(self.writers, seen.index)
         return seen.index > self.number or writer not in {None, seen.term}
 
 
 class Marks:
-    """Reads and advances the mark on behalf of one process."""
+    """Reads and increments the write counter on behalf of one process."""
 
     def __init__(self, through: gateway.Gateway, random: effects.Random) -> None:
         self._gateway = through
@@ -56,14 +58,14 @@ class Marks:
         self._mark = Mark()
         self._revision = 0
         self.point: port.Point | None = None
-        """The newest mark that this process has written."""
+        """The newest counter value that this process has written."""
         self.due = True
-        """Whether anything has been written since the last mark."""
+        """Whether anything has been written since the counter was last incremented."""
 
     async def lost(self, ours: transactions.Ours, seen: Iterable[port.Point]) -> bool:
-        """Return whether this history lacks a point that servers have seen or that this process wrote.
+        """Return whether this history lacks a position that servers have seen or that this process wrote.
 
-        If nothing is missing, the mark is advanced when due. Errors from etcd are propagated.
+        If nothing is missing, increment the write counter when that is due. Errors from etcd are propagated.
         """
         if ours.root != self._root:
             self._root, self.point, self.due = ours.root, None, True
@@ -93,7 +95,9 @@ class Marks:
             self._revision = held.kvs[0].mod_revision
 
     async def _write(self, ours: transactions.Ours) -> bool:
-        """Advance the mark. Return False if another process has changed it since it was read."""
+        """Increment the write counter. Return False if another process has changed the counter since this process
+        read it.
+        """
         self.due = False  # what is written from here on needs another mark
         made, key, guard = self._mark.after(self._writer), ours.keys.mark, keys.guard(ours.prefix)
         same = [

@@ -22,7 +22,9 @@ _DATA: Final = b"data"
 
 
 class Guard(msgspec.Struct, frozen=True):
-    """Stored as JSON, so that it is readable with etcdctl."""
+    """The value of the guard key, which identifies the cluster and its current root. It is stored as JSON, so
+    that etcdctl can display it.
+    """
 
     format: int
     cluster: names.ClusterId
@@ -49,7 +51,7 @@ def everything(prefix: str) -> tuple[bytes, bytes]:
 
 
 class Root:
-    """The keys of one history."""
+    """The etcd key layout of one history (one complete set of the store's keys)."""
 
     def __init__(self, prefix: str, token: str) -> None:
         self.all = f"{prefix}/{token}/".encode()
@@ -71,7 +73,7 @@ class Root:
 
     @property
     def mark(self) -> bytes:
-        """The key of `history_marks`."""
+        """Return the etcd key of the write counter (see `history_marks`)."""
         return self.all + b"mark"
 
     @property
@@ -88,11 +90,15 @@ class Root:
         return self.large(group) + b"%04x" % number
 
     def large(self, group: bytes) -> bytes:
-        """The prefix of the pieces of a group."""
+        """Return the key prefix for the chunks of one transaction's large values. `group` is the id of that set
+        of chunks.
+        """
         return self.all + b"large/" + group.hex().encode() + b"/"
 
     def holders(self, group: bytes) -> bytes:
-        """Return the etcd key that lists the keys whose values were stored in this group of pieces."""
+        """Return the etcd key that lists the store keys whose values are in the set of chunks with the id
+        `group`.
+        """
         return self.holding + group.hex().encode()
 
     @property

@@ -1,10 +1,10 @@
-"""Stores values that are too large for one etcd request, by writing them in pieces first and referring to the
-pieces in the transaction.
+"""Stores values that are too large for one etcd request, by writing them in chunks (`pieces`) first and referring
+to the chunks in the transaction.
 
 etcd accepts 1.5 MiB per request, but one of our transactions may have 48 MiB. The values of such a transaction
-are written beforehand, in pieces that have a lease and are invisible to readers. The transaction then puts
-references and detaches the pieces from the lease, in the same revision as its other changes. If it is never
-committed, the pieces expire with the lease.
+are written beforehand, in chunks that have a lease and are invisible to readers. The transaction then puts
+references and detaches the chunks from the lease, in the same revision as its other changes. If the transaction
+is never committed, the chunks expire with the lease.
 
 Invariants: a read returns a complete value or an error. A value that looks like a reference is escaped, so
 `opened(sealed(v)) == v`, and escaping preserves the order of compared values.
@@ -30,7 +30,7 @@ _REFERENCE_BYTES: Final = len(_REFERENCE) + GROUP_BYTES + 2 + 4 + 4
 
 
 class Reference(msgspec.Struct, frozen=True):
-    """The location of a value."""
+    """The location of a large value within the stored chunks."""
 
     group: bytes
     piece: int
@@ -39,18 +39,18 @@ class Reference(msgspec.Struct, frozen=True):
 
 
 class Parted(msgspec.Struct, frozen=True):
-    """A transaction, and the pieces that must be written before it."""
+    """A transaction, and the chunks of large values that must be written before it."""
 
     txn: commands.Txn
     """The transaction, with its values in the form in which etcd stores them."""
     group: bytes = b""
     pieces: tuple[bytes, ...] = ()
     holders: tuple[bytes, ...] = ()
-    """The keys whose values are in the pieces."""
+    """The keys whose values are stored in the chunks."""
 
 
 def sealed(value: bytes) -> bytes:
-    """Encode a value for etcd."""
+    """Encode a value for etcd, escaping it if it looks like a reference."""
     return _PLAIN + value if value.startswith(_MARK) else value
 
 
@@ -68,7 +68,9 @@ def opened(value: bytes) -> bytes | Reference:
 
 
 def part(txn: commands.Txn, group: bytes) -> Parted:
-    """Split a transaction for sending; pieces are stored under `group` if any are needed. Raises `TooLargeError`."""
+    """Prepare a transaction for etcd. If it is too large, move its large values into chunks with the id `group`.
+    Raises `TooLargeError`.
+    """
     operations = txn.success + txn.failure
     if _size(txn, operations, INLINE_BYTES) <= INLINE_BYTES:
         return Parted(_mapped(txn, lambda put: sealed(put.value)))
@@ -88,14 +90,14 @@ def part(txn: commands.Txn, group: bytes) -> Parted:
 
 
 class _Shelf:
-    """Packs values into pieces; no value spans two of them."""
+    """Packs values into chunks. A value is never split across two chunks."""
 
     def __init__(self, group: bytes) -> None:
         self._group = group
         self.pieces: list[bytes] = []
 
     def add(self, value: bytes) -> bytes:
-        """Add a value to the pieces and return the encoded reference to it."""
+        """Add a value to the chunks and return the encoded reference to the value."""
         if not self.pieces or len(self.pieces[-1]) + len(value) > PIECE_BYTES:
             self.pieces.append(b"")
         offset = len(self.pieces[-1])
@@ -105,7 +107,9 @@ class _Shelf:
 
 
 def _size(txn: commands.Txn, operations: Iterable[commands.Operation], inline: int) -> int:
-    """An upper bound of the size in etcd's log, if values larger than `inline` are references."""
+    """Return an upper bound for the transaction's size in etcd's log, assuming that values larger than `inline`
+    are replaced by references.
+    """
     total = sum(
         OPERATION_BYTES
         + 2 * len(compare.key)

@@ -1,8 +1,9 @@
-"""Implements conditional lease commands. etcd's leases have no conditions, so a transaction checks them first.
+"""Implements conditional lease commands. etcd's leases have no conditions, so a transaction checks the conditions
+first.
 
 A delayed renewal can still extend a lease, which breaks no guarantee. To revoke a lease, its keys are first
-deleted conditionally. When etcd then revokes the lease, it holds only keys that were put in between, and those
-are removed as if it had expired.
+deleted conditionally. When etcd then revokes the lease, the only keys attached to it are those put between the
+two steps. They are removed as if the lease had expired.
 
 Invariant: once the conditions fail, no later step has any effect.
 """
@@ -18,13 +19,13 @@ TRIES: Final = 8  # for keys that are moved to other leases all the time
 
 
 class Store(Protocol):
-    """The part of a store that is needed here."""
+    """The store methods that this module calls."""
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult: ...
 
 
 async def check(store: Store, guard: commands.Guard) -> None:
-    """Raises `ConflictError` if the guard does not hold."""
+    """Evaluate the conditions in `guard`, and raise `ConflictError` if one of them is false."""
     if guard and not (await store.commit(commands.Txn(guard, (commands.read(guard[0].key),)))).succeeded:
         raise errors.ConflictError("the conditions of this command no longer hold")
 
@@ -32,8 +33,8 @@ async def check(store: Store, guard: commands.Guard) -> None:
 async def empty(
     store: Store, through: gateway.Gateway, root: keys.Root, lease: int, guard: commands.Guard
 ) -> None:
-    """Delete the keys under the lease, while `guard` holds. Raises `NotFoundError`, `ConflictError`, and the errors
-    of a commit.
+    """Delete the keys attached to the lease, provided that the conditions in `guard` are true. Raises
+    `NotFoundError`, `ConflictError`, or the errors of a commit.
     """
     for _ in range(TRIES):
         await check(store, guard)

@@ -61,7 +61,7 @@ class RefusedError(Exception):
 
 
 class Member:
-    """One endpoint."""
+    """One etcd endpoint."""
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
@@ -90,7 +90,7 @@ class Members:
 
     @property
     def now(self) -> Member:
-        """The member to use."""
+        """Return the member to use for the next request."""
         return self._all[self._index]
 
     def failed(self, member: Member) -> None:
@@ -109,9 +109,9 @@ class Members:
         headers: dict[str, str],
         limit_s: float,
     ) -> A:
-        """Send one request once; `limit_s` is the longest silence allowed.
+        """Send one request without retries. It times out if no data arrives for `limit_s` seconds.
 
-        Raises `NotSentError`, `UnansweredError`, `RefusedError` of this module.
+        Raises `NotSentError`, `UnansweredError` or this module's `RefusedError`.
         """
         now = asyncio.get_running_loop().time
         try:
@@ -135,7 +135,7 @@ class Members:
     async def send(
         self, member: Member, path: str, body: bytes, headers: dict[str, str], *, connect_s: float
     ) -> aiohttp.ClientResponse:
-        """Send a request and wait for the head of the answer. Raises `NotSentError`, `aiohttp.ClientError`,
+        """Send a request and wait for the response headers. Raises `NotSentError`, `aiohttp.ClientError` or
         `TimeoutError`.
         """
         url = f"{self._access.scheme}://{member.endpoint}{path}"

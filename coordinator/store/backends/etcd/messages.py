@@ -18,7 +18,7 @@ LEASED: Final = "/v3/lease/timetolive"
 KEEP_ALIVE: Final = "/v3/lease/keepalive"
 WATCH: Final = "/v3/watch"
 VERSION: Final = "/version"
-"""Requested with GET, without authentication."""
+"""The API path that returns etcd's version. It is requested with GET, without authentication."""
 STATUS: Final = "/v3/maintenance/status"
 ALARMS: Final = "/v3/maintenance/alarm"
 MEMBERS: Final = "/v3/cluster/member/list"
@@ -62,7 +62,7 @@ class Deleted(msgspec.Struct, frozen=True):
 
 
 class Done(msgspec.Struct, frozen=True):
-    """The result of one operation of a transaction; the field that is not None tells its type."""
+    """The result of one operation of a transaction. The field that is not None shows the type of the operation."""
 
     response_range: Range | None = None
     response_delete_range: Deleted | None = None
@@ -82,7 +82,7 @@ class Lease(msgspec.Struct, frozen=True):
 
 
 class Leased(msgspec.Struct, frozen=True):
-    """The keys under a lease; TTL is negative if the lease does not exist."""
+    """The response that lists the keys attached to a lease. Its TTL is negative if the lease does not exist."""
 
     header: Header = Header()
     TTL: int = 0
@@ -130,7 +130,9 @@ class Login(msgspec.Struct, frozen=True):
 
 
 class StreamRefusal(msgspec.Struct, frozen=True):
-    """The error at the end of a stream; 3.4 names the code differently than later versions."""
+    """The error at the end of a stream. etcd 3.4 uses a different field name for the error code than later
+    versions.
+    """
 
     grpc_code: int = 0
     code: int = 0
@@ -146,13 +148,13 @@ class Refusal(msgspec.Struct, frozen=True):
 
     @property
     def number(self) -> int:
-        """The gRPC code."""
+        """Return the gRPC status code."""
         below = self.error
         return self.code if isinstance(below, str) else below.code or below.grpc_code
 
     @property
     def text(self) -> str:
-        """The message of etcd."""
+        """Return etcd's error message."""
         below = self.error
         return (self.message or (below if isinstance(below, str) else below.message)).strip()
 

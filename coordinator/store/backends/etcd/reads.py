@@ -20,7 +20,9 @@ CACHE_BYTES: Final = 16 * 1024 * 1024  # a piece holds many values, and is fetch
 
 
 class Wanted(msgspec.Struct, frozen=True):
-    """Keys of etcd in [start, end), at most `limit` (0: all), as of `revision` (0: the current one)."""
+    """A request for the etcd keys in [start, end) as of `revision` (0: the current one). It returns at most
+    `limit` keys (0: no limit).
+    """
 
     start: bytes
     end: bytes

@@ -2,8 +2,8 @@
 
 `gateway` decides what a failed request means, and `keys` decides where a key is stored.
 
-Invariants: an error that says that nothing was done is true. A write is executed only while the guard key is
-unchanged since the store was opened.
+Invariants: if an error reports that nothing was done, the request had no effect. A write is executed only if the
+guard key has not changed since the store was opened.
 """
 
 import asyncio
@@ -126,8 +126,8 @@ class EtcdStore:
             self._marks.due = self._marks.due or _writes(txn)  # also where the outcome is unknown
 
     async def _followed(self, act: Callable[[], Awaitable[R]]) -> R:
-        """Call `act`. If it fails only because the store's feature level has changed, reread the guard and call
-        it again.
+        """Call `act`. If the call fails only because the store's feature level has changed, reread the guard key
+        and call `act` again.
         """
         try:
             return await act()
@@ -177,8 +177,8 @@ class EtcdStore:
         return port.TxnResult(succeeded, revision, tuple(responses))
 
     async def _sure(self) -> administration.Opened:
-        """Open the store for a write. If the last call found no quorum, check for one first, so that the write's
-        outcome does not end up unknown.
+        """Open the store for a write. If the last call found no quorum, first check that there is a quorum, so
+        that the write's outcome does not end up unknown.
         """
         opened = await self.connected()
         if self.gateway.doubtful:
@@ -193,14 +193,14 @@ class EtcdStore:
         return made
 
     def forget(self, watch: watcher.EtcdWatch) -> None:
-        """Called by a watch when it has closed."""
+        """Unregister a watch. The watch calls this method when it has closed."""
         self._watches.discard(watch)
 
     # --- large values ---------------------------------------------------------------------------------------------------
 
     async def _stage(self, opened: administration.Opened, parted: large_values.Parted) -> int:
-        """Write the pieces of large values, which stay invisible until the transaction, and return their lease.
-        Raises the same errors as a read.
+        """Write the chunks of large values and return their lease. The chunks stay invisible until the
+        transaction commits. Raises the same errors as a read.
         """
         try:
             lease = await self.grant(STAGE_S)
@@ -251,7 +251,9 @@ class EtcdStore:
         return lease
 
     async def keep_alive(self, lease: int, guard: commands.Guard = ()) -> None:
-        """Renew a lease. This also raises `RefusedError` if the lease's history has been replaced by another."""
+        """Renew a lease. In addition to the usual errors, raises `RefusedError` if the store's data has been
+        replaced since the lease was granted.
+        """
         await self._followed(lambda: self._keep_alive(lease, guard))
 
     async def _keep_alive(self, lease: int, guard: commands.Guard) -> None:
@@ -279,7 +281,7 @@ class EtcdStore:
 
     async def raise_level(self) -> int:
         """Raise the feature level to the highest that this version supports. The caller must check that all other
-        coordinators support it.
+        coordinators support that level.
         """
         opened = await self._sure()
         if opened.level >= commands.LEVEL:
@@ -313,7 +315,9 @@ class EtcdStore:
 
     @property
     def revision(self) -> int:
-        """Return the number of the last history mark, which advances within a second of each write."""
+        """Return the value of the write counter (see `history_marks`), which is incremented within a second of
+        each write.
+        """
         return 0 if self._marks.point is None else self._marks.point.index
 
     def point(self) -> port.Point | None:
@@ -346,12 +350,12 @@ class EtcdStore:
         return (await self.status()).members
 
     async def snapshot(self, target: Path) -> int:
-        """Write the whole content, with digests, to a new file; returns the store's revision in it."""
+        """Write the store's content, with digests, to a new snapshot file. Return the snapshot's revision."""
         level = (await self.connected()).level
         return await administration.export(self, self._cluster, target, level)
 
     async def check(self) -> port.CheckReport:
-        """Read every key and every large value."""
+        """Check the store for damage by reading every key and every large value."""
         return await administration.check(self)
 
     async def seal(self, members: tuple[str, ...]) -> int:

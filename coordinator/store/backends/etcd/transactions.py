@@ -160,8 +160,8 @@ def _branch(
     root: keys.Root,
     record: list[messages.Message],
 ) -> list[messages.Message]:
-    """Return a branch's etcd operations: the request record, the caller's operations, and those that detach its
-    pieces from their lease.
+    """Return the etcd operations for one branch of a transaction. They record the request, run the caller's
+    operations, and detach the chunks of large values from their lease.
     """
     made = [*record, *(_operation(root, delete) for delete in operations)]
     if not parted.pieces or not any(isinstance(delete, commands.Put) for delete in operations):
@@ -212,10 +212,11 @@ def _settling(root: keys.Root, request: commands.RequestId) -> messages.Message:
 def outcome(
     answer: messages.Txn, txn: commands.Txn, ours: Ours
 ) -> tuple[bool, tuple[messages.Done, ...]] | port.TxnResult:
-    """Return whether the caller's compares held and each operation's result, or the recorded result of an earlier
-    attempt.
+    """Decode etcd's response to a transaction.
 
-    Raises `RefusedError` if the guard has changed, or `UnknownOutcomeError`.
+    Return whether the caller's compares succeeded, together with each operation's result. If an earlier attempt
+    was executed, return its recorded result instead. Raises `RefusedError` if the guard has changed, or
+    `UnknownOutcomeError`.
     """
     if answer.succeeded:
         return True, _operations(answer, txn, len(txn.success))
@@ -227,8 +228,8 @@ def outcome(
 
 
 def known(answer: messages.Txn, ours: Ours) -> port.TxnResult:
-    """Return the recorded result of an earlier attempt, or raise why nothing was executed (`RefusedError` or
-    `UnknownOutcomeError`).
+    """Return the recorded result of an earlier attempt. If there is none, raise the error that explains why this
+    attempt was not executed (`RefusedError` or `UnknownOutcomeError`).
     """
     result = [done.response_range.kvs for done in answer.responses if done.response_range is not None]
     check_guard(result[0], ours)

@@ -40,7 +40,7 @@ _LOST = (
 
 
 class Owner(Protocol):
-    """What a watch needs of its store."""
+    """The store methods that a watch calls."""
 
     gateway: gateway.Gateway
 
@@ -59,7 +59,7 @@ class EtcdWatch:
         """Whether the next batch must be the whole content of the prefix."""
         self._seen = max(from_revision - 1, 0)
         self._told = self._seen
-        """The value of `revision`. A batch counts only once it has been delivered."""
+        """The value of `revision`. It advances only after a batch has been delivered."""
         self._oldest = 0
         """After a compaction, the oldest revision that etcd still has. It is reported with the next reset."""
         self._stream: _Stream | None = None
@@ -218,15 +218,15 @@ class _Stream:
         self._gateway = through
         self._buffer = bytearray()
         self._held: list[messages.Change] = []
-        """Changes of a revision that a later fragment may continue."""
+        """The buffered changes of a revision whose remaining changes may arrive in a later fragment."""
         self.compacted = 0
         """The oldest revision that etcd still has, if the requested one was compacted."""
         self.idle_at = 0
         """The revision in etcd's last progress notification."""
 
     async def changes(self) -> list[messages.Change] | None:
-        """Return the changes of the next complete revisions, possibly none, or None if they were compacted.
-        Raises the errors in `_LOST`.
+        """Return the changes of the next complete revisions, which may be an empty list. Return None if those
+        revisions were compacted. Raises the errors in `_LOST`.
         """
         line = await self._line()
         try:
@@ -267,8 +267,8 @@ class _Stream:
         return line
 
     async def _some(self) -> bytes:
-        """Read the next bytes. While the stream is silent, check the member regularly and raise if it does not
-        respond.
+        """Read the next bytes. While the stream is silent, check the member regularly, and raise an error if the
+        member does not respond.
         """
         while True:
             try:

@@ -24,13 +24,13 @@ TOLD: Final = "this member's disk lost acknowledged entries: it has no vote unti
 
 
 def marked(directory: files.Files) -> bool:
-    """Whether the member of this directory has not caught up yet."""
+    """Return whether the directory has the marker file, which means that its member has not caught up yet."""
     return MARK in directory.names()
 
 
 def owed(directory: files.Files) -> log.Position | None:
-    """Return how far the log of a marked member is known to have reached before it lost entries, or None if that
-    is unknown.
+    """Return the position that the member's log is known to have reached before it lost entries, as recorded in
+    the marker file. Return None if that position is unknown.
     """
     try:
         return _POSITION.decode(directory.read(MARK)) if marked(directory) else None
@@ -39,7 +39,9 @@ def owed(directory: files.Files) -> log.Position | None:
 
 
 def mark(directory: files.Files, end: log.Position | None = None) -> None:
-    """Durably mark the member as catching up. `owed` returns `end` from then on. Raises `OSError`."""
+    """Durably write the marker file, which records that the member is catching up. `owed` returns `end` from then
+    on. Raises `OSError`.
+    """
     made = directory.open(MARK, 0)
     made.cut(0)
     made.write([msgspec.msgpack.encode(end)])
@@ -55,7 +57,7 @@ def unmark(directory: files.Files) -> None:
 
 
 def keep(directory: files.Files, end: log.Position | None, *, over: bool) -> None:
-    """Mark the member, or unmark it once it has caught up. Raises OSError."""
+    """Write the marker file, or remove it if `over` says that the member has caught up. Raises `OSError`."""
     if over:
         unmark(directory)
     else:
@@ -74,13 +76,15 @@ async def until_kept(act: Callable[[], Awaitable[None]]) -> None:
 
 
 def begin_anew(directory: files.Files, identity: journal.Identity, random: effects.Random) -> None:
-    """Recreate the member empty and marked, so that it catches up from the others. Raises `OSError`."""
+    """Recreate the member with an empty log and the marker file, so that it catches up from the other members.
+    Raises `OSError`.
+    """
     mark(directory)  # first: without it an empty member would vote
     journal.create(directory, identity, random).close()
 
 
 async def until_whole(barrier: Callable[[], Awaitable[None]]) -> None:
-    """Return once a leader has confirmed that everything committed is here."""
+    """Wait until a leader has confirmed that this member has every committed entry."""
     while True:
         try:
             return await barrier()

@@ -1,8 +1,8 @@
 """Executes a caller's commands: directly in a single-member group, and with retries and deduplication in a larger
 group.
 
-Invariants: `carry` applies a transaction at most once, however often it is resent. An error that says that
-nothing was done is true, and an unknown result raises `UnknownOutcomeError`.
+Invariants: `carry` applies a transaction at most once, however often it is resent. If an error reports that
+nothing was done, the command had no effect. An unknown result raises `UnknownOutcomeError`.
 """
 
 import asyncio
@@ -90,7 +90,9 @@ class GroupCalls:
         return True
 
     async def _once(self, txn: commands.Txn) -> mvcc.Result:
-        """Send under a request id of this member's session, so that a repetition is not applied twice."""
+        """Send the transaction with a request id from this member's session, so that a retry is not applied
+        twice.
+        """
         while True:
             session = await self._open_session()
             request = session.begin()
@@ -114,7 +116,9 @@ class GroupCalls:
         return self._session
 
     async def _persist(self, command: commands.Command) -> tuple[mvcc.Result, bool]:
-        """Retry until there is a result. Return it, and whether an earlier attempt may have been applied."""
+        """Retry the command until it has a result. Return the result, and whether an earlier attempt may have
+        been applied.
+        """
         data = commands.encode(command)
         started = self._clock.monotonic()
         doubtful = False
@@ -136,7 +140,7 @@ class GroupCalls:
 
 
 class _Session:
-    """The request ids of one session, and the pending ones."""
+    """Issues the request ids of one session, and tracks which requests are still pending."""
 
     def __init__(self, number: int) -> None:
         self._session = number
@@ -150,8 +154,8 @@ class _Session:
 
 
 def _made_good(command: commands.Command, result: mvcc.Result) -> mvcc.Result:
-    """Convert a rejection that proves that an earlier attempt succeeded into a success. Raises
-    `UnknownOutcomeError` if that is unclear.
+    """Return success instead of a rejection if the rejection proves that an earlier attempt succeeded. Raises
+    `UnknownOutcomeError` if the outcome of the earlier attempt is unclear.
     """
     if result == mvcc.OVERRULED:
         raise errors.UnknownOutcomeError(

@@ -26,14 +26,14 @@ class Notes:
         """When a separate commit note is due."""
 
     def plan(self, committed: int, revision: int, now: float) -> None:
-        """Schedule a note if the store's `revision` depends on commits that are not noted yet. Call this when
-        nothing is being written.
+        """Schedule a write of the commit index if the store's `revision` depends on commits that the journal does
+        not record yet. Call this method when nothing is being written.
         """
         if not self._alone and self.at == NEVER and committed > self._noted and revision > self._revision:
             self.at = now + NOTE_S
 
     def take(self, committed: int, revision: int) -> int:
-        """Return the commit index to note with the next write, or 0 if no note is needed."""
+        """Return the commit index to record with the next write, or 0 if none needs to be recorded."""
         self._revision, self.at = revision, NEVER
         if self._alone or committed <= self._noted:
             return 0

@@ -1,11 +1,13 @@
-"""Copies the store to a server that will be a member of the next group: first the state, and then the log as it
-grows.
+"""Copies the store to a server that will be a member of the next Raft group: first the state, and then the log as
+it grows.
 
-This module does no I/O. A `Giver` produces frames from one member's log and state, and a `Taker` rebuilds the
-state from them. An interrupted copy resumes at any member that still has the entries that follow it.
+This module does no I/O. A `Giver` (the sender) produces frames from one member's log and state, and a `Taker`
+(the receiver) rebuilds the state from the frames. An interrupted copy can resume from any member that still has
+the entries that the copy lacks.
 
-Invariants: a taker that has received every frame has the giver's state. The next group's initial state depends
-only on the sealed state, so all its members start alike, whichever member they copied from.
+Invariants: a receiver that has received every frame has the sender's state. The next group's initial state
+depends only on the old group's final (sealed) state, so all new members start from the same state, whichever
+member they copied from.
 """
 
 from collections.abc import Iterator
@@ -46,11 +48,11 @@ class Part(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Entries(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Further log entries that follow the copy."""
+    """The log entries that follow those already copied."""
 
     entries: tuple[log.Entry, ...]
     last: int
-    """The last entry that the giver has applied."""
+    """The index of the last entry that the sender has applied."""
 
 
 Frame = Begin | Part | Entries
@@ -118,7 +120,9 @@ class Taker:
 
     @property
     def next_members(self) -> tuple[str, ...]:
-        """Return the members of the next group, once the copy includes the old group's seal."""
+        """Return the members of the next Raft group. They are known once the copy includes the `Seal` entry that
+        closed the old group.
+        """
         return () if self.state is None else self.state.sealed
 
     def take(self, frame: Frame) -> None:
@@ -151,10 +155,10 @@ class Taker:
 
 
 def first(cluster: names.ClusterId, sealed: mvcc.State) -> snapshot.Loaded:
-    """Return the snapshot from which every member of the next group starts.
+    """Return the snapshot from which every member of the next Raft group starts.
 
-    Its position does not come from the old log, because no-op entries may follow the seal and not every member
-    has them.
+    The snapshot's position does not come from the old log, because no-op entries may follow the `Seal` entry that
+    closed the old group, and not every member has those entries.
     """
     assert sealed.sealed, "only a sealed group has a successor"
     end = log.Position(max(sealed.revision, 1), _FIRST_TERM)

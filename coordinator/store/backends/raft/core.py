@@ -37,7 +37,7 @@ class Standing(enum.Enum):
 
 
 class Core:
-    """One member of a fixed group."""
+    """The Raft state machine of one member of a group with fixed membership."""
 
     def __init__(
         self,
@@ -69,7 +69,9 @@ class Core:
         candidate whose log reaches that far.
         """
         self.full = False
-        """Whether this member's disk is full. If so, it is the leader only while no other member can be."""
+        """Whether this member's disk is full. A member with a full disk is the leader only if no other member can
+        lead.
+        """
         self.greeted: set[str] = set()
         """The members that have sent a `Claim`."""
         self.apart: dict[str, log.Position] = {}
@@ -80,7 +82,7 @@ class Core:
         self._granted: dict[str, bool] = {}
         self._heard = float("-inf")
         self.deadline = float("-inf") if not self._others else float("inf")
-        """When a Tick is due; the first one starts the timers."""
+        """The time at which the next `Tick` is due. The first `Tick` starts the timers."""
 
     def start(self, now: float) -> None:
         """Start the timers."""
@@ -89,7 +91,7 @@ class Core:
             self.deadline = now + HEARTBEAT_S * (2 + 2 * self._jitter())
 
     def handle(self, given: messages.Input, now: float) -> tuple[messages.Output, ...]:
-        """Handle one input; returns the outputs."""
+        """Handle one input and return the outputs."""
         return tuple(_HANDLERS[type(given)](self, given, now))
 
     # Time.
@@ -119,7 +121,7 @@ class Core:
         return [] if heir is None else [messages.Send(heir, messages.Succeed(self.term))]
 
     def heir(self, now: float) -> str | None:
-        """Return the member to which this leader should hand over because its disk is full, if any."""
+        """Return the member that should take over leadership because this leader's disk is full, or None."""
         return self.lead.roomier(now - QUORUM_S) if self.lead is not None and self.full else None
 
     def without_room(self, now: float) -> bool:
@@ -237,7 +239,7 @@ class Core:
         return _MESSAGES[type(given.message)](self, given.sender, given.message, now)
 
     def _heed(self, sender: str, term: int, now: float) -> list[messages.Output] | None:
-        """Accept the sender as the leader of its term; None if a newer term is known."""
+        """Accept the sender as the leader of `term`. Return None instead if this member knows a newer term."""
         if term < self.term:
             return None
         assert not (term == self.term and self.lead), "two leaders in one term"
@@ -300,10 +302,10 @@ class Core:
         return bool(self.apart) and (self.leader is None or self.leader in self.apart)
 
     def lacks(self, committed: log.Position) -> bool:
-        """Return whether this member does not know the given committed entry as committed.
+        """Return whether the entry at `committed` is missing from this member's committed log.
 
-        After a read barrier that was requested later, True proves that the group has lost the entry. An entry
-        that is older than the terms that the log remembers gives False.
+        If a read barrier was requested after that entry was seen and has completed, True proves that the group
+        has lost the entry. Returns False for an entry that is older than the terms that the log remembers.
         """
         held = self.log.past_term(committed.index)
         return committed.index > self.commit or (held is not None and held != committed.term)

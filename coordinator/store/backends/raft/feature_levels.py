@@ -26,7 +26,7 @@ class Levels:
         self._last: dict[str, int] = {}
         """The level that each member reported most recently, even if it has disconnected since."""
         self._since = {commands.LEVEL: now} if not self._others else {}
-        """Since when all members have supported the common level."""
+        """The time since which all members have supported the common level."""
 
     def understands(self, member: str, level: int | None, now: float) -> None:
         """Record the level that a member reported. None means that the member has disconnected."""
@@ -46,8 +46,8 @@ class Levels:
         return min((commands.LEVEL, *self._linked.values()))
 
     def rises_at(self, present: int) -> float | None:
-        """Return when a group at level `present` is automatically raised to a level that older versions do not
-        support, or None.
+        """Return the time at which a group at level `present` will be raised automatically to a level that older
+        versions do not support. Return None if no such upgrade is pending.
         """
         common = self.common
         return self._since[common] + RISE_AFTER_S if common > max(present, commands.RELEASED) else None

@@ -85,7 +85,7 @@ class Forwarding:
         return await self._member.result_at(answer.position)
 
     async def barrier(self) -> None:
-        """Return once the local state contains everything acknowledged before the call; raises NoQuorumError."""
+        """Wait until the local state contains everything acknowledged before the call. Raises `NoQuorumError`."""
         if self._member.core.lead is not None:
             if not await self._member.barrier():
                 raise errors.NoQuorumError("the store's leader lost its majority")
@@ -144,7 +144,9 @@ class Forwarding:
         self._member.claimed(other, claim)
 
     def catch_up(self) -> None:
-        """Start catching up after the member's disk lost entries. The member may vote again once it has them."""
+        """Start catching up after the member's disk lost entries. The member may vote again when it has those
+        entries back.
+        """
         self._spawn(self._catch_up())
 
     async def _catch_up(self) -> None:

@@ -31,7 +31,7 @@ class Mode(enum.Enum):
 
 
 class Progress(msgspec.Struct):
-    """The state of one other member."""
+    """The leader's view of one follower's replication progress."""
 
     next: int
     heard: float
@@ -42,14 +42,14 @@ class Progress(msgspec.Struct):
     """The number of heartbeats since the member last made progress."""
     round: int = 0
     commit_sent: int = 0
-    """The last commit index sent to it."""
+    """The last commit index that was sent to the member."""
     relapsed: int = 0
     """The index that the member had acknowledged before it returned without those entries, or 0 if it lost
     nothing.
     """
     denied: int = 0
-    """If the member seems to lack entries that it acknowledged, the round from which its responses confirm that.
-    Otherwise 0.
+    """The heartbeat round that rechecks a member that seems to have lost acknowledged entries, or 0. Only
+    responses to this round or a later one confirm the loss.
     """
     parted: int = 0
     """The index at which the member's log conflicts with a committed entry here, or 0."""
@@ -96,7 +96,9 @@ class Leading:
         self._own = max(self._own, index)
 
     def commit(self) -> int:
-        """The highest index, of an entry of this term, that a majority holds; 0 if none."""
+        """Return the highest index that a majority has stored and whose entry is from this term, or 0 if there is
+        none.
+        """
         held = sorted([self._own, *(p.match for p in self.others.values())], reverse=True)
         index = held[self._majority - 1]
         return index if self._log.term_at(index) == self._term else 0
@@ -136,8 +138,8 @@ class Leading:
         return able < self._majority
 
     def wanted(self, since: float, index: int) -> int:
-        """The highest index that may be compacted, at most `index`: a member that is receiving a snapshot needs the
-        entries after it.
+        """Return the highest index, at most `index`, up to which the log may be compacted. A member that is
+        receiving a snapshot still needs the entries after that snapshot.
         """
         ends = (
             p.piece_end.index for p in self.others.values() if p.piece_end is not None and p.heard >= since
@@ -213,8 +215,8 @@ class Leading:
         return [self._outdated(member, progress), *self.lost(member, commit)]
 
     def parted(self, member: str, place: int) -> None:
-        """Probe the member at the index where its log conflicts with this one. It cannot find that index itself,
-        because its responses are ignored.
+        """Probe the member at the index where its log conflicts with the leader's log. The member cannot find
+        that index itself, because its responses are ignored.
         """
         progress = self.others[member]
         progress.match, progress.parted, progress.mode, progress.beats = 0, place, Mode.PROBE, 0
@@ -254,7 +256,7 @@ class Leading:
         return self._disagreed(member, progress, answer.index, commit)
 
     def installed(self, member: str, answer: messages.Installed, now: float) -> list[messages.Output]:
-        """Request the next snapshot chunk for the member. A repeated response requests nothing."""
+        """Request the next snapshot chunk for the member. A duplicate response is ignored."""
         progress = self.others[member]
         progress.heard = now
         if progress.mode is not Mode.SNAPSHOT:
@@ -265,8 +267,8 @@ class Leading:
         return [messages.SendPiece(member, self._term, answer.offset, answer.end)]
 
     def ask(self, ticket: int, commit: int) -> list[messages.Output]:
-        """Start a read barrier. It gets its own round of heartbeats unless one is in flight, in which case the
-        next round serves all waiting barriers.
+        """Start a read barrier with its own round of heartbeats. If a round is already in flight, the next round
+        serves all waiting barriers instead.
         """
         idle = self._round == self._confirmed
         self._barriers.append(_Barrier(ticket, self._round + 1))
@@ -305,7 +307,9 @@ class Leading:
         return self._relapsed(member, progress, commit) if asked >= progress.denied else []
 
     def _disagreed(self, member: str, progress: Progress, index: int, commit: int) -> list[messages.Output]:
-        """The member's log differs or is shorter: go back to `index`, where it may match."""
+        """Handle a member whose log differs from the leader's or is shorter, by retrying from `index`, where the
+        logs may match.
+        """
         if progress.mode is Mode.SNAPSHOT and index < self._log.prev.index:
             return []
         progress.next = max(progress.match + 1, min(index + 1, progress.next))

@@ -40,8 +40,8 @@ class Raising:
         self._proposed = 0
 
     def consider(self, *, leads: bool) -> None:
-        """Save a pending copy and, on the leader, propose a higher level if one is due. Call this after applying
-        entries and periodically.
+        """Save the pre-upgrade copy of the state if one is pending. On the leader, also propose a higher level if
+        one is due. Call this method periodically and after applying entries.
         """
         if self._machine.before_rise is not None:
             before, self._machine.before_rise = self._machine.before_rise, None
@@ -84,7 +84,9 @@ class Raising:
         task.add_done_callback(self._tasks.discard)
 
     async def _rise_quietly(self) -> None:
-        """Try to raise the level. After a full disk or the loss of a member, it is retried at the next change."""
+        """Try to raise the level. If the attempt fails because a disk is full or a member was lost, it is
+        repeated at the next change.
+        """
         with contextlib.suppress(OSError, errors.RefusedError):
             self._propose(commands.encode(await self.now()))
 

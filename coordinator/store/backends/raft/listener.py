@@ -45,7 +45,7 @@ class Accepting:
         self._accepts = tcp.Accepting(self._listener, self._accept)
 
     async def close(self) -> None:
-        """Accept no more connections, and end pending handshakes."""
+        """Stop accepting connections, and abort the pending handshakes."""
         self._accepts.close()
         for connected in self._greeted.values():
             connection_limit.hang_up(connected)

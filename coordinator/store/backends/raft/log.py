@@ -58,7 +58,7 @@ class Log:
 
     @property
     def entries(self) -> tuple[Entry, ...]:
-        """All entries in memory."""
+        """Return all entries that are in memory."""
         return tuple(self._entries)
 
     @property
@@ -66,7 +66,7 @@ class Log:
         return self._entries[-1].position if self._entries else self.prev
 
     def term_at(self, index: int) -> int | None:
-        """The term of the entry at `index`; None if it is not in memory."""
+        """Return the term of the entry at `index`, or None if the entry is not in memory."""
         if index == self.prev.index:
             return self.prev.term
         position = index - self.prev.index - 1
@@ -77,7 +77,9 @@ class Log:
         return self.term_at(index) if index >= self.prev.index else term_in(self._removed, index)
 
     def terms(self, index: int) -> tuple[Position, ...]:
-        """The first entries of the newest terms up to `index`, which must not be before `prev`."""
+        """Return the position of the first entry of each recent term, up to `index`. `index` must not be before
+        `prev`.
+        """
         found = list(self._removed)
         after = 0
         while after < len(self._entries) and self._entries[after].index <= index:
@@ -93,12 +95,14 @@ class Log:
             self._removed = tuple(terms)
 
     def between(self, first: int, last: int) -> tuple[Entry, ...]:
-        """Entries with first <= index <= last; all of them must be in memory."""
+        """Return the entries with first <= index <= last. All of them must be in memory."""
         assert first > self.prev.index, "compacted entries are not asked for"
         return tuple(self._entries[first - self.prev.index - 1 : last - self.prev.index])
 
     def batch(self, first: int, size_bytes: int, count: int) -> tuple[Entry, ...]:
-        """Entries from `first` on, at least one if there is one, at most `count` and about `size_bytes`."""
+        """Return a batch of entries that starts at `first`, limited to `count` entries and about `size_bytes`. If
+        any entry is available, the batch has at least one.
+        """
         chosen: list[Entry] = []
         size = 0
         start = first - self.prev.index - 1
@@ -132,7 +136,7 @@ class Log:
         del self._entries[index - self.prev.index - 1 :]
 
     def compact(self, index: int) -> None:
-        """Remove entries up to `index`; no effect if they are removed already."""
+        """Remove the entries up to `index`. Does nothing if they have already been removed."""
         term = self.term_at(index)
         if index > self.prev.index and term is not None:
             self._removed = self.terms(index)

@@ -20,7 +20,9 @@ GROUP_CHARACTERS = 12
 
 
 def refusal() -> errors.NeedsRecoveryError:
-    """Return the error for every request to a member that has committed entries that the others lost."""
+    """Return the error with which a member rejects every request if it has committed entries that the other
+    members lost.
+    """
     return errors.NeedsRecoveryError(
         "this member has acknowledged changes that the other members have lost, and will not discard them",
         hint="on this server, run `tiercast store recover` to restore the changes, or `tiercast "
@@ -31,8 +33,8 @@ def refusal() -> errors.NeedsRecoveryError:
 def missing(
     held: core.Core, claims: Mapping[str, messages.Claim], seen: Iterable[port.Point]
 ) -> tuple[str, ...]:
-    """Return a message for each other member, and for the servers, that know of committed entries that are
-    missing here.
+    """Return messages about committed entries that are missing from this member's log. There is one message for
+    each other member that knows of such entries, and one if the servers have seen any.
     """
     found = [
         f"{other} has acknowledged changes that the other members have lost"
@@ -60,6 +62,6 @@ def group(identity: journal.Identity) -> str:
 
 
 def point(held: core.Core, of: str) -> port.Point:
-    """Return this member's commit position, for others to remember."""
+    """Return this member's commit position, which servers remember so that a later data loss can be detected."""
     said = held.claim().committed
     return port.Point(of, said.index, said.term)

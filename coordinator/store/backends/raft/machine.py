@@ -28,8 +28,8 @@ class Machine:
         others = (item for item in identity.members if item != identity.member)
         self.levels = feature_levels.Levels(others, clock.monotonic())
         self.before_rise: tuple[int, int, mvcc.State] | None = None
-        """After an upgrade beyond `commands.RELEASED`: the new level, and the index and state just before it,
-        until they are saved.
+        """The new feature level, and the index and state from just before the upgrade. It is set after an upgrade
+        beyond `commands.RELEASED`, until that state has been saved.
         """
         self._clock = clock
         self._leases: leases.LeaseClock | None = None
@@ -54,7 +54,7 @@ class Machine:
             self.pending.applied(entry, result)
 
     def replace(self, end: log.Position, state: mvcc.State) -> None:
-        """Replace everything up to `end` by a snapshot."""
+        """Replace the applied state with a snapshot that ends at `end`."""
         self.replica.replace(state)
         self.applied = end.index
         self.pending.skipped(end.index)
@@ -69,12 +69,12 @@ class Machine:
 
     @property
     def deadline(self) -> float:
-        """When `due` next returns something."""
+        """Return the time at which the next lease expires, which is when `due` next returns a command."""
         lease_deadline = self._leases.deadline if self._leases is not None else None
         return float("inf") if lease_deadline is None else lease_deadline
 
     def due(self) -> tuple[bytes, ...]:
-        """Commands for the expired leases."""
+        """Return the commands that remove the expired leases."""
         if self._leases is None:
             return ()
         return tuple(commands.encode(expire) for expire in self._leases.due(self._clock.monotonic()))

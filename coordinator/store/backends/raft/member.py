@@ -52,7 +52,7 @@ class _Batch(msgspec.Struct, eq=False):
     late: list[messages.Output]
     """Outputs that wait until the batch is durable, in order."""
     last: log.Position | None = None
-    """Position of its last entry."""
+    """The position of the batch's last entry."""
     durable: "asyncio.Future[None] | None" = None
 
 
@@ -107,7 +107,7 @@ class Member:
 
     @property
     def applied(self) -> int:
-        """The index of the last applied entry."""
+        """Return the index of the last applied entry."""
         return self.machine.applied
 
     @property
@@ -123,7 +123,7 @@ class Member:
         self._links, self._doubt, self._catch_up = links, doubt, catch_up
 
     async def propose(self, data: bytes) -> pending.Proposal:
-        """Queue a command; waits while the queue is full."""
+        """Queue a command. If the queue is full, wait for space."""
         self._check()
         while self._proposals.full:
             await self.machine.moved()
@@ -131,7 +131,9 @@ class Member:
         return self._queue(data)
 
     async def result_at(self, position: log.Position) -> mvcc.Result:
-        """The result of the entry that another member put at this position; raises OvertakenError, InDoubtError."""
+        """Wait for the entry that another member put at this position, and return its result. Raises
+        `OvertakenError` or `InDoubtError`.
+        """
         self._check()
         return await self.machine.pending.result_at(position, self.applied)
 
@@ -176,7 +178,9 @@ class Member:
         self.give(messages.Claimed(other, claim))
 
     async def catching_up(self, *, over: bool) -> None:
-        """Durably record whether this member is catching up. With `over`, it may then vote again."""
+        """Durably record whether this member is catching up. If `over` is set, the member has caught up and may
+        vote again.
+        """
         directory, end = self.opened.directory, self.core.owed
         await catching_up.until_kept(
             lambda: self._disk.run(lambda: catching_up.keep(directory, end, over=over))
@@ -185,7 +189,7 @@ class Member:
             self.give(messages.CaughtUp())
 
     async def snapshot_now(self) -> None:
-        """Take a snapshot of the applied state and remove the journal before it."""
+        """Take a snapshot of the applied state and remove the journal files that the snapshot covers."""
         header = self.header()
         self._snapshot_at, self._logged_bytes = header.end.index, 0
         await self.keeper.take(header, self.state)
@@ -200,12 +204,12 @@ class Member:
         self._consider_level()
 
     def hand_to(self, other: str) -> None:
-        """Hand leadership to that member, if it can take over immediately."""
+        """Hand leadership to `other` if that member can take over immediately."""
         self.give(messages.Resign(other))
 
     async def resign(self) -> None:
-        """If this member leads, hand leadership over, which saves the election timeout; stop after RESIGN_S at the
-        latest.
+        """If this member is the leader, hand leadership over, so that the group need not wait for an election
+        timeout. Wait at most `RESIGN_S` for the new leader.
         """
         if self.core.lead is None or self.alone or self._closing:
             return
@@ -303,7 +307,7 @@ class Member:
             self._wake.set()
 
     def _send_early(self, outputs: list[messages.Output]) -> list[messages.Output]:
-        """Send the frames that need not wait for the disk; returns the others."""
+        """Send the frames that need not wait for the disk, and return the remaining outputs."""
         late: list[messages.Output] = []
         for output in outputs:
             if isinstance(output, messages.Send) and output.early:
@@ -422,7 +426,7 @@ class Member:
             self._fail(error)
 
     def header(self) -> snapshot.Header:
-        """The header of a snapshot of the applied state."""
+        """Return the header for a snapshot of the applied state."""
         return self._header_at(self.applied)
 
     def _header_at(self, index: int) -> snapshot.Header:
@@ -485,7 +489,7 @@ class Member:
             self._halt(error)
 
     def _end(self, error: errors.TiercastError) -> None:
-        """End all waiting calls with this error."""
+        """Fail all waiting calls with this error."""
         if self._timer is not None:
             self._timer.cancel()
         self._proposals.end(error)

@@ -17,8 +17,8 @@ from coordinator.store.backends.raft import log
 class Vote(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """Requests a vote in `term`. With `pre`, it only asks whether the vote would be granted and changes nothing.
 
-    `bidden` means that the leader itself requested this election, so its heartbeats are no reason to deny the
-    vote.
+    `bidden` means that the leader itself requested this election, so a member may grant the vote even though it
+    still receives the leader's heartbeats.
     """
 
     term: int
@@ -73,7 +73,7 @@ class Install(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class Installed(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """The sender has the first `offset` bytes of the snapshot that ends at `end`."""
+    """Reports that the sender has received the first `offset` bytes of the snapshot that ends at `end`."""
 
     term: int
     end: log.Position
@@ -107,16 +107,16 @@ class Claim(msgspec.Struct, frozen=True, array_like=True):
 
     term: int
     last: int
-    """The index of its last entry."""
+    """The index of the sender's last entry."""
     committed: log.Position
-    """The last entry that it knows to be committed."""
+    """The last entry that the sender knows to be committed."""
 
 
 # Requests of a member to the leader on behalf of its callers; the core does not handle them.
 
 
 class Forward(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """Propose a command."""
+    """Asks the leader to propose a command."""
 
     ticket: int
     data: bytes
@@ -133,7 +133,7 @@ class Forwarded(msgspec.Struct, frozen=True, array_like=True, tag=8):
 
 
 class Ask(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Request a barrier."""
+    """Asks the leader for a read barrier."""
 
     ticket: int
 
@@ -152,7 +152,7 @@ Frame = Message | Request
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """The deadline may have passed."""
+    """Tells the core that its deadline may have passed."""
 
 
 class Received(msgspec.Struct, frozen=True):
@@ -161,7 +161,7 @@ class Received(msgspec.Struct, frozen=True):
 
 
 class Propose(msgspec.Struct, frozen=True):
-    """Commands, each with the caller's ticket for it."""
+    """Asks the core to append commands to the log. Each command comes with a ticket that identifies its caller."""
 
     items: tuple[tuple[int, bytes], ...]
 
@@ -221,7 +221,7 @@ class Space(msgspec.Struct, frozen=True):
 
 
 class CaughtUp(msgspec.Struct, frozen=True):
-    """The local log has everything that the group acknowledged, so it may vote again."""
+    """The local log again contains every entry that the group acknowledged, so this member may vote again."""
 
 
 Input = (
@@ -262,8 +262,8 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class SendPiece(msgspec.Struct, frozen=True):
-    """Send the newest snapshot's bytes from `offset` on, as Install of `term`; `end` names the snapshot that is being
-    sent, if any.
+    """Send a chunk of the newest snapshot, starting at `offset`, as an `Install` message of `term`. If a transfer
+    is in progress, `end` identifies its snapshot.
     """
 
     to: str
@@ -273,7 +273,9 @@ class SendPiece(msgspec.Struct, frozen=True):
 
 
 class KeepPiece(msgspec.Struct, frozen=True):
-    """Save a chunk and respond with `Installed`. Once the snapshot is complete and loaded, input `Replaced`."""
+    """Save a snapshot chunk and respond with `Installed`. When the snapshot is complete and loaded, pass
+    `Replaced` to the core.
+    """
 
     sender: str
     piece: Install
@@ -314,8 +316,8 @@ class Office(msgspec.Struct, frozen=True):
 
 
 class CatchUp(msgspec.Struct, frozen=True):
-    """The local disk has lost acknowledged entries. Record that durably, and input `CaughtUp` once it has them
-    again.
+    """The local disk has lost acknowledged entries. Record the loss durably, and pass `CaughtUp` to the core when
+    the log has those entries again.
     """
 
 

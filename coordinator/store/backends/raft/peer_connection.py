@@ -31,18 +31,18 @@ _STRANGE = (errors.TiercastError, msgspec.MsgspecError, UnicodeDecodeError)
 
 
 class Host(Protocol):
-    """The owner of the connections; must not block."""
+    """The callbacks of the transport that owns the connections. They must not block."""
 
     def admit(self, connection: "Incoming") -> bool:
-        """Whether another connection is allowed."""
+        """Return whether another connection may be accepted."""
         ...
 
     def identify(self, certificate: bytes | None) -> str:
-        """The member that a certificate names. Raises IdentityError."""
+        """Return the member to which a certificate belongs. Raises `IdentityError`."""
         ...
 
     def greeted(self, sender: str, greeting: bytes) -> None:
-        """The peer's first message. Raises IdentityError, MsgspecError."""
+        """Handle the peer's first message. Raises `IdentityError` or `MsgspecError`."""
         ...
 
     def received(self, sender: str, frame: messages.Frame) -> None: ...
@@ -53,7 +53,7 @@ class Host(Protocol):
 
 
 class Incoming(asyncio.BufferedProtocol):
-    """A connection from its handshake to its end."""
+    """One incoming connection, from its handshake until it closes."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -64,7 +64,9 @@ class Incoming(asyncio.BufferedProtocol):
         self._stage = memoryview(bytearray(STAGE_BYTES))
         self._staged = 0
         self._body: memoryview | None = None
-        """Buffer of a fragment too large for the staging buffer, and the number of bytes received."""
+        """The buffer for a fragment that is too large for the staging buffer. `_filled` counts the bytes received
+        into it.
+        """
         self._filled = 0
         self._flags = 0
         self._parts: dict[int, list[bytes | memoryview]] = {0: [], BULK: []}
@@ -84,7 +86,7 @@ class Incoming(asyncio.BufferedProtocol):
         self.judge()
 
     def judge(self) -> None:
-        """End the connection unless its certificate still belongs to a member."""
+        """Close the connection if the peer's certificate no longer belongs to a member."""
         tls: ssl.SSLObject = self._transport.get_extra_info("ssl_object")
         try:
             peer = self._host.identify(tls.getpeercert(binary_form=True))
@@ -121,7 +123,9 @@ class Incoming(asyncio.BufferedProtocol):
     # Fragments and messages.
 
     def _unstage(self) -> None:
-        """Handle the complete fragments; a large one that has started continues in its own buffer."""
+        """Handle the complete fragments in the staging buffer. If a large fragment is incomplete, move it to its
+        own buffer.
+        """
         position = 0
         while self._staged - position >= HEAD.size and not self._transport.is_closing():
             size, flags = HEAD.unpack_from(self._stage, position)

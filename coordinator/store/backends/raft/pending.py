@@ -18,7 +18,7 @@ RECENT: Final = 256  # results kept for late requests; as many entries as arrive
 
 
 class Proposal(msgspec.Struct, frozen=True, eq=False):
-    """A command that is not in the log yet; `accepted` gets its position."""
+    """A command that is not in the log yet. The future `accepted` receives its log position."""
 
     data: bytes
     accepted: "asyncio.Future[log.Position]"
@@ -34,7 +34,9 @@ class OvertakenError(Exception):
 
 
 class _Waiting(msgspec.Struct, frozen=True):
-    """The caller that waits for the entry at an index, if the entry has that term."""
+    """A caller that waits for the result of the entry at an index. The result is the caller's only if the entry
+    has this `term`.
+    """
 
     term: int
     result: "asyncio.Future[mvcc.Result]"
@@ -51,13 +53,15 @@ class Pending:
         self._recent: dict[int, tuple[int, mvcc.Result]] = {}
 
     def propose(self, proposal: Proposal) -> int:
-        """Register a proposal; returns its ticket."""
+        """Register a proposal and return its ticket."""
         self._tickets += 1
         self._proposed[self._tickets] = proposal
         return self._tickets
 
     def ask(self) -> tuple[int, "asyncio.Future[int]"]:
-        """A ticket for a barrier, and the future of its index, which may raise NoQuorumError."""
+        """Register a read barrier. Return its ticket and a future for its index. The future may raise
+        `NoQuorumError`.
+        """
         self._tickets += 1
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._barriers[self._tickets] = future
@@ -89,7 +93,7 @@ class Pending:
 
     def applied(self, entry: log.Entry, result: mvcc.Result) -> None:
         """Pass an entry's result to its waiting caller. Recent results are kept, because a follower may apply its
-        own command before it learns the position.
+        own command before the leader has reported the command's position.
         """
         self._recent[entry.index] = (entry.term, result)
         self._recent.pop(entry.index - RECENT, None)
@@ -102,7 +106,7 @@ class Pending:
             refuse(waiting.result, OvertakenError())
 
     def result_at(self, position: log.Position, applied: int) -> "asyncio.Future[mvcc.Result]":
-        """The result of the entry that another member put at this position."""
+        """Return a future for the result of the entry that another member put at this position."""
         future: asyncio.Future[mvcc.Result] = asyncio.get_running_loop().create_future()
         if position.index > applied:
             self._wait_at(position, future)
@@ -128,7 +132,7 @@ class Pending:
         self._waiting.clear()
 
     def end(self, error: errors.TiercastError) -> None:
-        """End all waiting calls with this error."""
+        """Fail all waiting calls with this error."""
         for proposal in self._proposed.values():
             refuse(proposal.accepted, error)
         for waiting in self._waiting.values():

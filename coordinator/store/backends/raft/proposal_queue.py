@@ -16,7 +16,7 @@ ENTRY_BYTES: Final = 64  # overhead of a record per entry
 
 
 class Intake:
-    """The queue of one member."""
+    """One member's queue of commands that are waiting to enter the log."""
 
     def __init__(self) -> None:
         self._waiting: deque[pending.Proposal] = deque()
@@ -37,7 +37,7 @@ class Intake:
         return proposal
 
     def batch(self) -> tuple[list[pending.Proposal], int]:
-        """The next commands, and the journal space that they need."""
+        """Return the next batch of commands, and the journal space that they need."""
         result: list[pending.Proposal] = []
         size = 0
         while self._waiting and size < BATCH_BYTES:
@@ -48,7 +48,7 @@ class Intake:
         return result, size
 
     def end(self, error: errors.TiercastError) -> None:
-        """End all waiting calls with this error."""
+        """Fail all waiting calls with this error."""
         for proposal in self._waiting:
             pending.refuse(proposal.accepted, error)
 
@@ -62,6 +62,6 @@ def entries_bytes(given: messages.Input) -> int:
 
 def entry_bytes(entry: log.Entry) -> int:
     """Return the journal space that an entry needs. A leader's initial no-op counts as 0, because it uses the
-    margin.
+    journal's safety margin.
     """
     return 0 if entry.kind == log.NOOP else len(entry.data) + ENTRY_BYTES

@@ -22,7 +22,9 @@ AHEAD_BYTES: Final = 256 * 1024  # what a leader may have sent before it hears t
 LOOK_S: Final = 1.0  # how often a full disk is asked again
 VITAL_BYTES: Final = 1024  # of the margin: more than one batch of votes, opening entries and notes needs
 _IN_TERM: Final = (messages.Append, messages.Appended, messages.Install, messages.Installed)
-"""The messages that never make a member in the same term write a term or a vote."""
+"""The message types that never require a member to write a term or a vote, provided that the member is already in
+the message's term.
+"""
 
 
 class Room:
@@ -77,8 +79,8 @@ class Room:
         return list(given) if self._writer.room(size_bytes) or not size_bytes else self._shortened(given)
 
     def _shortened(self, given: Iterable[messages.Input]) -> list[messages.Input]:
-        """Shorten the appends to the entries that fit. Even those may let a leader commit an entry of its own
-        term.
+        """Shorten the `Append` messages to the entries that fit on the disk. Even a shortened message may let a
+        leader commit an entry of its own term.
         """
         result: list[messages.Input] = []
         size = 0

@@ -3,7 +3,8 @@ responses.
 
 `member` does the disk access and drives the core.
 
-Invariants: an error that says that nothing was done is true, and an unknown result raises `UnknownOutcomeError`.
+Invariants: if an error reports that nothing was done, the call had no effect. An unknown result raises
+`UnknownOutcomeError`.
 """
 
 import asyncio
@@ -30,7 +31,7 @@ from coordinator.support import new_file, redaction
 
 
 class RaftStore:
-    """A member of a group with its directory; created by `open_store`."""
+    """A store backed by one Raft member and its directory. Create it with `open_store`."""
 
     def __init__(
         self,
@@ -52,12 +53,12 @@ class RaftStore:
 
     @property
     def member(self) -> str:
-        """The member's own id."""
+        """Return this member's id."""
         return self._member.opened.identity.member
 
     @property
     def group(self) -> tuple[str, ...]:
-        """The ids of all members of its group."""
+        """Return the ids of all members of the Raft group."""
         return self._member.opened.identity.members
 
     def local(self, key: bytes) -> port.KeyValue | None:
@@ -66,12 +67,16 @@ class RaftStore:
 
     @property
     def empty(self) -> bool:
-        """Whether nothing was ever written, as far as this member has applied the log."""
+        """Return whether the store has never been written to, according to the entries that this member has
+        applied.
+        """
         return self._state.revision == 0
 
     @property
     def sealed(self) -> tuple[str, ...]:
-        """The members of the next group, as far as this member has applied the log; empty while this group is in use."""
+        """Return the members of the next Raft group, or an empty tuple if this group is still in use. The result
+        reflects only the entries that this member has applied.
+        """
         return self._state.sealed
 
     @property
@@ -117,8 +122,8 @@ class RaftStore:
         await self._done(commands.LeaseRevoke(lease, self._bound(guard)))
 
     def _bound(self, guard: commands.Guard) -> commands.Guard:
-        """Return the guard, or none until all members support guards. Otherwise leases could not be renewed and
-        would expire.
+        """Return `guard`, or no conditions if the store's feature level does not support conditional lease
+        commands yet. Sending conditions earlier would make renewals fail, and leases would expire.
         """
         return guard if self._state.level >= commands.GUARDED else ()
 
@@ -155,7 +160,7 @@ class RaftStore:
         )
 
     async def members(self) -> tuple[port.MemberStatus, ...]:
-        """The members, with the leader's knowledge of each if this member leads."""
+        """Return the status of each member. It includes replication progress only if this member is the leader."""
         lead, now = self._member.core.lead, self._clock.monotonic()
         others = lead.others if lead is not None else {}
         return tuple(
@@ -181,8 +186,8 @@ class RaftStore:
         return self._lost
 
     async def seal(self, members: tuple[str, ...]) -> int:
-        """Seal this group permanently, so that a group of `members` can take over. Return the revision of its
-        snapshot.
+        """Close (seal) this Raft group permanently, so that a new group of `members` can take over. Return the
+        revision of this group's final snapshot.
         """
         await self._done(commands.Seal(members))
         await self._member.snapshot_now()
@@ -199,7 +204,7 @@ class RaftStore:
         await self._member.machine.moved()
 
     async def snapshot(self, target: Path) -> int:
-        """Write everything, with digests, to a new file; returns the store's revision in it."""
+        """Write the store's content, with digests, to a new snapshot file. Return the snapshot's revision."""
         await self._calls.barrier()
         header, state = self._member.header(), self._state
         await asyncio.to_thread(_export, target, header, state)
@@ -210,7 +215,7 @@ class RaftStore:
         await self._member.snapshot_now()
 
     async def check(self) -> port.CheckReport:
-        """Read every record and digest on disk."""
+        """Check the store for damage by reading every record and digest on disk."""
         return await self._member.keeper.undisturbed(lambda: _check(self._directory))
 
     async def close(self) -> None:
@@ -249,7 +254,9 @@ class RaftStore:
 
 
 def stop_process(error: BaseException) -> None:
-    """Exit the process immediately, because after a disk error its memory may be ahead of what is durable."""
+    """Exit the process immediately, because after a disk error the state in memory may be ahead of the state on
+    disk.
+    """
     sys.stderr.write(f"exiting because the store has failed: {redaction.summary(error)}\n")
     sys.stderr.flush()
     os._exit(70)
@@ -296,9 +303,8 @@ async def open_store(  # noqa: PLR0913 everything a store is given of its world
 async def create_member(
     directory: Path, identity: journal.Identity, random: effects.Random, snapshot_file: Path | None = None
 ) -> None:
-    """Create a member of a group, empty or from a snapshot that all members start from.
-
-    Raises InUseError, DamagedError.
+    """Create a member of a Raft group, either empty or from the snapshot that all members start from. Raises
+    `InUseError` or `DamagedError`.
     """
 
     def act() -> None:

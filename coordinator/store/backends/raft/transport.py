@@ -140,7 +140,9 @@ class Transport:
             outgoing.put(data, bulk=bulk, again=isinstance(frame, messages.Append | messages.Install))
 
     def _encode(self, frame: messages.Frame) -> bytes:
-        """Encode once, because a leader sends the same frame to all members in succession."""
+        """Encode a frame, reusing the last encoding if possible, because a leader sends the same frame to all
+        members in succession.
+        """
         if self._last is None or self._last[0] != frame:
             self._last = (frame, _ENCODER.encode(frame))
         return self._last[1]
@@ -267,7 +269,7 @@ class Outgoing:
         self._small: deque[bytes] = deque()
         self._bulk: deque[bytes] = deque()
         self._sent = 0
-        """Bytes sent of the first large message."""
+        """The number of bytes of the first queued large message that have been sent."""
         self._bytes = 0
         self._wake = asyncio.Event()
         self.linked = False

@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class Keeper:
-    """The snapshots and the journal of one member's directory."""
+    """Manages the snapshots and the journal in one member's directory."""
 
     def __init__(self, opened: recovery.Opened, disk: disk_thread.Worker) -> None:
         self._opened = opened
@@ -30,7 +30,7 @@ class Keeper:
         return self._moving.locked()
 
     async def take(self, header: snapshot.Header, state: mvcc.State) -> None:
-        """Write a snapshot and remove the journal before it. Raises OSError."""
+        """Write a snapshot and remove the journal files that it covers. Raises `OSError`."""
 
         def write() -> None:
             snapshot.write(self._opened.directory, header, snapshot.encode(header, state))
@@ -45,12 +45,12 @@ class Keeper:
             await asyncio.to_thread(snapshot.keep, self._opened.directory, level, header, state)
 
     async def undisturbed(self, act: Callable[[], T]) -> T:
-        """Run `act` on the files in a thread, while no snapshot changes them."""
+        """Run `act` on the files in a thread. No snapshot operation changes the files until `act` returns."""
         async with self._moving:
             return await asyncio.to_thread(act)
 
     async def piece(self, wanted: messages.SendPiece) -> messages.Install | None:
-        """The chunk to send, if there is a snapshot."""
+        """Return the snapshot chunk to send, or None if there is no snapshot."""
         return await self._disk.run(lambda: self._outgoing.piece(wanted))
 
     async def keep(self, term: int, piece: messages.Install) -> messages.Installed | snapshot.Loaded | None:

@@ -13,7 +13,9 @@ T = TypeVar("T")
 
 
 class Worker:
-    """A thread with a queue; an executor costs twice as much for operations of a tenth of a millisecond."""
+    """A thread with a work queue. It replaces an executor, which costs twice as much for operations that take a
+    tenth of a millisecond.
+    """
 
     def __init__(self, name: str) -> None:
         self._loop = asyncio.get_running_loop()
@@ -24,13 +26,13 @@ class Worker:
         self._thread.start()
 
     def begin(self, act: Callable[[], T]) -> "asyncio.Future[T]":
-        """Run `act` in the thread; returns a future."""
+        """Start `act` in the thread and return a future for its result."""
         done: asyncio.Future[T] = self._loop.create_future()
         self._acts.put((done, act))
         return done
 
     async def run(self, act: Callable[[], T]) -> T:
-        """Run `act` in the thread and wait; it continues if the waiting task is cancelled."""
+        """Run `act` in the thread and wait for its result. If the waiting task is cancelled, `act` keeps running."""
         return await self.begin(act)
 
     async def close(self) -> None:

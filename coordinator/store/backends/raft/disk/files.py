@@ -21,14 +21,14 @@ SCARCE: Final = frozenset(errors.LACKS) - {errno.EROFS}
 a file on a disk that became read-only may have lost its end.
 """
 REFUSED: Final = SCARCE | {errno.EIO, errno.EROFS}
-"""The errors with which reserving disk space may fail while the existing data may still be intact."""
+"""The errors from reserving disk space after which the existing data may still be intact."""
 IOV_MAX: Final = 1024  # the limit of Linux for one call
 CLEAR_BYTES: Final = 1024 * 1024
 LARGE_BYTES: Final = 16 * 1024  # above it, copying costs more than another part
 
 
 class Appender(Protocol):
-    """One open file, written at `offset`."""
+    """An open file to which data is appended at `offset`."""
 
     @property
     def offset(self) -> int: ...
@@ -53,7 +53,9 @@ class Appender(Protocol):
         ...
 
     def clear(self, offset: int) -> None:
-        """Overwrite what is after `offset` with zeros, and continue there; its space stays reserved. Raises OSError."""
+        """Overwrite the file with zeros from `offset` on, and continue writing at `offset`. The disk space stays
+        reserved. Raises `OSError`.
+        """
         ...
 
     def close(self) -> None: ...
@@ -75,11 +77,11 @@ class Files(Protocol):
     def read(self, name: str) -> bytes: ...
 
     def reader(self, name: str) -> Reader:
-        """Open a file for reading. The reader keeps the same file even if it is renamed or removed."""
+        """Open a file for reading. The reader keeps reading the same file even if the file is renamed or removed."""
         ...
 
     def open(self, name: str, offset: int) -> Appender:
-        """Open or create; writing continues at `offset`."""
+        """Open or create a file. The next write goes to `offset`."""
         ...
 
     def rename(self, old: str, new: str) -> None: ...
@@ -90,7 +92,7 @@ class Files(Protocol):
 
 
 def forget(directory: Files, name: str) -> None:
-    """Remove a file that may not exist."""
+    """Remove a file if it exists."""
     if name in directory.names():
         directory.remove(name)
 
@@ -147,7 +149,9 @@ class DiskAppender:
 
 
 def _gathered(parts: Sequence[bytes]) -> list[bytes | memoryview]:
-    """The same bytes in fewer parts: small parts are joined, large ones are kept."""
+    """Join the small parts, so that the same bytes can be written in fewer parts. Large parts are left as they
+    are.
+    """
     result: list[bytes | memoryview] = []
     small: list[bytes] = []
     for part in parts:
@@ -160,7 +164,7 @@ def _gathered(parts: Sequence[bytes]) -> list[bytes | memoryview]:
 
 
 def _behind(parts: list[bytes | memoryview], written: int) -> list[bytes | memoryview]:
-    """The parts after the first `written` bytes."""
+    """Return the parts that remain after the first `written` bytes."""
     for position, part in enumerate(parts):
         if written < len(part):
             return [memoryview(part)[written:], *parts[position + 1 :]]

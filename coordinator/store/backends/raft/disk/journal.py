@@ -44,7 +44,7 @@ class Identity(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True):
-    """The first record of every file; `prev` is the last entry before it."""
+    """The first record of every journal file. `prev` is the last entry before that file."""
 
     format: int
     identity: Identity
@@ -64,7 +64,7 @@ class Recovered(msgspec.Struct, frozen=True):
     held: log.Log
     records: int
     committed: int = 0
-    """The last commit index that was noted. A few later entries may have been committed too."""
+    """The last commit index that the journal recorded. A few later entries may have been committed too."""
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -100,7 +100,7 @@ def identity(directory: files.Files) -> Identity | None:
 
 
 class Journal:
-    """Writes the journal; blocking, used by one thread at a time."""
+    """Writes the journal. Its methods block, and only one thread may use it at a time."""
 
     def __init__(
         self, directory: files.Files, random: effects.Random, header: Header, last: log.Position
@@ -116,15 +116,15 @@ class Journal:
 
     @property
     def size_bytes(self) -> int:
-        """Size of the current file."""
+        """Return the size of the current file."""
         return self._appender.offset
 
     def room(self, size_bytes: int) -> bool:
-        """Return whether the reserved space can take `size_bytes` more and still leave the margin."""
+        """Return whether `size_bytes` more fit into the reserved disk space without using the safety margin."""
         return self._appender.offset + size_bytes + MARGIN_BYTES <= self._appender.reserved
 
     def spare(self, size_bytes: int) -> bool:
-        """Return whether the reserved space, including the margin, can take `size_bytes` more."""
+        """Return whether `size_bytes` more fit into the reserved disk space if the safety margin is used too."""
         return self._appender.offset + size_bytes <= self._appender.reserved
 
     def reserve(self, size_bytes: int) -> None:
@@ -186,7 +186,7 @@ class Journal:
         )
 
     def sync(self) -> None:
-        """Return once everything appended is durable; an error is final."""
+        """Wait until everything appended is durable. A failed sync must not be retried."""
         self._appender.sync()
         self._base = self._appender.offset
         if self._base > SEGMENT_BYTES:
@@ -207,7 +207,7 @@ class Journal:
         self._begin(header)
 
     def replace(self, prev: log.Position, last: log.Position) -> None:
-        """Replace everything up to `prev` by a snapshot that ends there; `last` is then the end of the log."""
+        """Replace the log up to `prev` with a snapshot that ends at `prev`. Afterwards, the log ends at `last`."""
         self._appender.write([self._encode(records.REPLACED, prev.index, prev.term, _ENCODER.encode(last))])
         self._last = last
         self.sync()
@@ -282,8 +282,8 @@ class Journal:
         self._base = end
 
     def _forget_after(self, end: int) -> None:
-        """Erase the torn tail after `end` but keep its space if possible, because term and votes need it on a
-        full disk.
+        """Erase the partly written data after `end`. Keep its disk space reserved if possible, because terms and
+        votes must still be written when the disk is full.
         """
         try:
             self._appender.clear(end)
@@ -319,7 +319,7 @@ def open_journal(directory: files.Files, random: effects.Random) -> tuple[Journa
 
 
 def check(directory: files.Files) -> Recovered:
-    """Read everything without changes; raises DamagedError."""
+    """Read and verify the whole journal without changing it. Raises `DamagedError`."""
     return _read_all(directory).recovered()
 
 

@@ -37,26 +37,28 @@ class Record(NamedTuple):
 
 
 class Found(NamedTuple):
-    """A good record and its end."""
+    """A valid record, and the offset at which it ends."""
 
     record: Record
     end: int
 
 
 class Damage(NamedTuple):
-    """Where reading stopped, and whether acknowledged bytes are lost there."""
+    """The place where reading stopped, and whether acknowledged data was lost there."""
 
     offset: int
     promised: bool
 
 
 def encode(record: Record, salt: int, base: int) -> bytes:
-    """The bytes of a record."""
+    """Encode a record as bytes."""
     return framed(record, salt, base, b"")[0]
 
 
 def framed(record: Record, salt: int, base: int, more: bytes) -> tuple[bytes, bytes]:
-    """The bytes of a record whose payload continues with `more`, which may be large and is not copied."""
+    """Encode a record whose payload continues with `more`. Return the start of the record and `more` separately,
+    so that a large `more` is not copied.
+    """
     size = len(record.payload) + len(more)
     checked = _CHECKED.pack(size, record.kind, record.number, record.term, base) + record.payload
     crc = zlib.crc32(more, zlib.crc32(checked, salt))
@@ -64,7 +66,7 @@ def framed(record: Record, salt: int, base: int, more: bytes) -> tuple[bytes, by
 
 
 def read(data: bytes, offset: int, salt: int) -> Found | None:
-    """The record at `offset`, or None if there is no good one."""
+    """Return the record at `offset`, or None if there is no valid record there."""
     result = _read(data, offset, salt)
     return result[0] if result else None
 
@@ -85,7 +87,7 @@ def damage(data: bytes, offset: int, salt: int) -> Damage | None:
 
 
 def _read(data: bytes, offset: int, salt: int) -> tuple[Found, int] | None:
-    """The good record at `offset` with its base."""
+    """Return the record at `offset` and its `base`, or None if there is no valid record there."""
     body = offset + HEAD_BYTES
     if body > len(data):
         return None

@@ -26,11 +26,11 @@ class Opened(msgspec.Struct, frozen=True):
     held: log.Log
     state: mvcc.State
     committed: int = 0
-    """The last commit index that was noted in the journal."""
+    """The last commit index that the journal recorded."""
 
 
 def begin(directory: files.Files, identity: journal.Identity, random: effects.Random) -> None:
-    """Create a member in an empty directory; raises InUseError, DamagedError."""
+    """Create a member in an empty directory. Raises `InUseError` or `DamagedError`."""
     if journal.exists(directory):
         raise errors.InUseError("this directory already contains a store")
     _refuse_strays(directory)
@@ -40,9 +40,10 @@ def begin(directory: files.Files, identity: journal.Identity, random: effects.Ra
 def begin_from(
     directory: files.Files, identity: journal.Identity, random: effects.Random, loaded: snapshot.Loaded
 ) -> None:
-    """Create a member of a new group from a snapshot, also from that of a sealed group.
+    """Create a member of a new Raft group from a snapshot. The snapshot may come from a group that was sealed
+    (permanently closed).
 
-    All members of the new group must start from the same snapshot. Raises InUseError, DamagedError.
+    All members of the new group must start from the same snapshot. Raises `InUseError` or `DamagedError`.
     """
     if directory.names():
         raise errors.InUseError(
@@ -57,7 +58,9 @@ def begin_from(
 
 
 def resume(directory: files.Files, cluster: names.ClusterId, random: effects.Random) -> Opened:
-    """Read everything; raises NotFoundError, DamagedError, IdentityError, NoSpaceError."""
+    """Load an existing member from its snapshot and journal. Raises `NotFoundError`, `DamagedError`,
+    `IdentityError` or `NoSpaceError`.
+    """
     if not journal.exists(directory):
         _refuse_strays(directory)
         raise errors.NotFoundError(
@@ -94,13 +97,15 @@ def resume(directory: files.Files, cluster: names.ClusterId, random: effects.Ran
 
 
 def load(directory: files.Files) -> snapshot.Loaded | None:
-    """The newest snapshot, or None if there is none; raises DamagedError."""
+    """Load the newest snapshot, or return None if there is none. Raises `DamagedError`."""
     name = snapshot.newest(directory)
     return snapshot.decode(name, directory.read(name)) if name else None
 
 
 def join(recovered: journal.Recovered, end: log.Position) -> log.Log:
-    """Return the log that follows the snapshot ending at `end`. Raises `DamagedError` if the two do not line up."""
+    """Return the log that follows the snapshot ending at `end`. Raises `DamagedError` if the journal and the
+    snapshot do not line up.
+    """
     held = recovered.held
     if held.term_at(end.index) != end.term:
         raise errors.DamagedError(

@@ -2,7 +2,7 @@
 
 The functions block and run in a thread, which is safe because a `State` is immutable.
 
-Invariants: a file gets its final name only once all of it is durable. A file is either read completely, with
+Invariants: a file gets its final name only after all of it is durable. A file is either read completely, with
 every checksum and the overall digest verified, or rejected.
 """
 
@@ -30,7 +30,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
     format: int
     cluster: names.ClusterId
     end: log.Position
-    """The last entry that it covers."""
+    """The last entry that the snapshot covers."""
     members: tuple[str, ...]
     terms: tuple[log.Position, ...] = ()
     """The first entry of each recent term up to `end` (see `log.Log.terms`). Older versions leave it empty."""
@@ -47,7 +47,7 @@ _DECODER = msgspec.msgpack.Decoder(Header)
 
 
 def encode(header: Header, state: mvcc.State) -> Iterator[bytes]:
-    """The file's bytes in parts."""
+    """Yield the bytes of a snapshot file, in parts."""
     yield records.encode(records.Record(records.HEADER, 0, 0, _ENCODER.encode(header)), 0, 0)
     digest = hashlib.sha256()
     count = 0
@@ -59,20 +59,22 @@ def encode(header: Header, state: mvcc.State) -> Iterator[bytes]:
 
 
 def end_of(name: str, start: bytes) -> log.Position:
-    """The last entry of a snapshot, from its first HEADER_BYTES; raises DamagedError."""
+    """Return the position of a snapshot's last entry, given the first `HEADER_BYTES` of the file. Raises
+    `DamagedError`.
+    """
     return _header(name, start)[0].end
 
 
 def decode(name: str, data: bytes) -> Loaded:
-    """Decode a file; raises DamagedError."""
+    """Decode a snapshot file. Raises `DamagedError`."""
     header, offset = _header(name, data)
     chunks = list(_chunks(name, data, offset))
     return Loaded(header, image.decode(chunks), len(chunks))
 
 
 def keep(directory: files.Files, level: int, header: Header, state: mvcc.State) -> None:
-    """Save a copy of the state from before the group was raised to `level`. It is never loaded automatically.
-    Raises `OSError`.
+    """Save a copy of the state from before the Raft group was raised to feature level `level`. The copy is never
+    loaded automatically. Raises `OSError`.
     """
     name = f"{BEFORE_LEVEL}{level}"
     if name in directory.names():
@@ -83,7 +85,9 @@ def keep(directory: files.Files, level: int, header: Header, state: mvcc.State) 
 
 
 def write(directory: files.Files, header: Header, pieces: Iterable[bytes], name: str = "") -> None:
-    """Write a snapshot durably, named by its last entry or `name`; older ones stay until `drop_before`."""
+    """Write a snapshot durably. The file is called `name` or, by default, is named after its last entry. Older
+    snapshots stay until `drop_before` is called.
+    """
     name = name or name_of(header.end.index)
     try:
         _written(directory.open(name + UNFINISHED, 0), pieces)
@@ -110,7 +114,7 @@ def _written(file: files.Appender, pieces: Iterable[bytes]) -> None:
 
 
 def newest(directory: files.Files) -> str | None:
-    """The name of the newest complete snapshot."""
+    """Return the file name of the newest complete snapshot, or None."""
     return max(_names(directory), default=None)
 
 
@@ -159,7 +163,7 @@ def _names(directory: files.Files) -> list[str]:
 
 
 def name_of(index: int) -> str:
-    """Name of the snapshot whose last entry is `index`."""
+    """Return the file name of the snapshot whose last entry is `index`."""
     return f"{PREFIX}{index:020d}"
 
 

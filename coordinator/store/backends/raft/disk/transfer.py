@@ -23,7 +23,9 @@ class _Open(NamedTuple):
 
 
 class Outgoing:
-    """Reads chunks of the snapshot that is being sent to each member; a newer snapshot does not restart the transfer."""
+    """Reads chunks of the snapshot that is being sent to each member. A transfer in progress continues with its
+    snapshot even if a newer one is taken.
+    """
 
     def __init__(self, directory: files.Files, piece_bytes: int = PIECE_BYTES) -> None:
         self._files = directory
@@ -71,7 +73,7 @@ class Outgoing:
 
 
 class Incoming:
-    """Collects chunks in a file; one snapshot at a time."""
+    """Collects received chunks in a file. It receives one snapshot at a time."""
 
     def __init__(self, directory: files.Files) -> None:
         self._files = directory
@@ -131,15 +133,15 @@ class Incoming:
 
 
 def install(directory: files.Files, writer: journal.Journal, end: log.Position, last: log.Position) -> None:
-    """Replace the log up to `end` by the received snapshot; `last` is then the end of the log."""
+    """Replace the log up to `end` with the received snapshot. Afterwards, the log ends at `last`."""
     directory.sync_directory()
     writer.replace(end, last)
     finish(directory, end)
 
 
 def finish(directory: files.Files, end: log.Position) -> bool:
-    """Give the received snapshot its final name; also called at a start after a crash. False if there is none that
-    ends at `end`.
+    """Give the received snapshot its final name. Return False if no received snapshot ends at `end`. The function
+    is also called at start-up after a crash.
     """
     name = _name(end)
     if name not in directory.names():
