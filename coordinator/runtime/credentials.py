@@ -42,8 +42,8 @@ class Papers(msgspec.Struct, frozen=True):
     admission: bytes
     """The server's signed membership record, or empty bytes if it has none."""
     returned: bool = False
-    """Whether the previous certificate had expired or came from an older CA. Connections opened with it are
-    restricted, or soon will be, so the role should reconnect.
+    """Whether the previous certificate had expired or came from an older CA. Connections opened with that
+    certificate are restricted, or soon will be, so the role should reconnect.
     """
 
 
@@ -103,8 +103,8 @@ def read(layout: settings.Layout) -> Papers:
 
 
 def pass_on(link: mic_client.Upstream, held: Papers) -> None:
-    """Give the current credentials to a role whose parent does not send them. Without them, the role could not
-    verify the coordinator after a rotation.
+    """Give the current credentials to a role that does not receive them from its parent. Without the credentials,
+    the role could not verify the coordinator after a rotation.
     """
     link.learn(tuple(raw for raw in (held.trust.raw, held.admission) if raw))
     if held.returned:
@@ -117,12 +117,12 @@ def pass_on(link: mic_client.Upstream, held: Papers) -> None:
 async def newest(
     store: port.Store, root: effects.Disk, identity: authority.Identity, held: authority.Authority
 ) -> authority.Authority:
-    """Return the newest authority keys: those in the store if they are newer than `held`, in which case they are
-    first saved locally.
+    """Return the newest authority keys. If the store's keys are newer than `held`, save them locally and return
+    them.
 
-    A copy that is encrypted to a previous key of this server, for example after its directory was restored from a
-    backup, is ignored. `leadership` then decides whether the local keys are still valid. Store errors are
-    propagated.
+    The store's copy is ignored if it is encrypted to a previous key of this server, for example after the
+    server's directory was restored from a backup. `leadership` then decides whether the local keys are still
+    valid. Store errors are propagated.
     """
     item = await store.get(keys.sealed(identity.server_id))
     if item is None:
@@ -143,7 +143,9 @@ async def newest(
 
 
 async def pin(here: server_state.Home, store: port.Store) -> None:
-    """Keep each store member pinned to the key in its server's membership record, until cancelled."""
+    """Keep updating the public key that each store member must present, from the membership record of the
+    member's server. Runs until cancelled.
+    """
     while True:
         with contextlib.suppress(errors.TiercastError):  # no quorum, or no admission yet: tried again
             seats = [membership.seat(member.member) for member in (await store.status()).members]
@@ -161,8 +163,8 @@ async def pin(here: server_state.Home, store: port.Store) -> None:
 async def rotated(
     ctx: context.RequestContext, what: str, store: port.Store, identity: authority.Identity
 ) -> rotate_keys.Progress:
-    """Start the rotation named by `what` (`rotate-ca` or `rotate-keys`) and return its progress. With `rotation`,
-    only return the progress.
+    """Start the rotation named by `what` (`rotate-ca` or `rotate-keys`) and return its progress. If `what` is
+    `rotation`, only return the progress.
     """
     caller = context.Caller("root", f"{ctx.deps.server}, local", f"server.{what}", "")
     if what == "rotation":

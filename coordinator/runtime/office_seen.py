@@ -1,7 +1,7 @@
 """Records the last time at which this machine knew that the coordinator had a leader.
 
-A new leader counts from that time how long a server has been offline. Both the active coordinator and the
-standbys record it, as the modification time of an empty file, so that it survives a restart.
+A new leader uses that time to calculate how long a server has been offline. Both the active coordinator and the
+standbys record the time as the modification time of an empty file, so that it survives a restart.
 
 Invariant: the recorded time is never later than the last moment at which there was a leader.
 """

@@ -27,7 +27,9 @@ _LOG = logs.Log("runtime")
 
 
 class Untouched:
-    """A read-only disk over a directory that another process writes; repairs by the reader are ignored."""
+    """A read-only view of a directory that another process writes. If the reader tries to repair a file, the
+    write is ignored.
+    """
 
     def __init__(self, below: disk.DirectoryDisk) -> None:
         self._below = below
@@ -39,10 +41,10 @@ class Untouched:
         return self._below.names(prefix)
 
     def write(self, name: str, data: bytes) -> None:
-        """Ignored: another process owns the directory."""
+        """Do nothing, because another process owns the directory."""
 
     def remove(self, name: str) -> None:
-        """Ignored: another process owns the directory."""
+        """Do nothing, because another process owns the directory."""
 
 
 class Home(msgspec.Struct, frozen=True):
@@ -51,11 +53,15 @@ class Home(msgspec.Struct, frozen=True):
     root: disk.DirectoryDisk
     identity: authority.Identity
     first_trust: bytes
-    """The `trust` object that came with the identity, from which newer ones are verified."""
+    """The trust bundle that the server received with its identity. Newer trust bundles are verified starting from
+    this one.
+    """
     content: mirror.Content
-    """The verified configuration. It has no target if the server has not accepted one that this version can read."""
+    """The verified configuration. Its `target` is None if the server has not accepted a configuration that this
+    version can read.
+    """
     body: bytes | None
-    """The target's body."""
+    """The body of the target configuration."""
     own: credentials.Credentials
 
     def me(self, kind: messages.ChildKind, context: role.Context) -> subscriber.Me:
@@ -76,7 +82,7 @@ def find(context: role.Context) -> Home:
 
 
 def load(layout: settings.Layout, clock: effects.Clock) -> Home:
-    """Like `find`, for the server in any directory."""
+    """Load a server's state as `find` does, but from the directory given by `layout`."""
     root = disk.DirectoryDisk(layout.root)
     identity = authority.Identity.load(root)
     trust = root.read(authority.TRUST_FILE)
@@ -109,8 +115,8 @@ def _accepted(
 
 
 def coordinators(home: Home, body: bytes) -> tuple[events.Parent, ...]:
-    """Return the coordinator addresses in this document or, if it has none, those in the server's membership
-    record.
+    """Return the coordinator addresses in this document. If the document has none, return those in the server's
+    membership record.
     """
     if body:
         expanded = authorization.Reader().read(encoding.digest_of(body), body)

@@ -1,4 +1,6 @@
-"""Assembles the artifact services of the `mic` and `ic` roles, and keeps their folders complete and tidy."""
+"""Assembles the artifact services of the `mic` and `ic` roles. The services fetch missing artifacts and delete
+those that are no longer needed.
+"""
 
 import functools
 import pathlib
@@ -35,7 +37,9 @@ def _document(context: role.Context) -> expansion.Expanded | None:
 
 
 def _pinned(context: role.Context, site: names.SiteName | None = None) -> set[str]:
-    """Return the digests that the server's document uses, at one site or anywhere."""
+    """Return the digests of the artifacts that the server's document uses at `site`, or at any site if `site` is
+    None.
+    """
     document = _document(context)
     used = () if document is None else artifact_references.in_use(document)
     return {reference.digest for placed, reference in used if site in {None, placed.site}}
@@ -54,7 +58,7 @@ def _depot(
 
 
 class AtRelay:
-    """The cache of a site relay. It fetches what the servers of its site request."""
+    """The artifact cache of a site relay. It fetches the artifacts that the site's servers request."""
 
     def __init__(
         self, context: role.Context, home: server_state.Home, content: Callable[[], mirror.Content]
@@ -94,7 +98,9 @@ class AtCoordinator:
         leader: Callable[[], request_context.RequestContext | None],
         moving: copies.Copies,
     ) -> None:
-        """`leader` returns the request context while this instance is the leader. `moving` serves store moves."""
+        """Create the service. `leader` returns the request context while this instance is the leader. `moving`
+        serves copies of the store during a store move.
+        """
         self._context, self._home, self._leader = context, home, leader
         self._known = home.content
         self.depot = _depot(context, home, settings.Layout(context.server_directory).artifacts, self._route)

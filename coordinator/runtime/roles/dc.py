@@ -24,7 +24,7 @@ from coordinator.runtime import credentials, server_state
 from coordinator.support import redaction
 
 FILE = "roster.json"
-"""File in the state directory of the role."""
+"""The name of the roster file in the role's state directory."""
 COPY_S = 20.0  # a change of accounts reaches the copy within this time
 AGAIN_S = 3.0
 AGED_S = 300.0  # an unchanged roster is saved again this often, to update its time
@@ -106,8 +106,8 @@ class DcRole:
 
 
 def _same(data: bytes, held: bytes) -> bool:
-    """Return whether the roster need not be saved: only its timestamp has changed, and by less than `AGED_S`.
-    Raises `msgspec.MsgspecError`.
+    """Return whether saving the roster can be skipped, because only its timestamp has changed, and by less than
+    `AGED_S`. Raises `msgspec.MsgspecError`.
     """
     new = msgspec.json.decode(data, type=people.Roster)
     if not held:

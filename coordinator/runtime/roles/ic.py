@@ -54,7 +54,7 @@ class IcRole:
         self._drained = anyio.Event()
         self._listening = False
         self._without: role.Report | None = None
-        """The report that explains which resource has run out, while the relay cannot serve."""
+        """While the relay cannot serve, the report that explains which resource has run out."""
         self._former = former_addresses.FormerAddresses(self._listen_at)
         self._trouble = role.Report(
             role.Health.PROGRESSING, "no_configuration", "waiting for the first configuration"
@@ -88,7 +88,7 @@ class IcRole:
         context.background(functools.partial(credentials.follow, self._home, layout, self._learned))
 
     async def _begin(self) -> None:
-        """Raises `RoleRefusedError` if the relay cannot start serving."""
+        """Load the mirror and start the relay. Raises `RoleRefusedError` if the relay cannot start."""
         context = self._context
         try:
             book = ledger.Ledger(disk.DirectoryDisk(context.state_directory, ledger.OFTEN))
@@ -128,8 +128,8 @@ class IcRole:
             self._driver.act(self._relay.redial(self._context.clock.monotonic()))
 
     async def _watch(self) -> None:
-        """Suspend the relay while disk space or another resource is exhausted, and then resume it. Any other
-        failure is raised.
+        """Suspend the relay while disk space or another resource is exhausted, and resume the relay when the
+        resource is available again. Any other failure is raised.
         """
         while True:
             assert self._driver is not None
@@ -156,7 +156,7 @@ class IcRole:
     # --- listening ------------------------------------------------------------------------------------------------
 
     async def _listen(self) -> None:
-        """Raises `RoleRefusedError` if the relay cannot start serving."""
+        """Listen for the site's servers. Raises `RoleRefusedError` if the relay cannot start."""
         assert self._driver is not None
         place = f"{self._context.address}:{self._params.port}"
         try:
@@ -174,7 +174,9 @@ class IcRole:
         return await self._driver.listen(address, self._params.port, self._keys.service.beside(self._door()))
 
     def _door(self) -> serve.Strangers:
-        """Return the artifact service and the join endpoint, which forwards new machines' requests to the coordinator."""
+        """Return the handler that serves artifacts and the join endpoint. The join endpoint forwards new
+        machines' requests to the coordinator.
+        """
 
         def shown() -> enrollment.Shown:
             return enrollment.Shown(self._home.own.identity, self._content().trust.content.roots)
@@ -250,8 +252,8 @@ class IcRole:
         return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:
-        """Follow the server's document, which may have a newer coordinator address than the mirror, or may have
-        been reverted.
+        """Handle a change of the server's document. That document may have a newer coordinator address than the
+        mirror, or may have been reverted.
         """
         if self._relay is not None and self._heeds(view):
             self._follow(view.body)
@@ -260,7 +262,7 @@ class IcRole:
 
     def _heeds(self, view: role.View) -> bool:
         """Return whether to take the coordinator's address from the server's document instead of from the
-        mirror's.
+        mirrored document.
         """
         assert self._relay is not None
         content = self._relay.content
@@ -302,8 +304,8 @@ def _has_room(directory: str) -> bool:
 
 
 def _any_document(_body: bytes) -> intake.Refusal | None:
-    """Accept any signed document with the right digest, because the relay's servers may run a newer version than
-    it does.
+    """Accept any signed document with the right digest, because the site's servers may run a newer version than
+    the relay.
     """
     return None
 

@@ -87,7 +87,9 @@ class MicRole:
         self._artifacts: artifact_services.AtCoordinator | None = None
         self._mics = mic_addresses.MicAddresses()
         self._passing: passing_on.PassingOn | None = None
-        """During a store move, serves the old Raft group's last document in place of the standby listener."""
+        """The service that serves the old Raft group's last document during a store move, in place of the standby
+        listener.
+        """
         self._relays: frozenset[names.ServerId] = frozenset()
         """The servers whose site relays were connected when this instance was last the leader."""
         self._reopened = anyio.Event()
@@ -97,7 +99,7 @@ class MicRole:
     # --- the host -------------------------------------------------------------------------------------------------
 
     async def start(self, params: core_params.MicParams, context: role.Context) -> None:
-        """Open the store; become active or standby. Raises `RoleRefusedError`."""
+        """Open the store, and become the leader or a standby. Raises `RoleRefusedError`."""
         self._context, self._params = context, params
         view = context.view()
         self._mics.configured(view.digest, view.body)
@@ -201,8 +203,8 @@ class MicRole:
     # --- standing by and serving ------------------------------------------------------------------------------------
 
     async def _stand(self) -> None:
-        """Become the leader if leadership is free. Otherwise stand by and refer children to the leader. Raises
-        `TiercastError`.
+        """Become the leader if there is none. Otherwise act as a standby and redirect connecting servers to the
+        leader. Raises `TiercastError`.
         """
         assert self._store is not None
         try:
@@ -236,8 +238,8 @@ class MicRole:
             self._etcd = self._relayed(store)
 
     async def _looked(self, store: engine.MicStore) -> role.Report | None:
-        """Like `_occupied`, but with a short timeout during a store move, while the standby listener lets the new
-        members copy the store.
+        """Return the result of `_occupied`. During a store move, use a short timeout and keep the standby
+        listener open, so that the new members can copy the store.
         """
         if not self._move.waits and self._passing is None:
             return await self._occupied(store)
@@ -265,7 +267,9 @@ class MicRole:
         self._reopened = anyio.Event()
 
     async def _open_beside_a_copy(self) -> None:
-        """Open the store, retrying until the process that copied it here has released its directory and port."""
+        """Open the store, retrying until the process that copied the store to this server has released the
+        store's directory and port.
+        """
         until = self._context.clock.monotonic() + COPY_ENDS_S
         while True:
             try:
@@ -324,8 +328,8 @@ class MicRole:
         )
 
     def _without(self, problem: errors.TiercastError) -> role.Report:
-        """Return the report after a failed attempt to become the leader. A missing quorum is a fault only if
-        there was one before.
+        """Return the health report after a failed attempt to become the leader. A missing quorum counts as
+        degraded only if the store has had a quorum since it was opened.
         """
         if isinstance(problem, leadership.HeldError):
             return role.Report(role.Health.HEALTHY, "standby", problem.message)
@@ -333,7 +337,7 @@ class MicRole:
         return role.Report(health, problem.code, problem.message)
 
     async def _serve(self, store: engine.MicStore) -> None:
-        """Acquire leadership and serve. Raises `HeldError` and what `startup.open_mic` raises."""
+        """Acquire leadership and serve. Raises `HeldError` or the errors of `startup.open_mic`."""
         context = self._context
         here = msgspec.structs.replace(server_state.find(context), own=self._home.own)
         identity = here.own.identity
@@ -408,8 +412,8 @@ class MicRole:
         return await local_rollback.rollout(self._active(), request)
 
     async def _raise_level(self, store: engine.MicStore) -> int:
-        """Raise the store's feature level. With etcd only the leader can, because only it knows the other
-        coordinators' versions; a standby raises `NoCoordinatorError`.
+        """Raise the store's feature level. With etcd, a standby raises `NoCoordinatorError`, because only the
+        leader knows the other coordinators' versions.
         """
         if not (await store.status()).shared:
             return await store.raise_level()

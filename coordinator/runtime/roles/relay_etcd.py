@@ -47,7 +47,7 @@ class RelayEtcd:
         )
 
     async def run(self, keys: relay_keys.RelayKeys, upward: parent_requests.Upward, port: int) -> None:
-        """Serve until cancelled."""
+        """Serve the relay's etcd port until cancelled."""
         try:
             from coordinator.api.etcd import replica_port, replica_reads, service  # noqa: PLC0415 gRPC is an extra
         except ImportError:
@@ -90,7 +90,9 @@ class RelayEtcd:
         self._context.changed()
 
     async def _renew(self, certificate: ws_certificate.Certificate, pause_s: float) -> None:
-        """Replace the certificate if it is due, or else pause."""
+        """Obtain a certificate if there is none or renewal is due. Then wait for `pause_s`, unless the first
+        certificate has just been obtained.
+        """
         had_none = self._pair is None
         if self._pair is None or certificate.due(self._pair):
             with contextlib.suppress(errors.TiercastError):  # the site is offline

@@ -48,7 +48,7 @@ class RelayKeys:
             self.service.close()
 
     def follow(self, body: bytes) -> None:
-        """Adapt to a document that this version can read."""
+        """Update the service from a configuration document, if this version can read the document."""
         content = self._content()
         own = content.admissions.get(self._home.identity.server_id)
         expanded = authorization.Reader().read(encoding.digest_of(body), body or None)

@@ -1,11 +1,11 @@
-"""One coordinator's part in moving the store to other members: it seals the old Raft group, serves copies of it,
-and starts the new group.
+"""Implements one coordinator's part in moving the store to other members. The coordinator seals (permanently
+closes) the old Raft group, serves copies of the store, and starts the new group.
 
 `coordinator.mic.members` prepares a move and commits to it with a revision. From then on every coordinator of the
 old group, leader or standby, runs this code, including after a crash.
 
 Invariants: the old group is sealed before anything else happens. A member of the new group starts from exactly
-the sealed state. The last document is distributed only once the new group can start.
+the old group's final state. The last document is not distributed until the new group can start.
 """
 
 import contextlib
@@ -44,16 +44,18 @@ class StoreMove:
         self._clock = clock
         self._store: raft.RaftStore | None = None
         self._ended: next_group.Ended | None = None
-        """The final state of the previous group, or of the current group once it is sealed."""
+        """The final state of the previous Raft group, or of the current group after it has been sealed (closed
+        for the move).
+        """
         self._since = 0.0
-        """When a majority of the new members first had a complete copy."""
+        """The time at which a majority of the new members first had a complete copy."""
         self.waits = False
         """Whether the new group is still waiting for its members."""
         self._over = False
 
     def _gives(self) -> copies.Gives | None:
-        """Return the source for copies. During a move it is the old group's final state, so that all new members
-        start alike.
+        """Return the source for copies. During a move, the source is the old Raft group's final state, so that
+        all new members start from the same state.
         """
         ended, store = self._ended, self._store
         if ended is None or store is None or store.sealed:
@@ -81,8 +83,8 @@ class StoreMove:
 
     @property
     def is_late(self) -> bool:
-        """Return whether the open member belongs to a group that was sealed without it, and its replacement is
-        ready on disk.
+        """Return whether the open member missed the end of its Raft group, and its replacement in the new group
+        is ready on disk.
         """
         return self._store is not None and next_group.is_late(self._layout, self._store.member)
 
@@ -118,8 +120,8 @@ class StoreMove:
                 self._ended = None
 
     async def end_group(self) -> bool:
-        """Seal the group if its move has been decided, and return whether it is sealed for a move. Store errors
-        are propagated.
+        """Seal (permanently close) the Raft group if a move of the store has been committed. Return whether the
+        group is sealed for a move. Store errors are propagated.
         """
         store = self._store
         if store is None:
@@ -151,14 +153,16 @@ class StoreMove:
         return self._ended is not None and next_group.seat_of(self._ended.members, self._me) is not None
 
     def make(self, random: effects.Random) -> None:
-        """Create this server's member of the new group next to the old one. Blocking. Raises `OSError`."""
+        """Create this server's member of the new Raft group, next to the old member's directory. Blocking. Raises
+        `OSError`.
+        """
         assert self._ended is not None
         cluster, ended = self._home.identity.cluster, self._ended.source().state
         next_group.make(self._layout, cluster, self._me, ended, random)
 
     @contextlib.asynccontextmanager
     async def alone(self) -> AsyncIterator[None]:
-        """See `next_group.alone`."""
+        """Hold the lock for replacing the store (see `next_group.alone`)."""
         with contextlib.ExitStack() as stack:
             await anyio.to_thread.run_sync(stack.enter_context, next_group.alone(self._layout, wait=True))
             yield
@@ -169,7 +173,9 @@ class StoreMove:
         next_group.place(self._layout, self._me, self._ended.source().state)
 
     def waits_for(self) -> tuple[names.ServerId, ...]:
-        """Return the new members that have not reported a complete copy, or nothing once the new group can start."""
+        """Return the new members that have not reported a complete copy. Return an empty tuple if the new Raft
+        group can start.
+        """
         servers = [seat.server for seat in self._seats()]
         missing = tuple(server for server in servers if server != self._me and not self._is_whole(server))
         if 2 * (len(servers) - len(missing)) <= len(servers):
@@ -190,10 +196,11 @@ class StoreMove:
         self._over, self.waits = True, False
 
     async def last_document(self, now: passing_on.PassingOn | None) -> passing_on.PassingOn | None:
-        """Return the service that distributes the old group's last document, or None if none should run.
+        """Return the service that distributes the old Raft group's last document, or None if no such service
+        should run.
 
-        It starts once the new group can start. `now` is the running service, if any. Raises `DamagedError` or
-        `SignatureError`.
+        The service starts when the new group can start. `now` is the service that is already running, if any.
+        Raises `DamagedError` or `SignatureError`.
         """
         if now is not None and not self._over:
             return now
@@ -207,7 +214,9 @@ class StoreMove:
         return passing_on.PassingOn(self._home.identity.cluster, self._me, past, self._clock)
 
     def report(self) -> role.Report:
-        """Return the report of a coordinator whose group is sealed and that has no member in the new group."""
+        """Return the health report of a coordinator whose Raft group was closed by a move, and that has no member
+        in the new group.
+        """
         detail = "the store was handed over to other members, and this member's group has been shut down"
         missing = self.waits_for()
         if missing:

@@ -54,11 +54,14 @@ class WsRole:
         self._unusable = ""
         """Why the operator-supplied certificate cannot be used, or an empty string."""
         self._look = anyio.Event()
-        """Set when something changes that a certificate depends on."""
+        """An event that is set when something that a certificate depends on has changed."""
         self._waits = role.Report(role.Health.PROGRESSING, "starting")
 
     async def start(self, params: core_params.WsParams, context: role.Context) -> None:
-        """Raises `RoleRefusedError` if the role cannot start serving."""
+        """Connect to the coordinator, and listen if a certificate is available.
+
+        Raises `RoleRefusedError` if the role cannot start.
+        """
         self._context, self._params = context, params
         try:
             self._home = server_state.find(context)
@@ -82,7 +85,7 @@ class WsRole:
         self._look.set()
 
     async def _listen(self, pair: ws_certificate.Pair) -> None:
-        """Raises `RoleRefusedError` if the role cannot start serving."""
+        """Start serving the HTTPS API. Raises `RoleRefusedError` if the role cannot start."""
         context, link = self._context, self._link
         assert link is not None
         app = server.application(
@@ -123,8 +126,8 @@ class WsRole:
             response.headers[server.MOVED] = f"https://{present}"
 
     def _own(self) -> answer_cache.Own | None:
-        """Return the configuration that this server has accepted. Its age is the time since the coordinator
-        disconnected.
+        """Return the configuration that this server has accepted. The reported age is the time since the
+        connection to the coordinator was lost.
         """
         view, since = self._context.view(), None if self._link is None else self._link.away_since
         age_s = 0.0 if since is None else self._context.clock.monotonic() - since
@@ -200,8 +203,8 @@ class WsRole:
             await self._link.close()
 
     def report(self) -> role.Report:
-        """Report the role's health. It stays healthy without a coordinator, because each response reports that
-        outage.
+        """Report the role's health. The role stays healthy while the coordinator is unreachable, because each API
+        response reports that outage.
         """
         if self._runner is None:
             return self._waits
@@ -213,8 +216,8 @@ class WsRole:
 
 
 def _on_master_site(context: role.Context) -> bool:
-    """Return whether this server is on the master site. A server without a document is the one on which `init`
-    ran, so it is.
+    """Return whether this server is on the master site. A server without a document counts as being on the master
+    site, because it is the server on which `init` ran.
     """
     document = ws_certificate.accepted(context)
     if document is None:

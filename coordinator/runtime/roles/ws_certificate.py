@@ -32,7 +32,7 @@ _LOG = logs.Log("ws")
 
 
 class Pair(msgspec.Struct, frozen=True):
-    """Certificate and key, PEM."""
+    """A certificate and its private key, both in PEM format."""
 
     certificate: bytes
     key: bytes
@@ -55,7 +55,7 @@ class Pair(msgspec.Struct, frozen=True):
         )
 
     def fresh(self, wall: float) -> bool:
-        """Whether it is in the first half of its lifetime."""
+        """Return whether the certificate is in the first half of its lifetime."""
         begin, end = self.span
         return begin <= wall < (begin + end) / 2
 
@@ -80,7 +80,7 @@ class Certificate:
 
     @property
     def addresses(self) -> list[str]:
-        """The addresses of this server in the document that it has accepted."""
+        """Return this server's addresses, according to the document that it has accepted."""
         read = accepted(self._context)
         known = () if read is None else ws_certificate.addresses(read, self._context.server)
         result = dict.fromkeys((self._context.address, *known))
@@ -101,8 +101,8 @@ class Certificate:
             return None
 
     def _of_a_trusted_ca(self, certificate: bytes) -> bool:
-        """Return whether a currently trusted CA issued the certificate, which may have been copied from another
-        system. Parsing errors are propagated.
+        """Return whether a currently trusted CA issued the certificate. The check is needed because the
+        certificate may have been copied from another system. Parsing errors are propagated.
         """
         return any(certificates.is_of(certificate, root) for root in self._home.own.roots)
 
@@ -140,7 +140,9 @@ class Certificate:
         return self._keep(Pair(made, key))
 
     def _keep(self, pair: Pair) -> Pair:
-        """Save the key and then the certificate. After a crash in between, the two do not match and are ignored."""
+        """Save the key and then the certificate. If the process crashes between the two writes, the files do not
+        match and are ignored.
+        """
         try:
             self._disk.write(KEY_FILE, pair.key)
             self._disk.write(CERTIFICATE_FILE, pair.certificate)
@@ -151,7 +153,7 @@ class Certificate:
         return pair
 
     def due(self, pair: Pair) -> bool:
-        """Whether the certificate has to be replaced."""
+        """Return whether the certificate must be replaced."""
         newest = certificates.is_of(pair.certificate, self._home.own.identity.ca_pem)
         return not newest or not pair.fresh(self._context.clock.wall()) or not pair.covers(self.addresses)
 

@@ -81,7 +81,7 @@ def restore(layout: settings.Layout, file: bytes, passphrase: str) -> Backup:
 
 
 def restore_by(layout: settings.Layout, file: bytes, readings: Sequence[str]) -> Backup:
-    """Like `restore`, but try each of these passphrases in turn."""
+    """Restore a backup as `restore` does, trying each passphrase in `readings` in turn."""
     *others, last = readings
     for passphrase in others:
         try:

@@ -33,7 +33,8 @@ def _layout(directory: str | None) -> settings.Layout:
 
 
 def _passphrases(file: str | None, *, new: bool) -> tuple[str, ...]:
-    """Read the passphrase. For an existing file, return every variant that may decrypt it, in the order to try.
+    """Read the passphrase. To decrypt an existing backup, return every variant of the passphrase that may work,
+    in the order in which to try them.
 
     Raises `UsageError` if there is neither a terminal nor a passphrase file.
     """

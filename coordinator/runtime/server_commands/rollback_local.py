@@ -166,7 +166,7 @@ class _Waiter:
         self._reported = ""
 
     def wait(self, level: Level, timeout_s: float) -> int:
-        """Wait; returns the exit code and prints the closing line to stdout."""
+        """Wait for the rollout, print the final status line to stdout, and return the exit code."""
         try:
             settled = self._until(level, self._clock.monotonic() + timeout_s)
         except KeyboardInterrupt:

@@ -13,7 +13,7 @@ LOOK_S = 0.1
 
 
 class ArtifactCopy:
-    """The artifacts of one future coordinator server."""
+    """Copies the artifacts to one future coordinator server."""
 
     def __init__(
         self,
@@ -31,7 +31,7 @@ class ArtifactCopy:
 
     @property
     def trouble(self) -> str:
-        """What is still missing, or an empty string."""
+        """Return a description of what is still missing, or an empty string."""
         return (
             f"it is copying the artifacts ({len(self._missing)} left{self._progress})"
             if self._missing
@@ -43,7 +43,7 @@ class ArtifactCopy:
         self._missing = [(digest, name) for digest, name in artifacts if not self._store.has(digest)]
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Keep fetching the missing artifacts until cancelled."""
         async with anyio.create_task_group() as tasks:
             artifacts = depot.Depot(self._store, self._uplink, tasks.start_soon)
             while True:

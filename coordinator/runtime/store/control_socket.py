@@ -35,7 +35,7 @@ _LOG = logs.Log("store")
 
 
 class Ask(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request."""
+    """A request on the control socket."""
 
     verb: Literal[
         "status",
@@ -50,9 +50,9 @@ class Ask(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         "move",
     ]
     file: str = ""
-    """Absolute path for the snapshot."""
+    """The absolute path to which the snapshot is written."""
     name: str = ""
-    """Name of the administrator."""
+    """The name of the administrator whose password is reset."""
     password: str = ""
     back: base.Rollback | None = None
     awaited: base.WaitRollout | None = None
@@ -64,7 +64,9 @@ class Ask(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """The result, or the code and message of an error of `coordinator.errors`."""
+    """A response on the control socket. It contains either the result, or the code and message of an error from
+    `coordinator.errors`.
+    """
 
     code: str = ""
     detail: str = ""

@@ -1,11 +1,11 @@
-"""Serves copies of the store to the servers to which it is moving. This is the coordinator's side of
-`hop.store_stream`.
+"""Serves copies of the store to the servers to which the store is moving.
 
-Each server receives a copy that follows the log, and reports its progress.
+This is the coordinator's side of `hop.store_stream`. Each server receives a copy that follows the log, and
+reports its progress.
 
 Invariants: only a server listed in the move record may have a copy, and only with the key in its membership
-record. A standby serves no copies until its Raft group is sealed, so that the leader knows the progress of every
-copy.
+record. A standby serves no copies until its Raft group is sealed (permanently closed), so that the leader knows
+the progress of every copy.
 """
 
 import socket
@@ -42,7 +42,7 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
 
     have: copying.Have = copying.Have()
     behind: int = -1
-    """The number of log entries that the copy lacks, or -1 until it has the whole state."""
+    """The number of log entries that the copy lacks, or -1 until the copy has received the initial state."""
     whole: bool = False
     """Whether the copy is complete on the server's disk, so that the new group can start there."""
     trouble: str = ""
@@ -55,8 +55,8 @@ class Refused(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class External(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Tells the server that the store is in etcd. It is secret: it has the etcd credentials and the authority
-    keys, encrypted to that server.
+    """Tells the server that the store is in etcd. The message is secret, because it contains the etcd credentials
+    and the authority keys, encrypted to that server.
     """
 
     etcd: access.Access
@@ -64,8 +64,8 @@ class External(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class Late(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Tells the server that the new group is already running. Its member starts empty and catches up from the
-    others.
+    """Tells the server that the new Raft group is already running. The server's member starts empty and catches
+    up from the other members.
     """
 
     members: tuple[str, ...]
@@ -74,7 +74,9 @@ class Late(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class Artifacts(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """The digests and names of the artifacts that the server must fetch. It is sent only if there are any."""
+    """The digests and names of the artifacts that the server must fetch. The message is sent only if there are
+    such artifacts.
+    """
 
     stored: tuple[tuple[str, str], ...]
 
@@ -247,11 +249,11 @@ class Copies:
 
 
 async def _nothing(_key: bytes) -> None:
-    """Return None. This is the reader while no store is open."""
+    """Return None. The function is the default reader while no store is open."""
 
 
 def _in_time(_server: names.ServerId) -> None:
-    """Return None. This is the default while no move has created a new group."""
+    """Return None. The function is the default until a store move has created a new Raft group."""
 
 
 class _Both:
@@ -268,7 +270,9 @@ class _Both:
 
 
 async def refusal(reads: Reads, cluster: names.ClusterId, peer: peers.PeerIdentity) -> str:
-    """Return why `peer` may not have a copy of the store that `reads` accesses, or an empty string if it may."""
+    """Return why `peer` is not allowed to copy the store, or an empty string if it is allowed. `reads` reads a
+    key from that store.
+    """
     item, trust = await reads(keys.MOVE), await reads(keys.TRUST)
     admitted = await reads(keys.admission(peer.server_id))
     if item is None or trust is None or admitted is None:

@@ -32,7 +32,7 @@ REFUSALS: Final = (
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """The content of the settings file; secret."""
+    """The content of the etcd settings file. It contains secrets."""
 
     format: int
     etcd: access.Access
@@ -68,7 +68,7 @@ def load(root: effects.Disk) -> access.Access | None:
 
 
 def save(root: effects.Disk, used: access.Access | None) -> None:
-    """Write the settings; durable when it returns."""
+    """Write the etcd settings durably."""
     if used is None:
         root.remove(FILE)
     else:

@@ -86,8 +86,8 @@ class EtcdAt(inspect.StoreAt, frozen=True):
 
 
 def find(layout: settings.Layout) -> inspect.StoreAt:
-    """Return a server's store, with either backend. Raises `DamagedError`, or `NotFoundError` if the directory
-    has no server.
+    """Return a server's store, whichever backend it uses. Raises `DamagedError`, or `NotFoundError` if the
+    directory has no server.
     """
     own = inspect.find(layout)
     used = engine.load(disk.DirectoryDisk(layout.root))

@@ -18,7 +18,7 @@ from coordinator.store.backends.raft.disk import files, journal, recovery, snaps
 
 
 class Image(msgspec.Struct, frozen=True):
-    """The content of the directory."""
+    """The content of a store member's directory."""
 
     identity: journal.Identity
     term: int
@@ -31,7 +31,7 @@ class Image(msgspec.Struct, frozen=True):
 
     @property
     def items(self) -> tuple[port.KeyValue, ...]:
-        """All keys, in order."""
+        """Return all keys in sorted order."""
         return tuple(item for _key, item in self.state.keys.pairs())
 
 

@@ -1,8 +1,8 @@
-"""Replaces the store's members: the old Raft group is sealed, and every member of the new group starts from its
-snapshot.
+"""Replaces the store's members. The old Raft group is sealed (permanently closed), and every member of the new
+group starts from the old group's final snapshot.
 
-Every step can be repeated after a crash, because the seal is a permanent entry in the old group's log and the
-store's directory is changed only by renames. The file for the other members contains the authority's private
+Every step can be repeated after a crash, because the `Seal` entry stays in the old group's log permanently and
+the store's directory is changed only by renames. The file for the other members contains the authority's private
 keys, because every coordinator issues identities and signs objects.
 
 Invariants: a handover cannot be undone, and two groups are never active at the same time. The new group starts
@@ -135,7 +135,9 @@ async def _sealed(
     wanted: dict[names.ServerName, str],
     part: pathlib.Path,
 ) -> tuple[str, ...]:
-    """Seal the old group unless it is sealed already; returns the new members, with the last snapshot in `part`."""
+    """Seal (permanently close) the old Raft group unless it is already sealed, and write its final snapshot to
+    `part`. Return the members of the new group.
+    """
     store = await member_setup.open_store(ground.layout.store, here, ground.clock, ground.random)
     async with store:
         with anyio.move_on_after(QUORUM_S):
@@ -285,7 +287,9 @@ def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
 
 
 def _make_way(ground: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
-    """Move a sealed store aside. Return False if the new member already exists."""
+    """Move aside the local store of a sealed (permanently closed) Raft group. Return False if the new member
+    already exists.
+    """
     member_setup.finish(ground.layout.store)
     if not ground.layout.store.exists():
         return True

@@ -122,8 +122,8 @@ class StoreAt(msgspec.Struct, frozen=True):
         yield from self._older_than_issued(inspected.version)
 
     def _older_than_issued(self, version: names.Version) -> Iterator[str]:
-        """Yield a warning if the coordinator has already issued a newer version, and so will not continue from
-        this one.
+        """Yield a warning if the coordinator has already issued a version newer than `version`. In that case the
+        coordinator stays read-only until the store is recovered.
         """
         for state in sorted(self.layout.state.glob(f"*/{high_water_mark.NAME}")):
             mark = high_water_mark.HighWater(disk.DirectoryDisk(state.parent)).mark

@@ -79,7 +79,7 @@ def next_to(directory: pathlib.Path) -> pathlib.Path:
 
 
 def rename(old: pathlib.Path, new: pathlib.Path) -> None:
-    """Rename a directory; durable when it returns."""
+    """Rename a directory durably."""
     old.rename(new)
     parent = os.open(new.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -109,8 +109,8 @@ async def _identity(directory: pathlib.Path) -> journal.Identity | None:
 
 
 def group_of(identity: journal.Identity, here: server_state.Home, clock: effects.Clock) -> transport.Group:
-    """Return the settings for this member's connections to the others. Raises `DamagedError`, or `IdentityError`
-    if the member belongs to another server.
+    """Return the settings for this member's connections to the other members. Raises `DamagedError`, or
+    `IdentityError` if the member belongs to another server.
     """
     seats = membership.seats(identity.members)
     own = membership.seat(identity.member)

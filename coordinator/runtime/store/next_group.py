@@ -25,13 +25,15 @@ from coordinator.store.backends.raft import catching_up, copying, log
 from coordinator.store.backends.raft.disk import journal, recovery
 
 ORDER: Final = "store.order"
-"""The file in the server's directory that holds the order to copy the store to this server."""
+"""The file in the server's directory that holds the coordinator's instruction to copy the store to this server."""
 BEFORE: Final = "store.before-"
 ANSWER_S: Final = 5.0
 
 
 class Ended:
-    """The final state of a sealed group. It never changes, so it can be read without a quorum."""
+    """The final state of a sealed (permanently closed) Raft group. The state never changes, so it can be read
+    without a quorum.
+    """
 
     def __init__(self, source: copying.Source) -> None:
         self._source = source
@@ -45,7 +47,7 @@ class Ended:
         return self._source
 
     async def moved(self) -> None:
-        """Wait forever, because a sealed state never changes."""
+        """Wait forever, because the final state never changes."""
         await anyio.sleep_forever()
 
     async def get(self, key: bytes) -> port.KeyValue | None:
@@ -96,10 +98,10 @@ def create(
     ended: mvcc.State,
     random: effects.Random,
 ) -> None:
-    """Create the new member and replace the local store with it. It is safe to repeat.
+    """Create the new member and replace the local store with it. The call is safe to repeat.
 
-    Raises `RefusedError` if the local store belongs to an unsealed group, `InUseError` if the coordinator is
-    running here, `IdentityError` or `OSError`.
+    Raises `RefusedError` if the local store belongs to a Raft group that has not been sealed (permanently
+    closed), `InUseError` if the coordinator is running here, `IdentityError` or `OSError`.
     """
     with alone(layout, wait=False):
         member_setup.finish(layout.store)
@@ -150,9 +152,10 @@ def late(layout: settings.Layout) -> pathlib.Path:
 
 
 def begin_late(layout: settings.Layout, identity: journal.Identity, random: effects.Random) -> None:
-    """Create an empty, non-voting member of a group that is already running, unless this server already has it.
+    """Create an empty, non-voting member of a Raft group that is already running, unless this server already has
+    that member.
 
-    The member replaces the local store unless the coordinator has that open. Raises `OSError`, or
+    The member replaces the local store, unless the coordinator has the store open. Raises `OSError`, or
     `UnreachableError` if the coordinator does not report which member it has open.
     """
     try:
@@ -235,8 +238,8 @@ def _aside(layout: settings.Layout, member: str) -> pathlib.Path:
 
 
 def before(layout: settings.Layout, cluster: names.ClusterId, member: str) -> Ended | None:
-    """Return the final state of the group that preceded `member`'s group, if it is kept here. Raises
-    `DamagedError`.
+    """Return the final state of the Raft group that preceded `member`'s group, or None if this server does not
+    have its files. Raises `DamagedError`.
     """
     directory = _aside(layout, member)
     if not directory.exists():

@@ -2,9 +2,9 @@
 from the copy.
 
 On a signed order from the coordinator, the server agent runs this module as a separate process: `python -m
-coordinator.runtime.store.receive DIR`. The process follows the active coordinator until the old group is sealed
-and writes the copy to disk. It then keeps reporting that it is done until a revision assigns the `mic` role to
-this server.
+coordinator.runtime.store.receive DIR`. The process replicates from the active coordinator until the old group is
+sealed (permanently closed), and then writes the copy to disk. It keeps reporting that the copy is complete until
+a revision assigns the `mic` role to this server.
 
 Invariants: nothing is written to `store/` until the copy is complete. The process can be killed at any point and
 started again.
@@ -33,8 +33,8 @@ from coordinator.trust import authority, sealing
 
 ORDER: Final = next_group.ORDER
 SAID: Final = "store.said"
-"""The file with a one-line reason why the copy is stuck. The coordinator gets it this way if the copy cannot
-connect.
+"""The file that holds a one-line reason why the copy is stuck. If the copying process cannot connect, the server
+agent passes this reason to the coordinator.
 """
 RETRY_S: Final = 0.1  # nothing can be changed while the end of the log is fetched
 LOOK_S: Final = 1.0
@@ -192,8 +192,8 @@ class Receiving:
                 await knock.knock((seat.address, limits.PORT_RAFT), self._here.own, seat.server, self._local)
 
     def _keep(self) -> None:
-        """Save the authority keys and create the new group's member. After a disk error, this is retried with the
-        next frame.
+        """Save the authority keys and create the new Raft group's member. After a disk error, both steps are
+        retried when the next frame arrives.
         """
         state = self._taker.state
         assert state is not None

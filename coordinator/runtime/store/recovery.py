@@ -45,7 +45,7 @@ class Source(msgspec.Struct, frozen=True):
 
     @property
     def version(self) -> names.Version:
-        """Return the version that could be adopted from this source, or `NO_VERSION` if it is incomplete."""
+        """Return the version that could be adopted from this source, or `NO_VERSION` if the source is incomplete."""
         return names.NO_VERSION if self.body is None or self.content.record is None else self.content.version
 
 
@@ -69,7 +69,7 @@ class Found(msgspec.Struct, frozen=True):
 
     @property
     def version(self) -> names.Version:
-        """The version after the adoption."""
+        """Return the version that the recovered store will have."""
         highest = max(source.content.version.generation for source in self.sources)
         return names.Version(highest + 1, self.best.version.revision)
 
@@ -91,8 +91,8 @@ def look(
     into: access.Access | None = None,
     say: Callable[[str], None] = lambda _line: None,
 ) -> Found:
-    """Search for the newest configuration in the local store (or in `into` if that is unreadable) and on the
-    running servers.
+    """Search for the newest configuration in the local store and on the running servers. If the local store is
+    unreadable, `into` is searched instead.
 
     The servers at `addresses` are queried too. `say` receives a progress line before each wait. Raises
     `InUseError`, `NotFoundError`, `DamagedError` or `IdentityError`.
@@ -168,9 +168,10 @@ def _newest(admissions: Iterable[mirror.SignedAdmission]) -> dict[names.ServerId
 
 
 def _places(best: Source | None, here: server_state.Home) -> list[fleet_query.Place]:
-    """Return the other servers in the newest document found so far. A newer document may list different ones.
+    """Return the other servers in the newest document found so far. A newer document may list different servers.
 
-    Private sites are left out, because their addresses belong to other machines on this server's network.
+    Servers on private sites are skipped, because on this server's network their addresses belong to other
+    machines.
     """
     if best is None:
         return []
@@ -292,7 +293,7 @@ def _into_raft(ground: handover.StoreEnv, here: server_state.Home, result: Found
 
 
 def _put_aside(ground: handover.StoreEnv) -> str:
-    """Move the files of the built-in engine aside, if there are any."""
+    """Move the files of the built-in Raft store aside, if there are any. Return a note that says where they are."""
     if not ground.layout.store.exists():
         return ""
     aside = ground.layout.root / f"store.before-{ground.random.token(membership.TOKEN_BYTES)}"
@@ -439,6 +440,6 @@ def summary(result: Found) -> Iterator[str]:
 
 
 def history_revision(state: mvcc.State) -> Iterator[int]:
-    """The revision numbers in the state."""
+    """Yield the numbers of the configuration revisions that are recorded in the state."""
     for key, _item in state.keys.pairs(keys.RECORDS, commands.prefix_end(keys.RECORDS)):
         yield int(key.removeprefix(keys.RECORDS))

@@ -1,10 +1,11 @@
 """Implements `tiercast store rejoin`, which empties this server's store member so that it catches up from the
-others.
+other members.
 
-Use it when the member's disk is damaged, lost or restored to an older state.
+Use the command when the member's disk is damaged, lost or restored to an older state.
 
-Invariants: the member keeps its place in the group but does not vote until it has caught up, so entries that it
-had acknowledged stay safe as long as the others have them. The old files are moved aside.
+Invariants: the member keeps its place in the Raft group but does not vote until it has caught up. The entries
+that it had acknowledged are therefore safe, provided that the other members still have them. The old files are
+moved aside.
 """
 
 import pathlib

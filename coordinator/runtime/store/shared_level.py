@@ -1,7 +1,7 @@
-"""Raises the feature level of a store in an external etcd, which does not know the coordinators' versions.
+"""Raises the feature level of a store in an external etcd. etcd itself does not know the coordinators' versions.
 
-The level is raised on request, or automatically once that has been possible for `commands.RISE_AFTER_S` without
-interruption.
+The level is raised on request, or automatically after an upgrade has been possible for `commands.RISE_AFTER_S`
+without interruption.
 
 Invariant: the level rises only while every other server with access to the store is connected and supports the
 newest protocol.

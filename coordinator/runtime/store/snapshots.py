@@ -26,7 +26,7 @@ _LOG = logs.Log("store")
 
 
 class Source(Protocol):
-    """The part of a store that is needed here."""
+    """The store methods that this module calls."""
 
     async def snapshot(self, target: pathlib.Path) -> int: ...
 
