@@ -5,7 +5,7 @@ A history is one complete set of the store's keys, kept under its own root. The 
 one.
 
 Invariants: each prefix has one guard, which belongs to one cluster. A history is replaced by a single put of the
-guard, and the old history stays unchanged. A piece of a large value is never removed while a key refers to it.
+guard, and the old history stays unchanged. A chunk of a large value is never removed while a key refers to it.
 """
 
 import asyncio
