@@ -151,8 +151,8 @@ class Node:
         return self.report()
 
     def change(self, params: Mapping[str, Any]) -> Changed:
-        """Change the parameters, and return how the change was applied. Raises like `start`, in which case the
-        previous parameters keep running.
+        """Change the parameters, and return how the change was applied. Raises the same errors as `start`, in
+        which case the role keeps running with its previous parameters.
         """
         assert self._running is not None, "the role is not running; call `start` first"
         before, starts = self._running, self._starts
@@ -199,7 +199,7 @@ class Node:
     # --- internals ---
 
     def _configure(self, params: Mapping[str, Any]) -> None:
-        """Apply the parameters as a new revision. Raises like `start`."""
+        """Apply the parameters as a new revision. Raises the same errors as `start`."""
         assert self._host is not None
         self._revision += 1
         version = names.Version(1, self._revision)

@@ -11,7 +11,7 @@ from coordinator import limits, names
 from coordinator.propagation.protocol import messages
 
 OUTCOMES = (messages.Outcome.OK, messages.Outcome.REFUSED, messages.Outcome.FAILED)
-"""From best to worst."""
+"""The outcomes, ordered from best to worst."""
 
 
 class NodeAck(msgspec.Struct, frozen=True):

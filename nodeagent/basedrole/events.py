@@ -16,7 +16,7 @@ from nodeagent.supervision import stop_order
 
 
 class WantedRole(msgspec.Struct, frozen=True):
-    """One role of the document, expanded, with its place in the system."""
+    """One role of the expanded document, with its location in the system."""
 
     name: names.RoleName
     type: names.RoleTypeName
@@ -55,11 +55,13 @@ class Configured(msgspec.Struct, frozen=True):
     roles: tuple[WantedRole, ...]
     given_up: GivenUp | None = None
     awaiting: dict[names.RoleName, str] = msgspec.field(default_factory=dict)
-    """The roles whose artifacts or secrets are not on this server yet, each with the code that says which."""
+    """The roles whose artifacts or secrets are not on this server yet. Each role has a code that says whether it
+    lacks artifacts or secrets.
+    """
 
 
 class Awaiting(msgspec.Struct, frozen=True):
-    """Artifacts or secrets have arrived. Only these roles still lack some."""
+    """Artifacts or secrets have arrived. Only the roles in this event are still waiting for artifacts or secrets."""
 
     roles: dict[names.RoleName, str]
 
@@ -81,15 +83,15 @@ class Restart(msgspec.Struct, frozen=True):
 
     name: names.RoleName
     on_acknowledged: Callable[[], None] = lambda: None
-    """Called once the acknowledgement shows that the role is no longer ready."""
+    """Called as soon as the acknowledgement shows that the role is no longer ready."""
 
 
 class StopAll(msgspec.Struct, frozen=True):
-    """A request to stop all roles. The machine responds with `AllStopped`."""
+    """A request to stop all roles. The state machine responds with `AllStopped`."""
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """Time has passed. The host sends this once the machine's `deadline` is reached."""
+    """Time has passed. The host sends this input when the state machine's `deadline` is reached."""
 
 
 class RoleStarted(msgspec.Struct, frozen=True):
@@ -120,8 +122,8 @@ class RoleRefused(msgspec.Struct, frozen=True):
     code: str
     detail: str
     passes: bool = False
-    """Whether the machine, rather than the parameters, caused the rejection. If so, the operation is retried
-    automatically.
+    """Whether a problem of this machine, rather than the parameters, caused the rejection. If so, the operation
+    is retried automatically.
     """
 
 
@@ -146,7 +148,7 @@ class RoleStopped(msgspec.Struct, frozen=True):
 
 
 class Reported(msgspec.Struct, frozen=True):
-    """The role's health, reported by itself or on request."""
+    """The role's health, which the role has reported either spontaneously or when it was polled."""
 
     name: names.RoleName
     report: role.Report
@@ -173,7 +175,7 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class Apply(msgspec.Struct, frozen=True):
-    """Apply new parameters to a role whose type and place are unchanged."""
+    """Apply new parameters to a role whose type and `place` attributes are unchanged."""
 
     name: names.RoleName
     old: WantedRole

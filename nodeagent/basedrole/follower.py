@@ -61,9 +61,11 @@ class Follower:
     """Follows the configuration that the server agent publishes."""
 
     def __init__(self, identity: NodeIdentity, compatible: Callable[[], bool] = lambda: False) -> None:
-        """`compatible` returns whether the server is in the compatibility mode, in which references to roles stay text.
+        """Create the follower. Raises `errors.SignatureError` if the `trust` object fails verification against
+        its own keys.
 
-        Raises `errors.SignatureError` if the trust does not verify itself.
+        `compatible` returns whether the server is in the compatibility mode, in which references to roles are not
+        resolved.
         """
         self._compatible = compatible
         self.identity = identity
@@ -94,7 +96,7 @@ class Follower:
         )
 
     def handle(self, event: hop.Input, now: float) -> tuple[Output, ...]:
-        """Handle an event of the link, or a tick."""
+        """Handle an event of the connection to the server agent, or a tick."""
         match event:
             case hop.Heard(link, messages.Ask() as ask) if link == self.subscriber.link:
                 return tuple(
@@ -109,7 +111,7 @@ class Follower:
         return self._through(self.subscriber.handle(event, now), now)
 
     def follow(self, active: active_references.Active) -> tuple[Output, ...]:
-        """Take note of the active instances, and update the parameters of the roles that refer to them."""
+        """Record the active instances, and update the parameters of the roles that refer to those instances."""
         self.active = active
         return () if self._view is None else (self._configured(self._view),)
 
@@ -190,7 +192,9 @@ def wanted_roles(
     *,
     literal: bool = False,
 ) -> tuple[events.WantedRole, ...]:
-    """Return the roles of a node with their effective parameters. With `literal`, references to roles stay text."""
+    """Return the roles of a worker process with their effective parameters. If `literal` is set, references to
+    other roles are not resolved.
+    """
     roles = _placed(expanded, server, node)
     if literal:
         roles = tuple(msgspec.structs.replace(placed, references={}) for placed in roles)

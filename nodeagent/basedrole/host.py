@@ -73,13 +73,15 @@ class Host:
         self._put(events.Retry())
 
     def restart(self, name: names.RoleName, on_acknowledged: Callable[[], None] = lambda: None) -> None:
-        """Restart a role in any state. `on_acknowledged` is called once the acknowledgement shows that the role is no longer
-        ready.
+        """Restart a role in any state. `on_acknowledged` is called as soon as the acknowledgement shows that the
+        role is no longer ready.
         """
         self._put(events.Restart(name, on_acknowledged))
 
     def dependents(self) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:
-        """Return the `start_after` of the running roles that have one, and those of them that are being changed."""
+        """Return the `start_after` list of each running role that has one, and the names of the roles among them
+        that are being changed.
+        """
         slots = self._machine.slots.values()
         start_after: dict[str, tuple[str, ...]] = {
             slot.name: slot.running.start_after for slot in slots if slot.running and slot.running.start_after
@@ -89,7 +91,7 @@ class Host:
         )
 
     async def stop(self) -> None:
-        """Stop every role and return once they have stopped. `run` ends then."""
+        """Stop every role, and return when all roles have stopped. `run` then returns too."""
         self._put(events.StopAll())
         await self._stopped.wait()
 

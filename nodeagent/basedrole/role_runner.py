@@ -56,7 +56,7 @@ class Life:
         self.stopping = ""
         self.scopes: set[anyio.CancelScope] = set()
         self.idle = anyio.Event()
-        """Set once all background tasks have ended."""
+        """Set when all background tasks have ended."""
 
 
 class Lane:
@@ -74,8 +74,8 @@ class Lane:
         self._masker = masking.Masker()
 
     def put(self, operation: events.RoleOutput) -> None:
-        """Queue an operation, or cancel the current one. Of several consecutive configurations, the role receives
-        only the newest.
+        """Queue an operation, or cancel the current operation. If several configurations are queued in a row, the
+        role receives only the newest.
         """
         if isinstance(operation, events.Cancel):
             self._operation.cancel()

@@ -40,7 +40,7 @@ class Phase(enum.StrEnum):
 
 
 class Action(enum.Enum):
-    """What a cell of the table does."""
+    """An action that the transition table can specify."""
 
     IGNORE = enum.auto()
     RUNS = enum.auto()
@@ -136,7 +136,8 @@ class Slot:
     ) -> tuple[events.RoleOutput, ...]:
         """Set the wanted parameters. None means that the role must stop.
 
-        With `awaits`, they are not used until `supplied` is called, and the previous parameters keep running.
+        If `awaits` is set, the new parameters are not used until `supplied` is called, and the role keeps running
+        with its previous parameters.
         """
         self._awaits = awaits
         obsolete = self._trying is not None and wanted not in (self.wanted, self._trying)
@@ -149,7 +150,9 @@ class Slot:
         return (events.Cancel(self.name),) if obsolete else self._steer(now)
 
     def supplied(self, awaits: str, now: float) -> tuple[events.RoleOutput, ...]:
-        """Take note of what the wanted parameters still lack. If that is nothing, they can be used."""
+        """Record whether the wanted parameters still lack artifacts or secrets. If nothing is missing, the
+        parameters can be used.
+        """
         awaited, self._awaits = self._awaits, awaits
         return self._steer(now) if awaited and not awaits else ()
 
@@ -247,7 +250,9 @@ class Slot:
         )
 
     def _running_pins(self) -> tuple[str, ...]:
-        """Return the pins of the running secrets, beginning with those that are not wanted any more."""
+        """Return the pins (version and digest) of the secrets that the running role uses. Secrets that the wanted
+        parameters no longer use come first.
+        """
         running, wanted = (
             secret_references.of_params({} if one is None else one.params)
             for one in (self.running, self.wanted)
@@ -328,7 +333,9 @@ class Slot:
         return (events.Stop(self.name, why),)
 
     def _keep(self, event: events.RoleInput, now: float) -> None:
-        """Keep the running parameters. If the machine caused the rejection, schedule a retry of the new ones."""
+        """Keep the running parameters. If a problem of this machine caused the rejection, schedule a retry of the
+        new parameters.
+        """
         self._reject_trying(event)
         self.phase = Phase.UP
         if isinstance(event, events.RoleRefused) and event.passes:
@@ -365,7 +372,7 @@ class Slot:
         return good is not None and running is not None and good != running and good.place == running.place
 
     def _keep_good(self) -> tuple[events.RoleOutput, ...]:
-        """Remember parameters that are about to be replaced, as those to fall back to."""
+        """Remember the parameters that are about to be replaced, so that the role can fall back to them."""
         if self._report.health is role.Health.HEALTHY:
             return self._remember()
         if self._report.health is not role.Health.FAILED:
@@ -381,8 +388,8 @@ class Slot:
         return (events.Remember(self.name, self.good),)
 
     def _set_timers(self, now: float) -> None:
-        """Update the timers for readiness and for becoming the good parameters. They run only while the wanted
-        parameters are running and no operation is in progress.
+        """Update the readiness timer, and the timer after which the running parameters count as good. Both timers
+        run only while the wanted parameters are running and no operation is in progress.
         """
         if self.phase is not Phase.UP or self.running != self.wanted:
             self._ready_by, self._good_at, self._overdue = None, None, False

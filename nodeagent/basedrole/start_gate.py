@@ -16,7 +16,9 @@ LOOK_S = 0.1
 def awaiting(
     releases: pathlib.Path | None, secrets: secret_cache.Cache | None, roles: Iterable[events.WantedRole]
 ) -> dict[names.RoleName, str]:
-    """Return the roles that must wait, each with the code for what it lacks. A source that is None delays no role."""
+    """Return the roles that must wait, each with a code that says whether it lacks artifacts or secrets. If
+    `releases` or `secrets` is None, no role waits for that source.
+    """
     artifacts = None if releases is None else store.Store(releases)
     codes = {}
     for wanted in roles:

@@ -179,7 +179,7 @@ def _compared(place: join_client.Place, local_address: str | None, clock: effect
 
 
 def _existing(root: pathlib.Path) -> pathlib.Path:
-    """The directory, or its nearest parent that exists."""
+    """Return the directory if it exists, and otherwise its nearest existing parent."""
     while not root.is_dir() and root != root.parent:
         root = root.parent
     return root

@@ -66,8 +66,8 @@ def wait_for_end(layout: settings.Layout, within_s: float) -> None:
 def _held(layout: settings.Layout) -> bool:
     """Return whether a server agent holds the directory's lock.
 
-    The socket would be a poor indicator: the agent deletes it shortly before it exits, while the next agent needs
-    the lock.
+    The socket would be a poor indicator: an agent deletes its socket shortly before it exits, but the next agent
+    cannot start until the lock is free.
     """
     try:
         lock.DirectoryLock(layout.root).release()

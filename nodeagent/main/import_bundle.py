@@ -88,7 +88,9 @@ def _hand_over(layout: settings.Layout, identity: authority.Identity, path: path
 def _artifact_stores(
     layout: settings.Layout, bundle: bundles.Bundle, server_id: names.ServerId
 ) -> list[store.Store]:
-    """Return the cache of this server's relay, from which the whole site fetches, or else the server's own store."""
+    """Return the artifact cache of this server's site relay, from which the whole site fetches. If the server
+    runs no relay, return the server's own artifact store.
+    """
     relays = [role for role, server in bundle.relays.items() if server == bundle.servers[server_id]]
     for role in relays:
         (layout.state / role).mkdir(mode=0o700, parents=True, exist_ok=True)

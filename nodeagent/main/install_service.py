@@ -166,7 +166,7 @@ def program() -> str:
 
 
 def _owner(root: pathlib.Path, user: str | None) -> str:
-    """The user that runs the server: the owner of its files, or root. Raises `UsageError`."""
+    """Return the user that runs the server: the owner of the server's files, or root. Raises `UsageError`."""
     number = root.stat().st_uid
     try:
         owner = pwd.getpwuid(number).pw_name

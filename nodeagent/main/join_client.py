@@ -121,8 +121,8 @@ class Knock:
         self._plain.close()
 
     def vouched(self, pin: str) -> tuple[names.ClusterId, bytes]:
-        """Return the server's cluster id and CA certificate (PEM). Raises `IdentityError` if they do not match
-        the join token's pin.
+        """Verify the server, and return its cluster id and CA certificate (PEM). Raises `IdentityError` if the
+        server does not match `pin`, the CA fingerprint in the join token.
         """
         try:
             return join_lines.vouched(pin, self.greeting.roots, self._talk.certificate())

@@ -67,7 +67,7 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 class Means(msgspec.Struct, frozen=True):
-    """The services of the process that a join depends on."""
+    """The dependencies that a join needs from the calling process."""
 
     clock: effects.Clock
     random: effects.Random

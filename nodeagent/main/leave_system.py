@@ -85,7 +85,9 @@ def begun(layout: settings.Layout) -> join_messages.Left | None:
 
 
 def check_not_begun(layout: settings.Layout) -> None:
-    """Raises `InUseError` if files of a server that has left remain here."""
+    """Check that no removal of this server was left unfinished. Raises `InUseError` if the server has left the
+    system but its files are still here.
+    """
     if begun(layout) is not None:
         hint = f"finish the removal first with `tiercast server leave --dir {layout.word}`"
         raise errors.InUseError(f"the server in {layout.root} has left the system", hint=hint)
@@ -131,7 +133,9 @@ def _ask_mic(layout: settings.Layout, *, rehearse: bool) -> join_messages.Left:
 
 
 def _turned_away(layout: settings.Layout, within_s: float) -> _Status | None:
-    """Wait for the server's parents to reject it as removed, and return its status. Return None if they do not."""
+    """Wait until the server's parents reject the server because it has been removed, and return the server's
+    status. Return None if that does not happen in time.
+    """
     measured, pause = clock.SystemClock(), threading.Event()
     until = measured.monotonic() + within_s
     while True:
@@ -144,8 +148,8 @@ def _turned_away(layout: settings.Layout, within_s: float) -> _Status | None:
 
 
 def _delete(layout: settings.Layout) -> None:
-    """Delete the server's files. The record of the response goes last, so that an interrupted deletion can be
-    repeated.
+    """Delete the server's files. The file with the coordinator's response is deleted last, so that an interrupted
+    deletion can be repeated.
     """
     memory_directory.remove_all(layout.root)
     for name in DELETED:

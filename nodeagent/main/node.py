@@ -33,10 +33,12 @@ ACTIVE_LOOKED_AT_S = 0.5
 
 
 class Node:
-    """Connects the two halves: configurations go from the follower to the host, acks from the host to the follower."""
+    """Connects the follower and the role host. Configurations go from the follower to the host, and acks go in
+    the opposite direction.
+    """
 
     def __init__(self, given: spec.Spec) -> None:
-        """Set up the worker inside the running event loop. Raises `SignatureError`."""
+        """Set up the worker process inside the running event loop. Raises `SignatureError`."""
         self._spec = given
         self._given_up = given.given_up
         self._layout = settings.Layout(given.server_directory)
@@ -84,20 +86,24 @@ class Node:
                 return
 
     async def _bound_log(self) -> None:
-        """Limit the size of the log with the direct output of this process's roles."""
+        """Rotate the worker process's own log, to which its roles write directly, whenever the log reaches its
+        size limit.
+        """
         while True:
             output.rotate(self._layout.logs / f"{self._spec.node}.log", limits.LOG_ROTATE_BYTES)
             await anyio.sleep(LOG_LOOKED_AT_S)
 
     async def _follow_active(self) -> None:
-        """Give roles that refer to a program with standbys the address of the active one."""
+        """Poll which instances are active, so that a role that refers to a program with standbys gets the address
+        of the active instance.
+        """
         while True:
             await self._referring.wait()
             await anyio.sleep(ACTIVE_LOOKED_AT_S)
             self._look_at_active()
 
     def _look_at_active(self) -> bool:
-        """Whether another instance is active than those with which the roles are configured: they are configured again."""
+        """Reconfigure the roles if the active instances have changed, and return whether they have changed."""
         active = active_state.read_followed(self._layout.root, self._follower.active)
         if active == self._follower.active:
             return False
@@ -166,8 +172,8 @@ class Node:
 
 
 def main(path: str) -> int:
-    """Run the worker. Returns 0 after a requested stop, 1 after a crash, or 10 if the spec file or its trust
-    record is damaged.
+    """Run the worker process. Returns 0 after a requested stop, 1 after a crash, or 10 if the spec file or its
+    trust record is damaged.
     """
     os.umask(0o077)  # all files created here are private to this user
     child_setup.heed_signals()

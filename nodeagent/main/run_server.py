@@ -38,7 +38,9 @@ def adopt_identity(layout: settings.Layout, file: pathlib.Path) -> None:
 
 
 def adopt(layout: settings.Layout, bundle: authority.Bundle) -> None:
-    """Create the directory of a server from its first identity. Raises like `adopt_identity`, and `SignatureError`."""
+    """Create the directory of a server from its first identity. Raises `SignatureError` and the same errors as
+    `adopt_identity`.
+    """
     layout.check()
     root = disk.DirectoryDisk(layout.root)
     present = root.read(authority.DIRECTORY + "server.pem")
@@ -218,7 +220,7 @@ async def _report(
 
 
 def _status_line(result: status.Status) -> str:
-    """The server's state in one line."""
+    """Return the server's state as one line."""
     name = result.server or "this server has no name yet"
     place = f"site {result.site}" if result.site else result.state
     good = f"{name} ({place}): revision {result.accepted.removeprefix('r')} {result.level}, {len(result.nodes)} nodes"

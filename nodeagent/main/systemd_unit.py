@@ -52,7 +52,7 @@ class Unit(msgspec.Struct, frozen=True):
 
 
 def name(given: str) -> str:
-    """The name of the unit's file. Raises `UsageError`."""
+    """Return the name of the unit file. Raises `UsageError`."""
     bare = given.removesuffix(".service")
     if _NAME.fullmatch(bare) is None:
         hint = "use only letters, digits, ':', '_', '.' and '-', as in tiercast-n1"
@@ -68,7 +68,7 @@ def server_of(text: str) -> str | None:
 
 
 def text(unit: Unit) -> str:
-    """The text of the whole file."""
+    """Return the complete text of the unit file."""
     program, directory = _word(unit.program), _word(unit.directory, dollar="$$")
     subgroup = "DelegateSubgroup=servershell\n" if unit.version >= SUBGROUP_SINCE else ""
     programs = f" %N{control_group.PROGRAMS_UNIT_SUFFIX}" if unit.has_programs_unit else ""
@@ -135,6 +135,6 @@ def _percent(path: str) -> str:
 
 
 def _word(path: str, dollar: str = "$") -> str:
-    """Quote a word of a line if necessary."""
+    """Quote one word of a line in the unit file, if the word needs quoting."""
     written = _percent(path).replace("\\", "\\\\").replace('"', '\\"').replace("$", dollar)
     return f'"{written}"' if re.search(r"[^A-Za-z0-9_./%$:@+-]", written) else written

@@ -24,7 +24,9 @@ _ANY = re.compile(r"(?<![{$%])\{([a-z_]{2,20})\}(?!\})")
 
 
 def fill(text: str, values: Mapping[str, str]) -> str:
-    """Replace the placeholders; `values` has all of `NAMES`, and inserted text is not searched again."""
+    """Replace the placeholders. `values` must have an entry for each of `NAMES`. Inserted text is not searched
+    again.
+    """
     return _KNOWN.sub(lambda match: values[match[1]] if _alone(match) else match[0], text)
 
 
@@ -34,7 +36,9 @@ def named(text: str, kind: str) -> frozenset[str]:
 
 
 def fill_named(text: str, values: Mapping[tuple[str, str], str]) -> str:
-    """Replace each `{kind:name}` that `values` has, by kind and name. Inserted text is not searched again."""
+    """Replace each placeholder `{kind:name}` for which `values` has the key `(kind, name)`. Inserted text is not
+    searched again.
+    """
     return _NAMED.sub(
         lambda match: values.get((match[1], match[2]), match[0]) if _alone(match) else match[0], text
     )

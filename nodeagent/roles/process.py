@@ -180,7 +180,7 @@ class ProcessRole:
         return self._activity
 
     def _plays_otherwise(self, old: process_params.ProcessParams, new: process_params.ProcessParams) -> bool:
-        """Return whether the instance is not active and its `standby` command has changed."""
+        """Return whether the instance is not the active one and the new parameters change its `standby` command."""
         return (
             self._activity is not None
             and self._activity.present != duty.ACTIVE

@@ -1,5 +1,5 @@
-"""The parameters of the role type `process`, and the checks that need nothing else. This module is cheap to
-import.
+"""The parameters of the role type `process`, and the checks that depend only on those parameters. This module is
+cheap to import.
 """
 
 import re
@@ -363,8 +363,10 @@ QUIET = (
 
 
 def hot(old: role.Params, new: role.Params) -> bool:
-    """Return whether a change needs no restart. That is the case if it affects only parameters that the program
-    does not see, or only the files of a program with `reload`, which include its secrets.
+    """Return whether a change can be applied without a restart.
+
+    That is the case if the change affects only parameters that the program does not see. It is also the case if
+    the program has `reload` and only its files change; secrets count as files.
     """
     assert isinstance(old, ProcessParams)
     assert isinstance(new, ProcessParams)

@@ -1,4 +1,6 @@
-"""The `secrets` parameter of a program, and the checks that need nothing else. This module is cheap to import."""
+"""The `secrets` parameter of a program, and the checks that depend only on the parameters. This module is cheap
+to import.
+"""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -52,7 +54,9 @@ def check(
 def differ_in_files_only(
     old: Mapping[str, Secret], new: Mapping[str, Secret], environment: Mapping[str, str]
 ) -> bool:
-    """Return whether a running program can get the new secrets, which is impossible for those in its environment."""
+    """Return whether a running program can receive the new secrets without a restart. That is impossible for
+    secrets in the program's environment.
+    """
     inserted = {key for text in environment.values() for key in placeholders.named(text, VALUE)}
     return old.keys() == new.keys() and all(
         old[key] == new[key] or not (key in inserted or old[key].environment or new[key].environment)

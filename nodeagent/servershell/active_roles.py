@@ -1,7 +1,8 @@
-"""Write the grants of this server's instances, and read what the instances do. Every function blocks for file access.
+"""Write the grants of this server's instances, and read the states that the instances report. A grant tells an
+instance whether to be active, a standby or stopped. Every function blocks for file access.
 
-A grant is always on disk before the states are read, so an instance that is reported as stopped cannot start because of an
-older grant.
+A grant is always on disk before the states are read, so an instance that is reported as stopped cannot start
+because of an older grant.
 """
 
 import contextlib
@@ -88,14 +89,14 @@ def write(layout: settings.Layout, present: Sequence[Home], order: voting.Order)
 
 
 def withdraw(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> None:
-    """Remove the grant of a role that no longer belongs to a set, so that the role runs on its own."""
+    """Remove the grant of a role that no longer belongs to a failover set, so that the role runs on its own."""
     for folder in _folders(layout, present, role):
         with contextlib.suppress(OSError):
             (folder / active_state.FOLDER / f"{role}.grant").unlink()
 
 
 def state(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> activity.Told:
-    """Return what an instance does. If several worker processes report the role, the most active one counts."""
+    """Return the state of an instance. If several worker processes report the role, the most active state counts."""
     states = {state.mode: state for state in active_state.states(layout.nodes, role)}
     was_active = os.path.lexists(layout.state / role / active_state.FENCE)
     for mode, word in (

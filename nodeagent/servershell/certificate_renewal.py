@@ -63,8 +63,8 @@ class Renewing:
         self._settled_until = 0.0
         self._says_from = 0.0
         self._asked_for = b""
-        """The newest CA at the last renewal. A coordinator that lacks the key of that CA issues the certificate
-        under another CA.
+        """The CA that was the newest at the last renewal. A coordinator that lacks the key of that CA issues the
+        certificate under another CA.
         """
         self._failures = 0
         self._last_warning = ""
@@ -147,8 +147,8 @@ class Renewing:
         self._settled_until = self._ground.clock.monotonic() + SETTLED_S
 
     async def _renewed(self, own: credentials.Credentials) -> None:
-        """Renew the certificate once. Raises `TiercastError` or `OSError`, in which case nothing has changed
-        except for a stored key.
+        """Make one attempt to renew the certificate. Raises `TiercastError` or `OSError`, in which case nothing
+        has changed except that a new key may have been stored.
         """
         old = own.identity
         key = await anyio.to_thread.run_sync(self._key, old)

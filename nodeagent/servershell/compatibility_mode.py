@@ -21,7 +21,9 @@ class Mode:
         self.follow(content, ())
 
     def follow(self, content: mirror.Content, nodes: Iterable[topology.Node]) -> tuple[names.NodeName, ...]:
-        """Record the mode of the accepted target. Return the nodes that must restart because the mode has changed."""
+        """Record the compatibility mode of the accepted target. Return the worker processes that must restart
+        because the mode has changed.
+        """
         if content.target is None or self._published == (content.target.content.published_mode,):
             return ()
         published, first, before = (
@@ -44,5 +46,5 @@ class Mode:
         return () if first else tuple(node.name for node in nodes if compatibility.affected(node.roles))
 
     def sharing(self, node: topology.Node) -> list[str]:
-        """Return the roles that run in the folder of this node."""
+        """Return the roles that run in the folder of this worker process."""
         return [role.name for role in compatibility.sharing(node.roles)] if self.enabled else []

@@ -106,7 +106,7 @@ class Shell:
 
     @property
     def admission(self) -> objects.Admission | None:
-        """The server's own admission."""
+        """The server's own membership record."""
         own = self.content.admissions.get(self.me.server_id)
         return None if own is None else own.content
 
@@ -118,7 +118,7 @@ class Shell:
 
     @property
     def placed(self) -> bool:
-        """Whether that document names this server."""
+        """Whether the document that this server runs lists this server."""
         return placement.is_placed(self.admission, self.expanded)
 
     @property
@@ -168,7 +168,7 @@ class Shell:
         return (*outputs, *self._report_ack())
 
     def booted(self, boot: int) -> tuple[Output, ...]:
-        """Take an increased boot counter, and send every state again with it."""
+        """Use an increased boot counter, and send the server's ack again with the new counter."""
         self.subscriber.boot = boot
         self._epoch = names.Epoch(boot, self._epoch.seq)
         self._reported = None
@@ -180,15 +180,17 @@ class Shell:
         return self._report_ack()
 
     def redial(self, now: float) -> tuple[Output, ...]:
-        """See `Subscriber.redial`."""
+        """Reconnect to the parent after a certificate renewal; see `Subscriber.redial`."""
         return tuple(self._through(self.subscriber.redial(now), now))
 
     def imported(self, outputs: Iterable[intake.Output], now: float) -> tuple[Output, ...]:
-        """Handle what the intake has made of a bundle."""
+        """Handle the outputs that `intake` has produced for an imported bundle."""
         return (*self._through(outputs, now), *self._report_ack())
 
     def takes(self, objects_: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
-        """Take the signed objects that the coordinator has sent with a response, as if they had been offered."""
+        """Process the signed objects that the coordinator has sent with a response, as if a parent had offered
+        them.
+        """
         return tuple(self._through(self.intake.offered(_NO_LINK, messages.Offer(objects_, None)), now))
 
     def answer(
@@ -252,7 +254,9 @@ class Shell:
         return self._side(event.link) is not self.subscriber
 
     def _known(self, link: names.LinkId) -> bool:
-        """Whether both ends have exchanged their greetings; no request is accepted before."""
+        """Return whether both ends of the connection have exchanged their greetings. No request is accepted until
+        they have.
+        """
         return link in self.below.children or link in self.peers.children or link == self.subscriber.link
 
     def _side(self, link: names.LinkId) -> subscriber.Subscriber | publisher.Publisher:
@@ -312,8 +316,8 @@ class Shell:
                     item.link, item.ack = None, None
 
     def _node_of(self, child: publisher.Child | None) -> node.Node | None:
-        """Return the worker process behind a connection. Its ack is valid only while its newest connection is
-        open.
+        """Return the worker process behind a connection. A worker process's ack is valid only while its newest
+        connection is open.
         """
         if child is None or child.hello.kind is not messages.ChildKind.NODE:
             return None
@@ -380,8 +384,8 @@ class Shell:
         return outputs
 
     def _steer(self, now: float) -> list[Output]:
-        """Take one step towards the wanted worker processes, and send them the configuration once no unwanted
-        process is running.
+        """Take one step towards the wanted worker processes. When no unwanted process is running any more, send
+        the configuration to the wanted ones.
         """
         step = self.crew.steer(now)
         outputs: list[Output] = list(step.outputs)

@@ -53,21 +53,21 @@ class Rest(msgspec.Struct, frozen=True):
 
 
 class Refresh(msgspec.Struct, frozen=True):
-    """Restart the worker processes that run another version than the agent. Those with users' roles are included
-    only with `everything`.
+    """Restart the worker processes that run another version than the agent. Worker processes that run users'
+    roles are included only if `everything` is set.
     """
 
     everything: bool
 
 
 class RestartNodes(msgspec.Struct, frozen=True):
-    """Restart these nodes one after the other."""
+    """Restart these worker processes one after the other."""
 
     nodes: tuple[names.NodeName, ...]
 
 
 class Download(msgspec.Struct, frozen=True):
-    """How far the artifacts of one role have come."""
+    """The download progress of one role's artifacts."""
 
     detail: str
     failure: str = ""
@@ -111,11 +111,11 @@ class SpawnNode(msgspec.Struct, frozen=True):
     name: names.NodeName
     given_up: str
     trust: bytes
-    """The signed `trust` with which it starts."""
+    """The signed `trust` object with which the worker process starts."""
 
 
 class SignalNode(msgspec.Struct, frozen=True):
-    """Signal the node's process, or its whole process group."""
+    """Signal the worker process, or its whole process group."""
 
     name: names.NodeName
     process: effects.ProcessId
@@ -130,7 +130,7 @@ class NodeGone(msgspec.Struct, frozen=True):
 
 
 class RaiseBoot(msgspec.Struct, frozen=True):
-    """Increase the boot counter above `known`, durably, and call `booted` with it."""
+    """Increase the boot counter above `known`, store it durably, and call `booted` with the new value."""
 
     known: int
 

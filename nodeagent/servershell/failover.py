@@ -1,7 +1,9 @@
-"""Keep this server in touch with the other voters of its standbys, and with the sets that its programs refer to.
+"""Exchange failover reports with other servers. A *set* consists of the active instance of a program and its
+standbys.
 
-A server with an instance connects to every contact of its set. A server whose programs refer to a set on its own site polls
-the servers of that set, so that it learns of a failover while the coordinator is unreachable.
+A server that runs an instance connects to every server that the set lists as a contact, which keeps it in touch
+with the other voters. If a server's programs refer to a set on the same site, the server polls the servers of
+that set, so that it learns of a failover while the coordinator is unreachable.
 """
 
 from collections.abc import Container, Iterable
@@ -24,7 +26,9 @@ from nodeagent.supervision import active_state
 EVERY_S = 1.0
 CHANGING_S = 0.25
 FOLLOW_RETRY_S = 20.0
-"""Between attempts to poll a server that has never responded, and may run a release that does not vote."""
+"""The delay between attempts to poll a server that has never responded. Such a server may run a release that does
+not vote.
+"""
 _LOG = logs.Log("servershell.failover")
 
 
@@ -36,13 +40,15 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Failover:
-    """The I/O around `votes.Votes`."""
+    """Performs the I/O for `votes.Votes`."""
 
     def __init__(self, layout: settings.Layout, machine: core.Shell, env: driver.DriverEnv, run: int) -> None:
         self.votes = votes.Votes(layout, machine.me.server_id, run, self._homes)
         self._layout, self._machine, self._env = layout, machine, env
         self._shared: dict[records.Contact, list[str]] = {}
-        """The servers to connect to, each with the sets that are discussed with it."""
+        """The servers to connect to, each with the failover sets for which reports are exchanged with that
+        server.
+        """
         self._followed: dict[records.Contact, list[str]] = {}
         self._followed_for: expansion.Expanded | None = None
         self._known: dict[str, activity.Active] = {}
@@ -130,7 +136,10 @@ class Failover:
             tasks.start_soon(self._keep_connected, contact)
 
     def _find_followed(self) -> None:
-        """The document does not contain server ids, so any server of this system may respond at these addresses."""
+        """Find the servers to poll for the failover sets that this server's programs refer to.
+
+        The document does not contain server ids, so any server of this system may respond at these addresses.
+        """
         expanded = self._machine.expanded
         if expanded is None or expanded is self._followed_for:
             return

@@ -1,4 +1,6 @@
-"""Connects the server agent to the courier of its directory, for a site that is served by bundles."""
+"""Connects the server agent to its courier, which stands in for the coordinator at a site that receives its
+revisions as bundle files.
+"""
 
 import pathlib
 from collections.abc import Awaitable, Callable
@@ -31,7 +33,9 @@ class Imported:
         self.courier = courier.Courier(directory, receiver)
 
     async def ask(self, verb: str, request: bytes) -> tuple[str, bytes]:
-        """Send a request to the coordinator. If it cannot be reached, use the bundle's response if there is one."""
+        """Send a request to the coordinator. If the coordinator cannot be reached, use the response in the bundle
+        if there is one.
+        """
         code, response = await self._ask_parent(verb, request)
         bundled = self.courier.answer(verb, request) if code else None
         return (code, response) if bundled is None else ("", bundled)

@@ -52,7 +52,7 @@ class Listeners:
         self._changed.set()
 
     async def run(self, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
-        """Run until cancelled; reports its start after the first attempt."""
+        """Run until cancelled. The task reports that it has started after its first attempt to listen."""
         settled = await self._follow()
         task_status.started()
         while True:

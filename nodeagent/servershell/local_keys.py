@@ -133,11 +133,11 @@ class Reader:
 
 
 class Keys(Protocol):
-    """What the local socket needs."""
+    """The access to the published keys that the local socket needs."""
 
     reader: Reader
     listed: anyio.Event
-    """Set once a role on this server lists prefixes."""
+    """Set as soon as a role on this server lists key prefixes."""
 
     def granted(self, uid: int) -> tuple[bytes, ...]: ...
 

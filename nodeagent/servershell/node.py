@@ -10,12 +10,12 @@ from coordinator.propagation.protocol import effective, messages
 from nodeagent.supervision import machine
 
 UNKNOWN = ("params", "unknown_type")
-"""Codes of a role whose node does not support its type or parameters."""
+"""The error codes of a role whose worker process does not support the role's type or parameters."""
 _POLICY = machine.Policy(stop_timeout_s=limits.NODE_STOP_TIMEOUT_S)
 
 
 class Node:
-    """The state of one worker node."""
+    """The state of one worker process."""
 
     def __init__(self, name: names.NodeName) -> None:
         self.name = name
@@ -26,13 +26,13 @@ class Node:
         """The node in the last document that wanted it, which determines its place in the stop order."""
         self.ack: messages.AckState | None = None
         self.link: names.LinkId | None = None
-        """The newest link of the running process; messages over older ones are ignored."""
+        """The newest connection of the running process. Messages on older connections are ignored."""
         self.given_up = ""
         """Why the process must start with its last good parameters, or empty if it need not."""
         self.renewed = False
         """Whether a newer configuration has arrived since the process last received one."""
         self.trouble = ""
-        """How the process last exited, for as long as it is unexpectedly down."""
+        """How the process last exited. Set only while the process is unexpectedly down."""
         self.silent = ""
         """Why the process was killed as unresponsive. Cleared when it responds again."""
         self.restarts = 0
@@ -44,7 +44,7 @@ class Node:
 
     @property
     def deadline(self) -> float | None:
-        """When `look` or its process is due."""
+        """The next time at which `look` must be called or the supervision of the process has a deadline."""
         if self._unheard_since is None:
             return self.process.deadline
         silent = self._unheard_since + limits.READY_TIMEOUT_S
@@ -72,8 +72,8 @@ class Node:
         self.update_ack(ack)
 
     def update_ack(self, ack: messages.AckState | None) -> None:
-        """Store the ack of the roles. An ack is ignored if it comes from an older release that does not support
-        their parameters or references.
+        """Store the ack of the roles. The ack is ignored if it comes from an older release that does not support
+        the roles' parameters or references.
         """
         strange = ack is not None and any(
             role.outcome is messages.Outcome.REFUSED and role.code in UNKNOWN for role in ack.roles
@@ -90,7 +90,9 @@ class Node:
             self.outdated = True
 
     def _leaves_references(self, ack: messages.AckState | None) -> bool:
-        """Whether a process with this ack is too old for the references to other roles in its parameters."""
+        """Return whether the process that sent this ack is too old to resolve the references to other roles in
+        its parameters.
+        """
         if ack is None or ack.speaks >= references.PROTOCOL or self.planned is None:
             return False
         return any(role.references for role in self.planned.roles)
@@ -122,7 +124,9 @@ class Node:
         return tuple(o for o in outputs if isinstance(o, machine.Spawn | machine.Signal))
 
     def configured(self) -> None:
-        """Note a new configuration, against which earlier crashes do not count."""
+        """Record that a new configuration has arrived. Earlier crashes do not count against the new
+        configuration.
+        """
         self.given_up = ""
         self.renewed = True
 

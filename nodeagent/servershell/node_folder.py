@@ -35,11 +35,13 @@ OWN = (
 FILES = "files"
 _LOG = logs.Log("servershell")
 _MOVING = threading.RLock()
-"""Nodes are started and removed in parallel threads, and one of them may move the data of another."""
+"""Serializes moves. Worker processes are started and removed in parallel threads, and one thread may move the
+data of another worker process.
+"""
 
 
 class _Good(msgspec.Struct):
-    """The names of the files in the parameters that a node remembers."""
+    """The file names in the last good parameters of a worker process."""
 
     params: dict[str, msgspec.Raw]
 
@@ -51,9 +53,11 @@ def prepare(
     sharing: Collection[str],
     on_server: Collection[str],
 ) -> None:
-    """Put the data of a node's `roles` where they expect it, before the node starts. Raises `OSError`.
+    """Before a worker process starts, move the data of its `roles` to where those roles expect it. Raises
+    `OSError`.
 
-    The roles in `sharing` run in the node's folder. `on_server` are all roles that run on this server.
+    The roles in `sharing` run in the worker process's folder. `on_server` lists all roles that run on this
+    server.
     """
     with _MOVING:
         for folder in sorted(directory.parent.iterdir()):
@@ -71,14 +75,16 @@ def prepare(
 
 
 def _working_in(directory: pathlib.Path) -> list[str]:
-    """Return the programs that run in this folder. A name with a dot is not that of a role."""
+    """Return the programs that run in this folder. A name that contains a dot is not a role name."""
     return sorted(
         path.name for path in directory.glob(f"{FILES}/*") if path.is_dir() and "." not in path.name
     )
 
 
 def remove(directory: pathlib.Path) -> None:
-    """Delete Tiercast's files of a removed node. The folder stays if it has other content."""
+    """Delete the files that Tiercast wrote for a removed worker process. The folder stays if it has other
+    content.
+    """
     with _MOVING:
         take_along(directory, directory.parents[1] / "state")
         _delete_own_files(directory)
@@ -108,7 +114,9 @@ def _is_taken(path: pathlib.Path) -> bool:
 
 
 def take_along(directory: pathlib.Path, state: pathlib.Path) -> None:
-    """Move the programs' files to `state/` while the node is stopped. `shared_data` describes files with several users."""
+    """Move the programs' files to `state/` while the worker process is stopped. See `shared_data` for files that
+    several roles use.
+    """
     with _MOVING:
         roles = _working_in(directory)
         if not roles:
@@ -138,7 +146,9 @@ def take_along(directory: pathlib.Path, state: pathlib.Path) -> None:
 
 
 def _take_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
-    """Move a file to the first of `places`, and link it at the others. Older files of that name are kept beside it."""
+    """Move a file to the first of `places`, and create links to it at the other places. An older file of the same
+    name is renamed and kept.
+    """
     kept, *others = places
     for link in others:
         if os.path.lexists(link) and shared_data.link_target(link) != kept.parent.resolve() / kept.name:
@@ -191,7 +201,9 @@ def _free_name(path: pathlib.Path) -> pathlib.Path:
 
 
 def _move(source: pathlib.Path, target: pathlib.Path) -> None:
-    """Move a file. One that is already at `target` was in use earlier, and is kept under a free name."""
+    """Move a file. If a file already exists at `target`, that file was in use earlier and is kept under an unused
+    name.
+    """
     aside = _free_name(target)
     fresh = aside.with_name(f"{aside.name}.new")
     shutil.move(source, fresh)
@@ -230,7 +242,7 @@ def _listed(directory: pathlib.Path, role: str) -> Collection[str]:
 
 
 def _recorded(record: pathlib.Path) -> dict[str, str]:
-    """Digests of the files that Tiercast wrote in `state/`."""
+    """Return the digests of the files that Tiercast wrote in `state/`."""
     try:
         return msgspec.json.decode(record.read_bytes(), type=dict[str, str])
     except (OSError, msgspec.DecodeError):

@@ -29,7 +29,7 @@ def _leads(item: node.Node) -> bool:
 
 
 class Refresh:
-    """One refresh; without `begin` it does nothing."""
+    """The state of one refresh. It does nothing until `begin` is called."""
 
     def __init__(self) -> None:
         self._waiting: list[names.NodeName] = []
@@ -42,7 +42,7 @@ class Refresh:
         self._waiting = [item.name for item in sorted(result, key=lambda item: (_leads(item), item.name))]
 
     def add(self, node_names: Iterable[names.NodeName]) -> None:
-        """Restart these nodes too, whichever version they run."""
+        """Restart these worker processes too, whichever version they run."""
         self._waiting += [name for name in node_names if name not in self._waiting]
 
     def held(self, nodes: Mapping[names.NodeName, node.Node]) -> names.NodeName | None:
@@ -61,7 +61,7 @@ class Refresh:
         return None
 
     def _look(self, item: node.Node) -> None:
-        """Check a node that is restarting."""
+        """Check a worker process that is restarting."""
         if item.ack is not None and item.ack.level is messages.Level.READY:
             self._now = None
         elif item.given_up or (item.ack is not None and item.ack.outcome is not messages.Outcome.OK):

@@ -27,20 +27,22 @@ class Steered(msgspec.Struct, frozen=True):
 
 
 class Crew:
-    """All worker nodes of a server."""
+    """All worker processes of a server."""
 
     def __init__(self) -> None:
         self.nodes: dict[names.NodeName, node.Node] = {}
         self.began = False
         self.trust = b""
-        """The signed `trust` with which a node starts."""
+        """The signed `trust` object with which a worker process starts."""
         self.refresh = node_refresh.Refresh()
         self.chooses = False
         """Whether the server runs another revision than the active one. Worker processes of an older release
         cannot do that, and are replaced.
         """
         self.waits = False
-        """Whether it is unknown which worker processes are wanted. The running ones then keep running."""
+        """Whether the agent does not know which worker processes are wanted. In that case the running processes
+        keep running.
+        """
         self._stopping = False
         self._resting = False
         self._looked = 0.0
@@ -50,12 +52,12 @@ class Crew:
 
     @property
     def deadlines(self) -> list[float]:
-        """When the nodes need attention."""
+        """The times at which the worker processes must next be checked."""
         times = (self._stop_order_deadline, *(item.deadline for item in self.nodes.values()))
         return [due for due in times if due is not None]
 
     def plan(self, planned: Iterable[topology.Node]) -> None:
-        """Set the nodes that the accepted document wants on this server."""
+        """Set the worker processes that the accepted document wants on this server."""
         by_name = {entry.name: entry for entry in planned}
         for name, known in self.nodes.items():
             known.plan(by_name.get(name))
@@ -69,7 +71,7 @@ class Crew:
         event: events.NodeAdopted | events.NodeStarted | events.NodeNotStarted | events.NodeExited,
         now: float,
     ) -> list[Output]:
-        """Handle an event of a node's process."""
+        """Handle an event of a worker process."""
         match event:
             case events.NodeAdopted(name, process):
                 item = self.nodes.setdefault(name, node.Node(name))
@@ -121,7 +123,7 @@ class Crew:
         return outputs
 
     def steer(self, now: float) -> Steered:
-        """Take one step from the running towards the wanted nodes."""
+        """Take one step from the running worker processes towards the wanted ones."""
         idle = self._stopping or self._resting
         self._stop_order_deadline = None
         if not self.began or (self.waits and not idle):
@@ -149,7 +151,9 @@ class Crew:
         return self._settled(outputs, wanted)
 
     def _in_stop_order(self, unwanted: tuple[names.NodeName, ...], now: float) -> list[names.NodeName]:
-        """Return the unwanted nodes that may stop now: those that no other unwanted node starts after."""
+        """Return the unwanted worker processes that may stop now. A process may stop if no other unwanted process
+        depends on it through `start_after`.
+        """
         if not unwanted:
             self._stops_began = None
             return []

@@ -27,8 +27,8 @@ class Fate(enum.Enum):
     STATUS = "status"
     RAISE_BOOT = "raise boot"
     LOOK = "look"
-    """The agent's I/O layer responds, because the request needs access to the machine. It verifies the signature
-    of an order.
+    """The agent's I/O layer responds, because the request needs access to the machine. If the request is an
+    order, the I/O layer verifies its signature.
     """
     UPWARDS = "upwards"
     """The request is forwarded to the coordinator."""

@@ -23,13 +23,15 @@ SENTENCE = 400  # characters of a role type's message
 
 
 Trouble = prepared_body.Trouble
-"""Codes: `unknown_type`, `invalid_params`, `address`, `port` or `local`."""
+"""A problem with a role. Its code is `unknown_type`, `invalid_params`, `address`, `port` or `local`."""
 
 
 def look(
     server: names.ServerName, body: bytes, now: expansion.Expanded | None, catalogue: role.Catalogue
 ) -> tuple[Trouble, ...]:
-    """Like `troubles`, for a stored document: it was parsed here before, and its limits are not checked again."""
+    """Call `troubles` for a stored document. The document was parsed here before, so its limits are not checked
+    again.
+    """
     new = authorization.Reader().read(encoding.digest_of(body), body)
     assert new is not None
     return troubles(server, new, now, catalogue)

@@ -11,11 +11,13 @@ from nodeagent.servershell import votes
 
 
 class Request(msgspec.Struct, frozen=True):
-    """Without `fence`, the request only asks what a promotion would mean."""
+    """A request to promote an instance. Without `fence`, it only asks what a promotion would do."""
 
     role: str
     fence: int | None = None
-    """The fencing number that the administrator has seen. The request is void if another holder was chosen since."""
+    """The fencing number that the administrator has seen. The request has no effect if another instance has been
+    chosen as active since then.
+    """
 
 
 class Response(msgspec.Struct, frozen=True):
@@ -25,11 +27,15 @@ class Response(msgspec.Struct, frozen=True):
     fence: int = 0
     is_active: bool = False
     is_chosen: bool = False
-    """Whether the instance is the holder and has a majority, so that it is active or about to be."""
+    """Whether the instance has been chosen as the active one and has a majority, so that it is active or about to
+    be.
+    """
 
 
 def respond(own: votes.Votes, request: Request, now: float) -> Response:
-    """Check a request, and hand it to the instance's participant if it is confirmed."""
+    """Check a request. If the request is confirmed, pass it to this server's `Participant` in the vote on the
+    instance.
+    """
     local = {one.role: each for each in own.participants.values() for one in each.local_instances()}
     participant = local.get(names.RoleName(request.role))
     if participant is None:

@@ -16,12 +16,14 @@ from nodeagent.supervision import machine
 
 
 class Actions(msgspec.Struct, frozen=True):
-    """First stop nodes; then, if `settled`, start nodes."""
+    """The next actions: first stop worker processes, and then start others if `settled` is set."""
 
     stop: tuple[names.NodeName, ...]
     start: tuple[names.NodeName, ...]
     settled: bool
-    """No unwanted node runs: the wanted ones may receive their new parameters."""
+    """Whether all unwanted worker processes have stopped, so that the wanted ones may receive their new
+    parameters.
+    """
 
 
 def reconcile(

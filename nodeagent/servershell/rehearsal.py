@@ -35,7 +35,9 @@ class Stage(msgspec.Struct, frozen=True):
 async def troubles(
     stage: Stage, body: bytes, now: expansion.Expanded | None, known: frozenset[str]
 ) -> tuple[prepared_body.Trouble, ...]:
-    """Problems of the roles that change; roles with a `known` problem are skipped."""
+    """Run the checks of the roles that change, and return their problems. Roles with a `known` problem are
+    skipped.
+    """
     new = authorization.Reader().read(encoding.digest_of(body), body)
     assert new is not None
     before = {} if now is None else {item.name: item for item in now.by_server.get(stage.server, ())}
@@ -70,7 +72,9 @@ async def _rehearsed(stage: Stage, placed: expansion.PlacedRole) -> str:
 
 
 async def _wait_for_secrets(stage: Stage, placed: expansion.PlacedRole) -> None:
-    """Give the server time to fetch the role's secrets. If they are still missing then, the check reports that."""
+    """Give the server time to fetch the role's secrets. If the secrets are still missing after that time, the
+    check reports them as missing.
+    """
     cache, references = secret_cache.Cache(stage.layout.root), secret_references.of_params(placed.params)
     with anyio.move_on_after(SECRETS_S):
         while not cache.has(references):  # noqa: ASYNC110 the copies are files

@@ -1,7 +1,8 @@
 """Fetches the artifacts that this server's roles use, reports the progress, and removes unused versions.
 
-An artifact is marked as verified only while a running, active or prepared revision uses it. A role host starts new
-parameters only once their artifacts have that mark, so a kept version is verified again before a rollback uses it.
+An artifact is flagged as verified only while a running, active or prepared revision uses it. A role host starts a
+role with new parameters only after all their artifacts have that flag. A retained version is therefore verified
+again before a rollback uses it.
 """
 
 import contextlib
@@ -116,7 +117,9 @@ class Releases:
             await self._tidy(wanted)
 
     async def _references(self, digest: names.Digest) -> ByRole:
-        """Return the references of this server's roles in a document, if the document is here."""
+        """Return the artifact references of this server's roles in a document, if the document is stored on this
+        server.
+        """
         body, own = self._shell.intake.shelf.get(digest), self._shell.admission
         if body is None or own is None or not artifact_references.may_be_in(body):
             return {}
@@ -170,7 +173,9 @@ class Releases:
         )
 
     def _pending(self, roles: ByRole) -> dict[names.RoleName, events.Download]:
-        """Return the progress of each role that lacks an artifact. A failure comes before a slow download."""
+        """Return the download progress of each role that lacks an artifact. If a role lacks several artifacts, a
+        failed download is reported in preference to a slow one.
+        """
         result = {}
         for role, references in sorted(roles.items()):
             missing = [
@@ -225,7 +230,9 @@ class Releases:
     def _kept(
         self, ready: Mapping[str, tuple[str, ...]], roles: set[str], runs: Mapping[str, tuple[str, ...]]
     ) -> set[str]:
-        """Update the history, and return the digests that run or that a rollback or a fallback may need."""
+        """Update the history, and return the digests of the artifacts that are in use or that a rollback or a
+        fallback may need.
+        """
         folder, history = disk.DirectoryDisk(self._store.root), dict[str, retention.Ran]()
         with contextlib.suppress(msgspec.DecodeError):
             history = msgspec.json.decode(folder.read(HISTORY) or b"{}", type=dict[str, retention.Ran])

@@ -1,8 +1,8 @@
 """Choose which revision of the accepted target this server and its worker processes run. Pure.
 
-The choice is that of `effective.running`, as soon as the revision's document is stored here. A server and its
-worker processes always run the same revision. If the target is neither staged nor unconfirmed, its content is
-used unchanged.
+`effective.running` makes the choice, which takes effect as soon as the revision's document is stored here. A
+server and its worker processes always run the same revision. If the target is neither staged nor unconfirmed, its
+content is used unchanged.
 """
 
 from coordinator import names
@@ -24,11 +24,14 @@ class Running:
         self.content: mirror.Content = accepted.content
         """The accepted objects; `version` and `digest` are those of the revision that runs."""
         self.refused: tuple[names.Version, names.Digest, intake.Refusal] | None = None
-        """A revision that this server should run before it is active, and cannot."""
+        """A revision that this server was asked to run before the revision becomes active, but that it cannot
+        run.
+        """
 
     @property
     def lost(self) -> str:
-        """A message for as long as the document that this server was running is lost, or else an empty string.
+        """Return a message if the document that this server was running is lost, and otherwise an empty string.
+
         The worker processes keep running until the document has been fetched again.
         """
         content = self._intake.content

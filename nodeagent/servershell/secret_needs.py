@@ -21,7 +21,7 @@ class Actions(msgspec.Struct, frozen=True):
 
     fetch: secret_references.Reference | None
     delete: frozenset[str]
-    """The pins of the copies to delete."""
+    """The pins (version and digest) of the stored secrets to delete."""
     deadline: float | None
     """When to decide again, even if nothing has changed."""
 
@@ -32,7 +32,7 @@ class Needs:
     def __init__(self) -> None:
         self._wanted: frozenset[secret_references.Reference] = frozenset()
         self._failures: dict[str, tuple[int, float]] = {}
-        """The number of failed attempts and the time of the next one, by pin."""
+        """For each secret version (by pin), the number of failed attempts and the time of the next attempt."""
         self._unneeded_since: dict[str, float] = {}
 
     def decide(
@@ -42,7 +42,11 @@ class Needs:
         fallback: Collection[str],
         now: float,
     ) -> Actions:
-        """`stored` are the pins of the server's copies, and `fallback` those in its roles' last good parameters."""
+        """Decide which secret to fetch next and which copies to delete.
+
+        Secret versions are identified by their pins (version and digest). `stored` lists the versions that the
+        server has, and `fallback` lists those in its roles' last good parameters.
+        """
         if wanted != self._wanted:  # a revision has arrived, so the connection probably works again
             self._wanted, self._failures = wanted, {}
         needed = {reference.pin for reference in wanted}
@@ -65,7 +69,9 @@ class Needs:
         return Actions(None, delete, min(deadlines, default=None))
 
     def failed(self, pin: str, jitter: float, now: float) -> int:
-        """Delay the next request for a secret by a share `jitter` of the backoff. Return the number of failures."""
+        """Delay the next request for a secret by the backoff multiplied by `jitter`. Return the number of
+        failures.
+        """
         attempts = self._failures.get(pin, (0, now))[0]
         self._failures[pin] = (
             attempts + 1,

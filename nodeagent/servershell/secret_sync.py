@@ -123,7 +123,9 @@ class SecretSync:
         )
 
     def _inspect(self, wanted: References, role_names: frozenset[str]) -> tuple[frozenset[str], set[str]]:
-        """Return the pins of the usable copies, and the pins in the last good parameters of the server's roles."""
+        """Return the pins (version and digest) of the usable copies, and the pins in the last good parameters of
+        the server's roles.
+        """
         stored = self._cache.pins() - {one.pin for one in wanted if self._cache.read(one.pin) is None}
         fallback: set[str] = set()
         for path in self._layout.nodes.glob("*/last-good/*.json") if stored else ():
@@ -141,7 +143,7 @@ class SecretSync:
                 memory_directory.remove(root, name)
 
     async def _fetch(self, own: credentials.Credentials, reference: secret_references.Reference) -> None:
-        """Request one piece of a secret, and store the secret if it is complete."""
+        """Request one chunk of a secret, and store the secret if it is now complete."""
         download = self._downloads.setdefault(reference.pin, secret_transfer.Download(*reference))
         identity = own.identity
         request = msgspec.msgpack.encode(join_messages.Carried("", download.request(identity)))

@@ -77,14 +77,14 @@ class Place(msgspec.Struct, frozen=True):
     layout: settings.Layout
     identity: authority.Identity
     trust: bytes
-    """The signed `trust` of the identity; the ledger may have a newer one."""
+    """The signed `trust` object of the identity. The local configuration cache may have a newer one."""
     joined: tuple[hop.Parent, ...]
     ground: driver.DriverEnv
     launcher: effects.Launcher
 
 
 def open_book(layout: settings.Layout) -> ledger.Ledger:
-    """The server's ledger. Raises `DamagedError`, `OSError`."""
+    """Open the server's local configuration cache (the ledger). Raises `DamagedError` or `OSError`."""
     return ledger.Ledger(disk.DirectoryDisk(layout.ledger))
 
 
@@ -269,7 +269,7 @@ class ServerShell:
         self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
 
     async def _trace(self, request: requests.Asked) -> None:
-        """Send how long a revision took here."""
+        """Respond with the time that a revision took on this server."""
         code, answer = self._timed.watch.answer(request.data)
         now = self._place.ground.clock.monotonic()
         self.driver.act(self.machine.answer(request.link, request.id, code, answer, now))

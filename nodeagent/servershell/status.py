@@ -37,9 +37,9 @@ class Papers(msgspec.Struct, frozen=True):
     """The certificate in use."""
 
     issuer: str = ""
-    """The CA that issued it (`signing.root_id`)."""
+    """The id of the CA that issued the certificate (`signing.root_id`)."""
     public_key: str = ""
-    """PEM."""
+    """The certificate's public key in PEM format."""
     until: float = 0.0
     """When the certificate expires, in seconds since 1970."""
     expired: bool = False
@@ -67,7 +67,7 @@ class Status(msgspec.Struct, frozen=True):
     """Seconds since the coordinator's last heartbeat if that heartbeat is overdue, otherwise None."""
     nodes: tuple[NodeStatus, ...]
     certificate_until: float = 0.0
-    """Seconds since 1970; 0 if unknown."""
+    """When the certificate expires, in seconds since 1970, or 0 if that is unknown."""
     certificate_expired: bool = False
     public_key: str = ""
     program: str = ""

@@ -122,7 +122,7 @@ class StoreOrders:
             await anyio.sleep(AGAIN_S)
 
     def _start(self) -> None:
-        """Raises `OSError`."""
+        """Start the process that copies the store, and record it on disk. Raises `OSError`."""
         root = self._layout.root
         process = self._launcher.spawn(
             effects.Command(

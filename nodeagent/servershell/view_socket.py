@@ -68,7 +68,9 @@ class Window:
         self._open = 0
 
     def notify(self) -> None:
-        """Check for a change and inform all clients; cheap without a change or without clients."""
+        """Check whether the view has changed, and notify all clients if it has. The call is cheap if nothing has
+        changed or no client is connected.
+        """
         if self._open and self._refresh():
             self._news.set()
             self._news = anyio.Event()
@@ -93,7 +95,9 @@ class Window:
         await unix_socket.serve(path, self._attend, task_status=task_status)
 
     async def serve_other_users(self, path: str) -> None:
-        """Serve the socket that every user can open, once a role needs it. An error is only logged."""
+        """Wait until a role needs the socket that every user can open, and then serve that socket. An error is
+        only logged.
+        """
         assert self._keys is not None
         await self._keys.listed.wait()
         try:
@@ -202,7 +206,7 @@ async def _while_connected(stream: anyio.abc.SocketStream, follow: Callable[[], 
 
 
 async def _read_request(stream: anyio.abc.SocketStream) -> Asked:
-    """Raises `UsageError`."""
+    """Read and validate the client's request. Raises `UsageError`."""
     data = b""
     try:
         with anyio.fail_after(ASK_S):

@@ -1,7 +1,9 @@
-"""A server's part in the votes about active instances: its participants, their file, and the grants that follow.
+"""Lets this server vote on which instances are active, stores its votes in a file, and writes the resulting
+grants.
 
-No report leaves this module, and no grant is written, before the votes behind it are durable. A server that cannot write
-its votes or grants sends no reports, so the other voters treat it as offline.
+The server has one participant for each *set* (an active instance and its standbys) in which it takes part. No
+report leaves this module, and no grant is written, before the votes behind it are durable. A server that cannot
+write its votes or grants sends no reports, so the other voters treat it as offline.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -60,7 +62,7 @@ class Votes:
         self._lock = anyio.Lock()
 
     def from_coordinator(self, me: names.ServerName, reports: Iterable[records.Report]) -> None:
-        """Take the coordinator's reports. Only the coordinator can make this server a participant of a set."""
+        """Process the coordinator's reports. Only the coordinator can make this server a participant of a set."""
         now = active_state.now_s()
         if me != self._server:
             self._server, self.participants = me, {}
@@ -79,7 +81,9 @@ class Votes:
                 participant.receive(records.COORDINATOR, report, now)
 
     def from_server(self, sender: names.ServerId, reports: Iterable[records.Report]) -> bool:
-        """Take the reports of a server for the sets in which it is a contact. Return whether a vote has changed."""
+        """Process another server's reports, but only for the sets that list that server as a contact. Return
+        whether a vote has changed.
+        """
         changed = False
         for report in reports:
             participant = self.participants.get(report.vote.record.name)
@@ -91,9 +95,10 @@ class Votes:
         return changed
 
     async def from_older_coordinator(self, decisions: activity.Decisions) -> activity.Answer:
-        """Obey a coordinator of release 0.2.0, except in sets that the site runs.
+        """Follow the decisions of a coordinator of release 0.2.0, except for sets that the site controls.
 
-        Such a set is handed back to the coordinator as soon as the coordinator and the site agree on its holder.
+        Control of such a set returns to the coordinator as soon as the coordinator and the site agree on which
+        instance is active.
         """
         async with self._lock:
             obeyed = tuple(self._obeyed(decision) for decision in decisions.roles)
@@ -118,7 +123,7 @@ class Votes:
         return decision
 
     async def advance(self) -> None:
-        """Let every participant act, pass its orders on to the instances, and read what the instances do."""
+        """Let every participant act, pass its orders on to the instances, and read the states of the instances."""
         async with self._lock:
             now, work = active_state.now_s(), {}
             for name, participant in self.participants.items():
@@ -145,7 +150,7 @@ class Votes:
                 work[name][0].observe(work[name][1], instances)
 
     async def reports(self, sets: Iterable[str]) -> bytes:
-        """Return this server's encoded reports for those of the sets in which it takes part."""
+        """Return this server's encoded reports for each of `sets` in which this server takes part."""
         now, known = active_state.now_s(), self.participants.keys() - self._unwritable
         reports = tuple(self.participants[name].report(now) for name in dict.fromkeys(sets) if name in known)
         if self._content() != self._stored:

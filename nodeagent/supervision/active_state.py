@@ -23,9 +23,13 @@ from coordinator.host import procfs
 FOLDER = "active"
 FOLLOWED = "active.json"
 FENCE = "files/.fence"
-"""In a role's state directory: the fencing number, for as long as the data is that of an active instance."""
+"""The file in a role's state directory that contains the fencing number. It exists only while the role's data is
+that of an active instance.
+"""
 RUNNING = "files/.active"
-"""Next to it: the fencing number of a run as the active instance that has not stopped cleanly."""
+"""The file next to `FENCE` that contains the fencing number of a run as the active instance that has not stopped
+cleanly.
+"""
 INTERRUPTED = "its last run was interrupted"
 
 
@@ -56,7 +60,7 @@ class Grant(msgspec.Struct, frozen=True):
 
 
 class State(msgspec.Struct, frozen=True):
-    """What a role says of its program."""
+    """The state that a role reports for its program."""
 
     mode: Mode
     node: effects.ProcessId
@@ -68,7 +72,7 @@ class State(msgspec.Struct, frozen=True):
     crashed: bool = False
     stop_problem: str = ""
     position: int | None = None
-    """This field and the two before it are passed on as those of `activity.Told`."""
+    """`crashed`, `stop_problem` and `position` are copied to the corresponding fields of `activity.Told`."""
 
 
 class Followed(msgspec.Struct, frozen=True):
@@ -80,19 +84,19 @@ class Followed(msgspec.Struct, frozen=True):
 
 
 def now_s() -> float:
-    """Seconds since the machine started."""
+    """Return the seconds since the machine started."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def own_process() -> effects.ProcessId:
-    """The identity of this process."""
+    """Return the identity of this process."""
     stat = procfs.stat("self")
     assert stat is not None
     return effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id())
 
 
 def write_grant(node: pathlib.Path, role: str, grant: Grant, *, durable: bool = True) -> None:
-    """Write a grant, on which the instance also acts after a restart of the machine. Raises `OSError`."""
+    """Write a grant. The instance also acts on the grant after the machine restarts. Raises `OSError`."""
     _write(node, f"{role}.grant", msgspec.json.encode(grant), durable=durable)
 
 
@@ -107,7 +111,7 @@ def read_grant(node: pathlib.Path, role: str) -> Grant | None:
 
 
 def write_state(node: pathlib.Path, role: str, state: State) -> None:
-    """Raises `OSError`."""
+    """Write the state of a role's instance. The write is not durable. Raises `OSError`."""
     _write(node, f"{role}.state", msgspec.json.encode(state), durable=False)
 
 

@@ -22,7 +22,7 @@ _RESET = sorted(signals.valid_signals() - {signals.SIGKILL, signals.SIGSTOP})
 
 
 def heed_signals() -> None:
-    """Stop passing on ignored signals to child processes. A process started by `nohup`, for example, ignores
+    """Prevent child processes from inheriting ignored signals. A process started by `nohup`, for example, ignores
     SIGHUP.
     """
     for number in _RESET:

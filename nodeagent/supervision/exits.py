@@ -24,9 +24,16 @@ CRASH, CHANGE, PROBE, REQUEST, STOP, DONE, LOST, FAILOVER = (
     "lost",
     "failover",
 )
-"""The reasons for an exit, in this order: it was not requested, the parameters changed, a probe failed, a user
-asked for a restart, the role was stopped, the program's work was complete, the exit was not observed, the program's part as
-the active instance or as a standby changed.
+"""The reasons for an exit.
+
+CRASH: the exit was not requested.
+CHANGE: the parameters changed.
+PROBE: a probe failed.
+REQUEST: a user asked for a restart.
+STOP: the role was stopped.
+DONE: the program's work was complete.
+LOST: the exit was not observed.
+FAILOVER: the program's mode as the active instance or as a standby changed.
 """
 ASKED = frozenset({CHANGE, PROBE, REQUEST, STOP, FAILOVER})
 NO_RESTART = frozenset({STOP, DONE})

@@ -143,7 +143,7 @@ class Folder:
 
 
 def interrupted(status: job_messages.Status) -> job_messages.Status:
-    """Return the status with a run whose end was never recorded marked as interrupted."""
+    """Return the status. If the end of a run was never recorded, that run is shown as interrupted."""
     detail = "the machine or the worker process stopped during the run"
     runs = tuple(
         msgspec.structs.replace(run, result=job_messages.INTERRUPTED, detail=detail)

@@ -110,10 +110,11 @@ class LinuxLauncher:
 
 
 def session_of(process: effects.ProcessId) -> tuple[effects.ProcessId, ...]:
-    """The processes in the session that `process` leads or led.
+    """Return the processes in the session that `process` leads or used to lead.
 
-    The kernel does not reuse a pid while it still identifies a session. So if another process has that pid, the
-    session is empty; and if no process has it, every process in the session belongs to it.
+    The kernel does not reuse a pid while the pid still identifies a session. So if another process now has that
+    pid, the session is empty. If no process has that pid, every process with that session id belongs to the
+    original session.
     """
     leader = procfs.stat(process.pid)
     if leader is not None and leader.start_ticks != process.start_ticks:

@@ -1,8 +1,8 @@
-"""The index next to a program's log. It records when each piece of output arrived and where each run begins.
+"""The index next to a program's log. It records when each chunk of output arrived and where each run begins.
 
-The log itself contains only the program's output. `<log>.times` consists of 16-byte entries: first the log's
-position and birth, then one entry for each piece. Bytes without an entry, such as those of another writer, have
-no time.
+The log itself contains only the program's output. `<log>.times` consists of 16-byte entries. The first holds the
+log's `position` in the program's whole output and its creation time (`birth`). One entry for each chunk follows.
+Bytes without an entry, such as those of another writer, have no timestamp.
 """
 
 import bisect
@@ -21,10 +21,10 @@ _AT_ONCE = 4096 * ENTRY.size
 
 
 class Piece(msgspec.Struct, frozen=True, gc=False):
-    """Bytes that arrived together; an empty piece marks the beginning of a run."""
+    """A chunk of bytes that arrived together. An empty chunk marks the beginning of a run."""
 
     start: int
-    """Offset in its file."""
+    """The offset of the chunk in its log file."""
     size: int
     wall_ms: int
 
@@ -81,7 +81,7 @@ class Index(Sequence[Piece]):
         return piece.wall_ms if piece.covers(offset) else None
 
     def since(self, wall_ms: int) -> int | None:
-        """Return the offset of the first piece that arrived at or after this time, or None if there is none."""
+        """Return the offset of the first chunk that arrived at or after this time, or None if there is none."""
         after = bisect.bisect_left(self, wall_ms, key=lambda piece: piece.wall_ms)
         return self[after].start if after < self._count else None
 

@@ -23,7 +23,9 @@ _UNCUT = 200  # longer than any text that is redacted
 
 
 class Wanted(msgspec.Struct, frozen=True, kw_only=True):
-    """The part to read. `after` is the `next` of a page; the other fields select the beginning of the first one."""
+    """The part of the log to read. To continue, set `after` to the `next` of the previous page. The other fields
+    select where the first page begins.
+    """
 
     tail: int = -1
     """How many of the last lines to read, or -1 for all lines."""

@@ -50,7 +50,7 @@ class Restart(enum.StrEnum):
 
 
 class Event(enum.Enum):
-    """The column of an input in the table."""
+    """The kind of an input, which selects a column of the transition table."""
 
     WANT_RUN = enum.auto()
     WANT_STOP = enum.auto()
@@ -64,7 +64,7 @@ class Event(enum.Enum):
 
 
 class Action(enum.Enum):
-    """What a cell of the table does."""
+    """An action that the transition table can specify."""
 
     IGNORE = enum.auto()
     SPAWN = enum.auto()
@@ -146,7 +146,7 @@ class Frozen(msgspec.Struct, frozen=True):
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """Time has passed. The caller sends this once the machine's `deadline` is reached."""
+    """Time has passed. The caller sends this input when the state machine's `deadline` is reached."""
 
 
 Input = Want | Started | SpawnFailed | Exited | Adopted | Renewed | Frozen | Tick

@@ -64,8 +64,8 @@ def recorded(directory: pathlib.Path, role: str | None = None) -> tuple[effects.
 def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
     """Return all running processes of the worker process in `directory`, or of one of its roles.
 
-    Processes without a role's mark come first, so that the worker process is stopped before it can start more
-    programs.
+    Processes without a role's marker variable come first, so that the worker process is stopped before it can
+    start more programs.
     """
     result: set[effects.ProcessId] = set()
     starters: set[effects.ProcessId] = set()
@@ -98,8 +98,9 @@ def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proc
 def _escaped(
     directory: pathlib.Path, role: str | None, unmarked: list[procfs.Stat]
 ) -> Iterator[effects.ProcessId]:
-    """Yield the unmarked orphans that this worker process has adopted as their subreaper. They are attributed to
-    a role only if that role is the only one with a program.
+    """Yield the orphans without marker variables that this worker process has adopted as their subreaper.
+
+    These orphans are attributed to a role only if no other role of the worker process has a program.
     """
     if not reaping.is_subreaper_of(directory) or not unmarked:
         return

@@ -41,10 +41,12 @@ class _Log:
         self.pipes: set[int] = set()
         self._masker = masking.of(str(path))
         self._withheld: dict[int, bytes] = {}
-        """By pipe, the end of the output so far if it may be the beginning of a secret."""
+        """For each pipe, the last bytes of output, which are withheld because they may be the beginning of a
+        secret.
+        """
 
     def take(self, pipe: int) -> bool | None:
-        """Copy one piece of output. Return None if no data is available, and False if all writers have closed the
+        """Copy one chunk of output. Return None if no data is available, and False if all writers have closed the
         pipe. The caller holds the lock.
         """
         try:
@@ -187,9 +189,11 @@ def _now_ms() -> int:
 
 
 def rotate(path: pathlib.Path, limit_bytes: int) -> bool:
-    """Copy `path` to `<path>.1` and truncate it once it has reached the limit; returns whether it did.
+    """If `path` has reached the size limit, copy it to `<path>.1` and truncate it. Return whether the file was
+    rotated.
 
-    For a program that holds the file open for appending; a line written between copy and truncation is lost.
+    Use this for a file that a program keeps open for appending. A line that is written between the copy and the
+    truncation is lost.
     """
     with contextlib.suppress(FileNotFoundError):
         if path.stat().st_size >= limit_bytes:

@@ -1,7 +1,7 @@
 """Lets the worker processes of a server see each other's progress, so that they can honour `start_after`.
 
-A worker process keeps one mark for each of its ready roles in `nodes/<node>/ready/<role>`, and a progress file next to
-the marks. Both are valid only while the process that wrote them is running.
+A worker process keeps a marker file `nodes/<node>/ready/<role>` for each of its ready roles, and a progress file
+next to the marker files. These files are valid only while the process that wrote them is running.
 """
 
 import contextlib
@@ -30,7 +30,7 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 class Marks:
-    """Writes the marks of the worker process in which it is created."""
+    """Writes the marker files of the worker process in which it is created."""
 
     def __init__(self, directory: pathlib.Path) -> None:
         self._folder = directory / FOLDER
@@ -42,9 +42,10 @@ class Marks:
         self._own = msgspec.json.encode(effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id()))
 
     def show(self, roles: Iterable[str], progress: Progress) -> None:
-        """Mark exactly these roles as ready. If the disk is full, marks are missing.
+        """Mark exactly these roles as ready. If the disk is full, some marker files are missing.
 
-        Outdated marks are removed before the progress is written, so that none counts for the new revision.
+        Outdated marker files are removed before the progress is written, so that none of them counts for the new
+        revision.
         """
         ready = frozenset(roles)
         if ready == self._ready and progress == self._progress:
@@ -69,7 +70,7 @@ class Marks:
 def is_ready(nodes: pathlib.Path, role: str, version: names.Version) -> bool:
     """Return whether a worker process below `nodes` has marked the role as ready in this version.
 
-    A worker process of an older release writes no progress file, and its marks count for every version.
+    A worker process of an older release writes no progress file, and its marker files count for every version.
     """
     for path in nodes.glob(f"*/{FOLDER}/{role}"):
         progress = _read_progress(path.with_name(PROGRESS))

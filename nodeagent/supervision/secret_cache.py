@@ -28,7 +28,7 @@ class Cache:
         self._disk = disk.DirectoryDisk(self._root)
 
     def pins(self) -> frozenset[str]:
-        """Return the pins of all copies, whether or not they are readable."""
+        """Return the pins (version and digest) of all stored secrets, whether or not they are readable."""
         try:
             return frozenset(
                 path.name for path in (self._root / DIRECTORY).iterdir() if _PIN.fullmatch(path.name)

@@ -28,7 +28,9 @@ def borrowed(state: pathlib.Path, owner: str) -> dict[str, list[pathlib.Path]]:
 
 
 def hand_over(state: pathlib.Path, owner: str, running: Collection[str]) -> None:
-    """Move what other roles use out of the owner's folder, if possible to a role in `running`. Raises `OSError`."""
+    """Move the files that other roles use out of the owner's folder, preferably into the folder of a role in
+    `running`. Raises `OSError`.
+    """
     for name, links in borrowed(state, owner).items():
         source = state / owner / name
         heir, *others = sorted(links, key=lambda link: link.parent.name not in running)
@@ -45,7 +47,9 @@ def hand_over(state: pathlib.Path, owner: str, running: Collection[str]) -> None
 
 
 def rescue(state: pathlib.Path, running: Collection[str]) -> None:
-    """Hand over what the running roles use in the folders of roles that no longer run here. Raises `OSError`."""
+    """Move the files that running roles use out of the folders of roles that no longer run here. Raises
+    `OSError`.
+    """
     targets = (link_target(path) for role in running for path in (state / role).glob("*"))
     owners = {target.parent.name for target in targets if target and target.parent.parent == state.resolve()}
     for owner in sorted(owners.difference(running)):

@@ -13,7 +13,8 @@ def start_after(role_type: str, params: Mapping[str, object]) -> tuple[str, ...]
 
 
 def first(stopping: Mapping[_Name, Collection[str]]) -> frozenset[_Name]:
-    """Return those that may stop now. `stopping` maps everything that has yet to exit to what it depends on.
+    """Return the roles or worker processes that may stop now. `stopping` maps each one that has not exited yet to
+    its dependencies.
 
     If all of them depend on each other in a cycle, all of them may stop.
     """

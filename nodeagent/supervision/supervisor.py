@@ -31,8 +31,8 @@ async def _at_once() -> None:
 
 
 class Keeper:
-    """Keeps one process in the wanted state for as long as `run` is running. `want` and `adopt` may be called
-    earlier.
+    """Keeps one process in the wanted state while `run` is running. `want` and `adopt` may be called before
+    `run`.
     """
 
     def __init__(  # noqa: PLR0913 its means and its callbacks, each by name

@@ -1,7 +1,7 @@
 """The role type `job`: runs a program on a schedule and on request, by this server's own clock.
 
-The role is healthy as soon as the program could run, whatever its runs return, so a failed run never fails a rollout.
-New parameters apply to the next run.
+The role is healthy as soon as the program is able to run. The results of the runs do not affect its health, so a
+failed run never fails a rollout. New parameters apply to the next run.
 """
 
 import contextlib
@@ -39,7 +39,7 @@ class JobRole:
         self._resources = contextlib.ExitStack()
         self._execution: execution.Execution | None = None
         self._busy = anyio.Lock()
-        """Held while the program's files are in use or being replaced."""
+        """A lock that is held while the program's files are in use or being replaced."""
         self._wake = anyio.CancelScope()
         self._stopping = False
         self._saved: job_folder.Record | None = None

@@ -71,5 +71,7 @@ def hot(_old: role.Params, _new: role.Params) -> bool:
 
 
 def newer(_params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Return the parameter that stands for the whole role if a server of this protocol version cannot run jobs."""
+    """Return the parameters that a server of this protocol version cannot read. If the server cannot run jobs at
+    all, the result is `command`, which stands for the whole role.
+    """
     return ("command",) if protocol < PROTOCOL else ()

@@ -45,7 +45,9 @@ class Planner:
     def start_next(
         self, now: float, requests: Sequence[job_folder.Request], fresh_id: str
     ) -> job_messages.Run | None:
-        """Record and return the run that must start now, if any. Call this during a run too, to skip what is due."""
+        """Record and return the run that must start now, if any. Call this during a run too, so that scheduled
+        times that fall within the run are skipped.
+        """
         trigger, run_id = self._due(now), fresh_id
         if self.is_running:
             return None
@@ -68,7 +70,9 @@ class Planner:
             self._update(last_success=now)
 
     def _due(self, now: float) -> str:
-        """Cover all scheduled times up to now, and return the trigger if one of them must run."""
+        """Record all scheduled times up to now as handled. If one of those times must cause a run, return the
+        trigger of that run.
+        """
         tolerated_s, self._tolerated_s = self._tolerated_s, CLOCK_STEP_S
         if self._schedule is None:
             return ""
@@ -89,9 +93,11 @@ class Planner:
         return trigger
 
     def _covered(self, now: float) -> float:
-        """Return the time up to which the schedule is done, ignoring what was recorded under a clock far ahead.
+        """Return the time up to which all scheduled times have been handled. Times that were recorded while the
+        clock was far ahead are ignored.
 
-        The runs count too, because a machine that boots with its clock in 1970 gets the right time only later.
+        The start times of earlier runs count too, because a machine that boots with its clock in 1970 gets the
+        right time only later.
         """
         scheduled = {job_messages.SCHEDULE, job_messages.CATCH_UP}
         latest = now + CLOCK_STEP_S

@@ -63,10 +63,11 @@ def _group(group: str) -> int:
 
 
 def hand_over(folder: pathlib.Path, root: pathlib.Path, account: Account) -> None:
-    """Make the program's user the owner of a role's directory, and make its parents up to the server's `root`
-    traversable.
+    """Make the program's user the owner of a role's directory, and make the parent directories up to the server's
+    `root` traversable.
 
-    Raises `OSError`, or `RoleRefusedError` (`directory_not_reachable`) if a directory above `root` is closed.
+    Raises `OSError`, or `RoleRefusedError` (`directory_not_reachable`) if the user cannot traverse a directory
+    above `root`.
     """
     if account.user == -1:
         return

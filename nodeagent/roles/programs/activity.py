@@ -1,7 +1,9 @@
-"""Run a program as the active instance or as a standby, as its grant says. `duty` decides, and this module acts.
+"""Run a program as the active instance or as a standby, according to its grant (the server agent's instruction to
+the instance). `duty` makes the decisions, and this module carries them out.
 
-An instance that has rivals does not start without a grant. An active instance has exited before its lease expires, and the
-kernel kills it if this process is not scheduled in time. The state file never reports less than the program may be doing.
+If another instance could be active, this instance does not start without a grant. An active instance exits before
+its lease expires, and the kernel kills the instance if this process is not scheduled in time. The state file
+never reports the program as less active than it may be.
 """
 
 import contextlib
@@ -32,7 +34,7 @@ _LOG = logs.Log("process.activity")
 
 
 class Hands(msgspec.Struct, frozen=True):
-    """What the role does on behalf of `Activity`."""
+    """The operations that the role performs on behalf of `Activity`."""
 
     now: Callable[[], program.Program]
     start: Callable[[], None]
@@ -43,10 +45,10 @@ class Hands(msgspec.Struct, frozen=True):
 
 
 class Activity:
-    """Keeps one instance in the part that its grant assigns to it."""
+    """Keeps one instance in the mode (active, standby or stopped) that its grant assigns to it."""
 
     def __init__(self, hands: Hands, present: Part, timer: lease_timer.LeaseTimer | None = None) -> None:
-        """`present` is the part that the program already plays."""
+        """Create the object. `present` is the mode in which the program is already running."""
         self.problem = ""
         """Why the program could not be promoted."""
         self._hands = hands
@@ -78,13 +80,15 @@ class Activity:
         return bool(self._synced_s) and active_state.now_s() - self._synced_s < 3 * SYNCED_EVERY_S
 
     def command(self, params: process_params.ProcessParams) -> effects.Command:
-        """Return the command that starts the program in its current part."""
+        """Return the command that starts the program in its current mode."""
         if self.present.mode is Mode.STANDBY and params.standby is not None:
             return self._command(params.standby)
         return self._with_fence(self._hands.now().command(params.command))
 
     def report(self, report: role.Report) -> role.Report:
-        """Combine the program's health with its part. A synced standby need not respond to its probe."""
+        """Combine the program's health with its mode (active or standby). A synced standby need not respond to
+        its probe.
+        """
         if self.problem:
             return role.Report(role.Health.DEGRADED, "not_promoted", self.problem)
         if self.present.mode is not Mode.STANDBY:
@@ -108,7 +112,7 @@ class Activity:
     # --- calls from the role ----------------------------------------------------------------------------------------
 
     def first(self) -> bool:
-        """Take the part with which the role starts, and return whether the program is to run."""
+        """Enter the mode in which the role starts, and return whether the program should run."""
         wanted = self._wanted() if self._tell(Mode.CHANGING) else STOPPED
         self._enter(wanted if self._prepare(wanted) else STOPPED)
         return self.present != STOPPED
@@ -121,12 +125,14 @@ class Activity:
                 await self._follow()
 
     def spawned(self, process: effects.ProcessId) -> None:
-        """Note the process of the program, which leads its process group."""
+        """Record the program's process, which is the leader of its process group."""
         self._group = process.pid
         self._set_timer()
 
     def exited(self, status: int | None, *, requested: bool) -> bool:
-        """Note an exit of the program. Return whether it must not be restarted, because a standby may take over."""
+        """Record an exit of the program. Return True if the program must stay stopped because a standby may take
+        over.
+        """
         self._group, self._synced_s, self._position = 0, 0.0, duty.UNKNOWN_POSITION
         if self.present != ACTIVE:
             return False
@@ -136,11 +142,11 @@ class Activity:
         return not is_clean and self._duty.crash()
 
     def end(self) -> None:
-        """Follow no further grant. The kernel still enforces the last lease."""
+        """Stop following grants. The kernel still enforces the last lease."""
         self._scope.cancel()
 
     def detach(self) -> None:
-        """Follow no further grant, and let the program run without a lease."""
+        """Stop following grants, and let the program run without a lease."""
         self.end()
         self._timer.cancel()
 
@@ -168,7 +174,9 @@ class Activity:
             await anyio.sleep(SYNCED_EVERY_S if self.problem else LOOK_S)
 
     async def _enforce_lease(self) -> None:
-        """Move the kernel's deadline with every renewal, and kill a program that has not stopped shortly before it."""
+        """Extend the kernel's deadline whenever the lease is renewed. Kill the program if it is still running
+        shortly before that deadline.
+        """
         while True:
             self._read_grant()
             self._set_timer()
@@ -217,7 +225,11 @@ class Activity:
         self._hands.changed()
 
     async def _promote(self, words: tuple[str, ...]) -> None:
-        """A failed `promote` may have had an effect. From the first attempt on, the instance counts as active."""
+        """Run the `promote` command until it succeeds, and stop the program if it does not.
+
+        The instance counts as active from the first attempt on, because even a failed `promote` may have had an
+        effect.
+        """
         if not self._prepare(ACTIVE):
             return
         while self._failed < PROMOTE_TRIES and self._wanted() == ACTIVE:
@@ -263,7 +275,9 @@ class Activity:
     # --- the fencing number -----------------------------------------------------------------------------------------
 
     def _prepare(self, part: Part) -> bool:
-        """Write the fencing number and set the kernel's deadline before the program plays a part. Return False on failure."""
+        """Write the fencing number and set the kernel's deadline before the program enters a mode. Return False
+        on failure.
+        """
         fence = self._fence()
         try:
             if part == ACTIVE and self._marked != fence:
@@ -336,7 +350,9 @@ class Activity:
             self._hands.changed()
 
     async def _run(self, words: tuple[str, ...]) -> tuple[str, str]:
-        """Run a command. Return its problem, which is empty on success, and its output."""
+        """Run a command, and return a description of its failure together with its output. The description is
+        empty on success.
+        """
         try:
             outcome = await captured.run(self._hands.now().context.launcher, self._command(words), COMMAND_S)
         except OSError as error:

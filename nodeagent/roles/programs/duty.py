@@ -1,4 +1,6 @@
-"""Decide from its grant whether an instance is active, a standby or stopped. Pure; `activity` carries the decision out."""
+"""Decide from an instance's grant whether the instance is active, a standby or stopped. This module is pure;
+`activity` carries out the decision.
+"""
 
 import math
 import re
@@ -12,7 +14,9 @@ MARGIN_S = 1.0
 CRASH_WAIT_S = 15.0
 """How long a crashed instance waits for a synced standby to take over before it is restarted."""
 REBOOT_WAIT_S = 10.0
-"""How long an indefinite grant from before a reboot waits to be confirmed or withdrawn before it is used."""
+"""After a reboot, how long an instance waits for its earlier indefinite grant to be confirmed or withdrawn. After
+this time the instance uses the grant.
+"""
 HANDOVER_GRACE_S = 30.0
 """Added to `stop.timeout` in a planned handover, because killing the program could destroy the only copy of its last writes."""
 UNKNOWN_POSITION = -1
@@ -20,7 +24,7 @@ _POSITION = re.compile(r"([0-9]{1,19})|([0-9A-Fa-f]{1,8})/([0-9A-Fa-f]{1,8})")
 
 
 class Part(msgspec.Struct, frozen=True):
-    """What an instance does."""
+    """The mode of an instance: active, standby or stopped."""
 
     mode: Mode
     active: str = ""
@@ -31,7 +35,7 @@ ACTIVE, STOPPED = Part(Mode.ACTIVE), Part(Mode.STOPPED)
 
 
 class Duty:
-    """The part of one instance, and what it remembers of its grants."""
+    """Tracks the mode of one instance and the grants that the instance has received."""
 
     def __init__(self, present: Part, boot_id: str, interrupted: int | None = None) -> None:
         """`interrupted` is the fencing number of an earlier run as the active instance that did not stop cleanly."""
@@ -53,7 +57,7 @@ class Duty:
         return self.grant is not None and self.grant.handover
 
     def take(self, grant: Grant | None) -> None:
-        """Take the current grant. The lease is extended even while the program stops for a handover."""
+        """Accept the current grant. The lease is extended even while the program is stopping for a handover."""
         self.grant = grant
         if grant is not None and (grant.mode is Mode.ACTIVE or grant.until_s):
             is_void = grant.until_s and grant.boot_id != self._boot_id
@@ -66,13 +70,15 @@ class Duty:
         return self.has_crashed
 
     def enter(self, part: Part) -> None:
-        """Note that the program now plays this part."""
+        """Record that the program now runs in this mode."""
         self.present = part
         if part != STOPPED:
             self._crashed, self._restart_s = None, math.inf
 
     def wanted(self, now_s: float, stop_s: float, *, has_rivals: bool) -> Part:
-        """Return the part for this moment. `stop_s` is the time that the program may take to stop."""
+        """Return the mode that the instance should be in now. `stop_s` is the time that the program may take to
+        stop.
+        """
         grant = self.grant
         if grant is None:
             return ACTIVE if not has_rivals or self.present == ACTIVE else STOPPED

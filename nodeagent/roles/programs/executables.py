@@ -52,7 +52,7 @@ def check(
 
 
 def problems(params: process_params.ProcessParams) -> tuple[str, ...]:
-    """Return what this server lacks, as far as the parameters alone show it.
+    """Return what the program needs and this server lacks, as far as the parameters alone show that.
 
     Commands that depend on a placeholder or on the role's own directory are left to `Program.check`.
     """

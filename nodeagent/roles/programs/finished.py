@@ -15,7 +15,7 @@ from nodeagent.roles import process_params
 from nodeagent.roles.programs import program
 
 MARKS_SINCE = 3
-"""The protocol version of the first release that wrote these marks."""
+"""The protocol version of the first release that recorded which programs have succeeded."""
 
 
 def is_done(target: program.Program) -> bool:

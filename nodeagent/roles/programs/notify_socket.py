@@ -22,7 +22,7 @@ class Listener:
     """One socket for all runs of a program."""
 
     def __init__(self, random: effects.Random) -> None:
-        """Raises `OSError`."""
+        """Create the socket and bind it to a random abstract address. Raises `OSError`."""
         name = f"tiercast-{random.token(16)}"
         self.address = f"@{name}"
         self._socket = socket.socket(

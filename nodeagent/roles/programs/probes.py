@@ -72,7 +72,9 @@ async def _get(stream: anyio.abc.ByteStream, request: probe_params.Http, address
 
 
 async def _read_line(response: anyio.streams.buffered.BufferedByteReceiveStream) -> bytes:
-    """Return the next line without its ending. A line that is too long or incomplete is returned as far as it came."""
+    """Return the next line without its line ending. If the line is too long or incomplete, return the part that
+    was received.
+    """
     try:
         return (await response.receive_until(b"\n", LINE_BYTES)).rstrip(b"\r")
     except (anyio.IncompleteRead, anyio.DelimiterNotFound):

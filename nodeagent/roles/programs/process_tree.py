@@ -64,7 +64,9 @@ class ProcessTree:
         self._signalled, self._stop_began_at = set(), None
 
     async def clean_up(self) -> bool:
-        """Stop all remaining processes, and return whether the program had left any behind without being stopped."""
+        """Stop all remaining processes. Return whether the program had left processes behind after an exit that
+        was not requested.
+        """
         self._signalling.cancel()
         began_at = self._stop_began_at
         elapsed_s = 0.0 if began_at is None else self._context.clock.monotonic() - began_at

@@ -60,7 +60,9 @@ class Program:
 
     @functools.cached_property
     def _secrets(self) -> Mapping[str, bytes]:
-        """The values by key. They are kept, because the server may delete its copies before the program has stopped."""
+        """Return the values of the secrets by key. The values are cached, because the server may delete its
+        copies before the program has stopped.
+        """
         return {key: self.context.secret(secret) for key, secret in self.params.secrets.items()}
 
     def command(self, argv: tuple[str, ...], files: pathlib.Path | None = None) -> effects.Command:
@@ -76,8 +78,10 @@ class Program:
         )
 
     def environment(self, files: pathlib.Path | None = None) -> dict[str, str]:
-        """Return the program's environment. Nothing is inherited from the server agent, and the parameters cannot
-        override the marks by which leftover processes are found.
+        """Return the program's environment.
+
+        Nothing is inherited from the server agent, and the parameters cannot override the marker variables by
+        which leftover processes are found.
         """
         context = self.context
         own = {name: self._filled(value, files) for name, value in self.params.environment.items()}
@@ -160,14 +164,17 @@ class Program:
         )
 
     def prepare(self) -> None:
-        """Create the program's directories and make its user their owner. Raises like `accounts.hand_over`."""
+        """Create the program's directories and make its user their owner. Raises the same errors as
+        `accounts.hand_over`.
+        """
         self.files.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         (self.state / "files").mkdir(mode=0o700, exist_ok=True)
         for folder in (self.state, self.files.directory.parent, self.files.directory):
             self.hand_over(folder)
 
     def share_files(self, files: pathlib.Path | None = None) -> None:
-        """If the `mode` or `owner` of a file admits other users, let them pass through the directories above it.
+        """If the `mode` or `owner` of a file gives other users access, make the directories above the file
+        traversable for those users.
 
         A program that drops its privileges itself needs this to read the file. Raises `OSError`.
         """
@@ -188,7 +195,7 @@ class Program:
         return self.account.user in {-1, 0, self.state.stat().st_uid}
 
     def hand_over(self, folder: pathlib.Path) -> None:
-        """Make the program's user the owner of a directory. Raises like `accounts.hand_over`."""
+        """Make the program's user the owner of a directory. Raises the same errors as `accounts.hand_over`."""
         accounts.hand_over(folder, pathlib.Path(self.context.server_directory), self.account)
 
     def _bounds(self) -> effects.Bounds:
@@ -228,7 +235,9 @@ class Program:
         return self._with_secrets(self._fill(self._with_artifacts(text), values), files)
 
     def _with_secrets(self, text: str, files: pathlib.Path | None) -> str:
-        """Replace the placeholders of secrets. This is the last step, so that a value is never searched for others."""
+        """Replace the placeholders of secrets. This is the last substitution, so that the value of a secret is
+        never searched for placeholders.
+        """
         if not isinstance(self.files, secret_files.SecretFiles) or "{secret" not in text:
             return text
         named = {(secret_params.PATH, key): str(self.files.path_of(key, files)) for key in self._secrets}

@@ -43,7 +43,9 @@ class Files:
         self._aside = state / "files" / f"{role}.aside"
 
     def stage(self, wanted: Wanted) -> None:
-        """Write the files that differ next to the old ones. Raises `OSError` after removing what it has written."""
+        """Write each changed file next to its old version. Raises `OSError` after removing the files that it has
+        written.
+        """
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         record = msgspec.json.encode(
             {name: _digest(os.fsencode(text.link) or text.data) for name, text in wanted.items()}
@@ -115,8 +117,8 @@ class Files:
             return {}
 
     def _clear(self, path: pathlib.Path, written: str | None, *, leaves: bool) -> None:
-        """Make way at `path`. A managed file is deleted or left to be replaced, and a foreign file is moved
-        aside.
+        """Free `path` for a new file. A file that Tiercast wrote is deleted or left to be replaced, and any other
+        file is moved aside.
         """
         if not os.path.lexists(path) or (path.is_dir() and not path.is_symlink()):
             return

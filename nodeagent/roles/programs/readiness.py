@@ -104,7 +104,7 @@ Input = (
 
 
 class Probe(msgspec.Struct, frozen=True):
-    """Run the readiness probe or the health probe repeatedly for as long as this epoch lasts."""
+    """Run the readiness probe or the health probe repeatedly until this epoch ends."""
 
     epoch: int
     readiness: bool

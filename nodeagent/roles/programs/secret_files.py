@@ -1,7 +1,8 @@
-"""Keeps the files of a program that contain secrets in memory-backed storage, and all others on disk.
+"""Keeps a program's files in memory-backed storage if they contain secrets, and on disk otherwise.
 
-Each secret is a file in memory. So is each of the program's `files` that contains a value, and `{files}` has a symbolic
-link to it. Both sets are staged and swapped together, so a rotation is checked, reloaded and reverted like any change.
+Each secret is a file in memory. Each of the program's `files` that contains the value of a secret is in memory
+too, and `{files}` has a symbolic link to it. The files in memory and on disk are staged and swapped together, so
+a rotation is checked, reloaded and reverted like any other change.
 """
 
 import contextlib
@@ -33,7 +34,9 @@ class SecretFiles(program_files.Files):
         return program_files.Files(self._home, "current")
 
     def path_of(self, key: str, trial: pathlib.Path | None = None) -> pathlib.Path:
-        """Return the file of a secret. If `trial` is given, return the one that belongs to that trial directory."""
+        """Return the path of a secret's file. If `trial` is given, return the path that belongs to that temporary
+        check directory.
+        """
         return self._directory_for(trial) / key
 
     def stage(self, wanted: program_files.Wanted) -> None:

@@ -1,8 +1,9 @@
 """Orders the starts and restarts of the roles of one server according to `start_after`.
 
-A program starts after the roles that it names are ready. If one revision restarts both, the program stops before them.
-Worker processes learn about each other through `nodeagent.supervision.ready_marks`. When whole worker processes stop,
-the server agent orders them instead (`nodeagent.servershell.node_set`).
+A program starts after the roles in its `start_after` are ready. If one revision restarts both the program and
+those roles, the program stops first. Worker processes learn about each other through
+`nodeagent.supervision.ready_marks`. When whole worker processes stop, the server agent orders the stops instead
+(`nodeagent.servershell.node_set`).
 """
 
 import pathlib

@@ -79,7 +79,9 @@ class Watch:
         return True
 
     async def _read_notifications(self) -> None:
-        """Read for as long as the role lives, because sd_notify(3) blocks once the socket's queue is full."""
+        """Keep reading the notify socket until the role stops, because sd_notify(3) blocks when the socket's
+        queue is full.
+        """
         assert self._listener is not None
         with contextlib.closing(self._listener):
             while True:
