@@ -1,4 +1,6 @@
-"""Uploads and downloads packs through the API, in parts that adapt to the line, and resumes after interruptions."""
+"""Uploads and downloads packed artifacts through the API, and resumes after interruptions. The size of each part
+adapts to the speed of the connection.
+"""
 
 import pathlib
 import urllib.parse
@@ -57,7 +59,7 @@ class _Line:
         self._has_answered = False
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
-        """Send a request. Once the system has responded at all, temporary errors are retried."""
+        """Send a request. Temporary errors are retried only after the system has responded at least once."""
         clock, delays_s = self._console.clock, backoff.delays_s(0.2, 5.0)
         first = clock.monotonic()
         while True:
@@ -89,7 +91,9 @@ def upload(
     name: str,
     scratch: pathlib.Path,
 ) -> api_client.Answer:
-    """Store an artifact, and return the final response. The pack is written to `scratch` if it has to be sent."""
+    """Store an artifact, and return the final response. If the artifact has to be sent, it is first packed into
+    `scratch`.
+    """
     line, uploads, announced = _Line(console, client), 0, ""
     request = artifacts.Put(name=name, digest=manifest.digest(manifest.encode(source.entries)))
     while True:
@@ -137,7 +141,7 @@ def _send(console: session.Session, line: _Line, path: pathlib.Path) -> str:
 
 
 def download(console: session.Session, client: api_client.Client, name: str, path: pathlib.Path) -> str:
-    """Write an artifact's pack to a file, and return the artifact's digest."""
+    """Download a packed artifact to a file, and return the artifact's digest."""
     line, bar, pack_id = _Line(console, client), Bar(console, "downloading"), ""
     with path.open("wb") as file:
         while True:

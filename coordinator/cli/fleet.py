@@ -94,10 +94,11 @@ def is_pattern(word: str) -> bool:
 def targets(
     client: api_client.Client, words: Sequence[str], selector: selection.Selector, role_type: str = ""
 ) -> list[Target]:
-    """Return the selected roles that the words name or match, in the order of the words and then by site and server.
+    """Return the selected roles that the words name or match, in the order of the words and then by site and
+    server.
 
-    A pattern never matches Tiercast's own roles, or roles of another type than `role_type`. Raises `NotFoundError` with a
-    suggestion if nothing matches.
+    A pattern never matches Tiercast's own roles, or roles whose type is not `role_type`. Raises `NotFoundError`
+    with a suggestion if nothing matches.
     """
     rows = _roles(client, selector)
     matched: dict[str, Target] = {}
@@ -205,7 +206,7 @@ class Offline:
         console.message(wording.listing(lines, SERVERS_LISTED, separator="\n"))
 
     def finish(self, console: session.Session, total: int) -> exits.Exit:
-        """Report the skipped roles, and return the exit code of a command that succeeded on all the others."""
+        """Report the skipped roles, and return the exit code for a command that succeeded on all other roles."""
         self.report(console)
         skipped = sum(map(len, self._roles.values()))
         if not skipped:

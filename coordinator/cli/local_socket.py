@@ -90,7 +90,9 @@ def read(place: str, key: str, *, prefix: bool) -> kv.LocalKeys:
 def watch(
     place: str, key: str, *, prefix: bool, on_outage: Callable[[str], None] = lambda _reason: None
 ) -> Iterator[kv.LocalChanges]:
-    """Yield the changes of published keys. Once the server agent has responded, the watch outlasts its restarts."""
+    """Yield the changes of published keys. After the server agent's first response, the watch survives restarts
+    of the agent.
+    """
     has_responded = False
     while True:
         try:

@@ -265,7 +265,7 @@ def root() -> None:
 
 
 def main() -> NoReturn:
-    """Run the command; `start` calls this once it is imported."""
+    """Run the command. `start` calls this function after it has imported this module."""
     streams.mend()
     sys.exit(run(sys.argv[1:], session.here()))
 
@@ -316,7 +316,9 @@ def _first(several: BaseExceptionGroup[Exception]) -> Exception:
 
 
 def _report_bug(console: session.Session, bug: Exception) -> int:
-    """Report an unexpected exception by type and place; its text may contain a token, so it is never printed."""
+    """Report the type of an unexpected exception and where it was raised. The exception's text is never printed,
+    because it may contain a token.
+    """
     console.message(f"error: an unexpected error occurred: {redaction.summary(bug)}")
     console.message(redaction.stack(bug) if TRACE in console.environment else f"  hint: {_TRACE_HINT}")
     return exits.Exit.UNEXPECTED

@@ -1,6 +1,7 @@
 """Waits for a migration, and then for the servers to converge on its last step.
 
-The migration continues when the wait ends, and a lost connection says nothing about its outcome.
+The migration continues even if the command stops waiting. A lost connection says nothing about the migration's
+outcome.
 """
 
 import msgspec
@@ -48,7 +49,9 @@ class Waiter:
         wanted: str = "",
         first: names.Version = names.NO_VERSION,
     ) -> None:
-        """`wanted` is the id of the migration and `first` its first revision. By default, wait for the latest one."""
+        """Create the waiter. `wanted` is the id of the migration, and `first` is the migration's first revision.
+        By default, wait for the latest migration.
+        """
         self._console = console
         self._poller = polling.Poller(console, client)
         self._wanted = wanted
@@ -118,7 +121,9 @@ class Waiter:
             self._poller.pause(rollout_wait.PAUSE_MIN_S, deadline)
 
     def _switch_to(self, urls: tuple[str, ...]) -> None:
-        """Use the new addresses of the API. The next step waits for that, because it may remove the current address."""
+        """Switch to the new addresses of the API. The migration's next step waits for this switch, because that
+        step may remove the current address.
+        """
         for url in urls:
             if url in self._reached:
                 continue

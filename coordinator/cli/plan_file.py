@@ -23,7 +23,7 @@ PLAN_BYTES = 2 * limits.DOCUMENT_BYTES  # a document as JSON strings
 _MARK = b'"tiercast_plan"'
 _START_BYTES = 256
 _OBJECT = re.compile(rb"(?:\xef\xbb\xbf|\xff\xfe|\xfe\xff)?\s*\{")
-"""Matches in every encoding, once zero bytes are removed."""
+"""Matches the start of a JSON object in every encoding, after zero bytes have been removed."""
 
 
 class Saved(msgspec.Struct, frozen=True, kw_only=True):

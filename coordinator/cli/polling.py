@@ -17,7 +17,9 @@ def retrying(client: api_client.Client, error: errors.TiercastError) -> str:
 
 
 class Poller:
-    """Sends long polls and prints progress. In a log, a line is printed only if something has changed."""
+    """Sends long polls and prints progress. If the output goes to a log, a line is printed only when something
+    has changed.
+    """
 
     def __init__(self, console: session.Session, client: api_client.Client) -> None:
         self.client = client
@@ -27,7 +29,7 @@ class Poller:
     def get(
         self, path: str, index: int | None = None, wait_s: float = 0.0, prefix: str = ""
     ) -> api_client.Answer | None:
-        """Return the response once its index exceeds `index`, or None after a temporary error.
+        """Return the response as soon as its index exceeds `index`, or None after a temporary error.
 
         `prefix` is put before the progress line that reports the error.
         """

@@ -1,6 +1,7 @@
 """Waits until the servers have converged on the active revision, or until the timeout.
 
-The rollout continues when the wait ends, and a lost connection says nothing about its outcome.
+The rollout continues even if the command stops waiting. A lost connection says nothing about the rollout's
+outcome.
 """
 
 import enum

@@ -216,14 +216,16 @@ class Session:
             self.message(f"the system is moving to {url}; that address has been added to the context")
 
     def system(self) -> contexts.Context:
-        """Return the address, CA and token to use. Options take precedence over variables, and variables over the
-        context.
+        """Return the address, CA and token to use. Options take precedence over environment variables, and
+        variables take precedence over the context.
         """
         return selection.system(self.environment, self.context, self.server)
 
 
 class _Noting:
-    """Wraps a client to report, once each, that a response is outdated or that the system has moved."""
+    """Wraps a client to report that a response is outdated or that the system has moved. Each of these notices is
+    printed only one time.
+    """
 
     def __init__(self, client: api_client.Client, session: Session) -> None:
         self._client = client
@@ -304,7 +306,7 @@ def here() -> Session:
 
 
 def _draws(stream: TextIO) -> bool:
-    """Whether the stream's encoding has the characters of a tree."""
+    """Return whether the stream's encoding has the line-drawing characters that a tree needs."""
     try:
         "├".encode(getattr(stream, "encoding", None) or "utf-8")
     except UnicodeEncodeError:

@@ -34,7 +34,7 @@ class Named(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def texts(self) -> dict[str, str]:
-        """The texts by file name, from which the lines of findings are quoted."""
+        """The texts by file name, from which validation errors quote their source lines."""
         return {file.name: file.text for file in self.files}
 
 

@@ -13,7 +13,7 @@ _HALTED = {"stopped": exits.Exit.FAILED, "aborted": exits.Exit.FAILED, "paused":
 
 
 def current(client: api_client.Client) -> api_client.Answer:
-    """Return the current rollout. An older coordinator only reports staged ones."""
+    """Return the current rollout. An older coordinator reports only staged rollouts."""
     try:
         return client.call(api_client.Ask(path=f"{PATH}?any_kind=true"))
     except errors.TiercastError as error:
@@ -37,9 +37,11 @@ class Waiter:
     def wait(
         self, level: rollout_wait.Level, timeout_s: float, *, for_window: bool
     ) -> tuple[exits.Exit, str]:
-        """Return the exit code, and the id of the revision's rollout if the revision has become active.
+        """Wait, and return the exit code together with the id of the revision's rollout if the revision has
+        become active.
 
-        Without `for_window`, the wait ends as soon as only a closed maintenance window delays the rollout.
+        If `for_window` is not set, the wait ends when a closed maintenance window is the only thing that delays
+        the rollout.
         """
         endings = {} if for_window else {"window": exits.Exit.TIMED_OUT}
         if level is not rollout_wait.Level.ALL:

@@ -57,7 +57,9 @@ _BY_DOCUMENT = {
     ),
     "scale": "each instance is a role, so add or remove roles in the document: {0} edit",
 }
-"""Commands of other tools whose work is done by editing the document. `{0}` stands for the program's name."""
+"""Commands of other tools whose equivalent in Tiercast is to edit the document. `{0}` stands for the program's
+name.
+"""
 _OPTIONS_ELSEWHERE = {
     "-n": ("--tail", "--site"),
     "--lines": ("--tail",),

@@ -81,7 +81,9 @@ def add(  # noqa: PLR0913 one parameter per option
 
 
 def _limit(sites: tuple[str, ...], labels: tuple[str, ...]) -> dict[str, people.SiteLimit]:
-    """Return the request's field for `--site` and `--label`. Without them it is omitted, for older coordinators."""
+    """Return the request field for `--site` and `--label`. If neither option is given, the field is omitted so
+    that older coordinators accept the request.
+    """
     if not all((*sites, *labels)):
         raise errors.UsageError("--site and --label must not be empty")
     return {"sites": people.SiteLimit(",".join(sites), ",".join(labels))} if sites or labels else {}

@@ -1,4 +1,4 @@
-"""Defines `tiercast bundle`, which serves a site without a line by file."""
+"""Defines `tiercast bundle`, which uses files to serve a site that has no network connection to the coordinator."""
 
 import pathlib
 import tempfile

@@ -156,8 +156,8 @@ def _known(known: contexts.Contexts, name: str) -> contexts.Context:
 
 
 def _change(console: session.Session, chosen: str, **changes: object) -> None:
-    """Apply a change to the context as it is stored now, because another command may have added a token since it
-    was read.
+    """Apply a change to the context as it is stored now, because another command may have added a token since
+    this command read the context.
     """
 
     def changed(known: contexts.Contexts) -> contexts.Contexts:

@@ -137,8 +137,8 @@ def _sent(console: session.Session, form: str, verb: str, request: dict[str, Any
 
 
 def _ends(current: Sequence[holds.Hold], request: Mapping[str, Any]) -> str:
-    """Return the end time, by the coordinator's clock, and the subject of the maintenance or freeze that a
-    request started.
+    """Return when the maintenance period or freeze that a request started ends, by the coordinator's clock, and
+    what it applies to.
     """
     if not {"until", "seconds"} & request.keys():
         return ""

@@ -103,7 +103,7 @@ def logs(  # noqa: PLR0913 one parameter per option
 def _select(
     client: api_client.Client, words: Sequence[str], selector: selection.Selector, offline: fleet.Offline
 ) -> tuple[Sequence[fleet.Target], Sequence[fleet.Target]]:
-    """Return the selected roles, and those of them whose servers are not known to be offline."""
+    """Return two lists: all selected roles, and the selected roles whose servers are not known to be offline."""
     names = [word for word in words if not fleet.is_pattern(word)]
     one_server = not fleet.is_pattern(selector.server) and "," not in selector.server
     if len(names) == len(words) and one_server and selector == selection.Selector(server=selector.server):
@@ -144,7 +144,9 @@ class _Reader:
     def __init__(
         self, console: session.Session, role: str, form: tuple[str, bool], query: dict[str, str]
     ) -> None:
-        """`form` is the output format, and whether each line starts with the role's name."""
+        """Create the reader. `form` holds the output format and a flag that says whether each line starts with
+        the role's name.
+        """
         self.code = exits.Exit.OK
         """The exit code of the error that ended the reading, if there was one."""
         self._console = console

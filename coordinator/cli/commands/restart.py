@@ -148,7 +148,7 @@ class Rolling:
     def _start(self, target: fleet.Target) -> bool:
         """Request the restart of a role. Returns False if its server cannot be reached.
 
-        The server is checked first. A line that has just failed still counts as connected, and a restart request
+        The server is checked first. A connection that has just failed still counts as open, and a restart request
         that is sent over it would have an unknown outcome.
         """
         view = fleet.describe_role(self._client, target.role)
@@ -215,7 +215,9 @@ class Rolling:
         return None
 
     def _deferring_ctrl_c(self, action: Callable[[], None]) -> None:
-        """Run an action. The first Ctrl-C stops the command after the current batch, and the second immediately."""
+        """Run an action. The first Ctrl-C stops the command after the current batch, and a second Ctrl-C stops it
+        immediately.
+        """
         try:
             action()
         except KeyboardInterrupt:

@@ -112,7 +112,7 @@ class Runs:
             job.role: jobs.RunView(job.role, job.server, job.site, "", NOT_STARTED) for job in selected
         }
         self._active: dict[str, float] = {}
-        """The runs that are awaited, with the time at which their servers last responded."""
+        """The runs that the command is waiting for, each with the time at which its server last responded."""
 
     def perform(self, reachable: Sequence[fleet.Target], at_once: int, timeout_s: float | None) -> None:
         """Run the reachable jobs, at most `at_once` at a time, and queue or skip the others."""

@@ -1,4 +1,6 @@
-"""The command `switchover`: make a standby the active instance of its group, and wait until it is."""
+"""Defines `tiercast switchover`, which makes a standby the active instance of its group and waits until the
+standby is active.
+"""
 
 import urllib.parse
 

@@ -42,7 +42,7 @@ class ProblemError(errors.TiercastError):
 
 
 def code_of(error: errors.TiercastError) -> str:
-    """The error's code, which determines the exit code."""
+    """Return the error's code, which determines the exit code."""
     return error.problem.code if isinstance(error, ProblemError) else error.code
 
 
@@ -94,7 +94,7 @@ class Client(Protocol):
 
     @property
     def place(self) -> str:
-        """The address, for messages."""
+        """The system's address, for use in messages."""
         ...
 
     def call(self, ask: Ask) -> Answer:

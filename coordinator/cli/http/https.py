@@ -27,7 +27,9 @@ LINE_BYTES = 4 * 1024 * 1024  # of an event stream: the state of the largest sys
 
 
 _failed_proxies: dict[tuple[str, str], str] = {}
-"""Why a proxy failed, by proxy and target, for targets that answered directly. Saves waiting for that proxy again."""
+"""The reason why a proxy failed, by proxy and target, for targets that responded to a direct connection. Later
+requests do not wait for that proxy again.
+"""
 
 
 class _Connection(http.client.HTTPSConnection):
@@ -59,7 +61,7 @@ class _Connection(http.client.HTTPSConnection):
         _failed_proxies[self.proxy.url, target] = self._proxy_failure
 
     def explain(self, error: Exception) -> str:
-        """Return why the connection failed, including the part that a proxy played."""
+        """Return why the connection failed, including any failure of the proxy."""
         if self.proxy is None:
             return _reason(error)
         if not self._proxy_failure:
@@ -85,8 +87,8 @@ class HttpsClient:
         self.place = context.servers[0]
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
-        """Return the response of the first server that can reach a coordinator. Otherwise return cached data or
-        raise the first error.
+        """Return the response of the first server that can reach a coordinator. If no server can, return a cached
+        response if a server has one, and otherwise raise the first error.
         """
         lines: list[api_client.Answer | api_client.ProblemError] = []
         silence = self._silence(ask)

@@ -38,7 +38,9 @@ def pages(
 
 
 def _following(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:
-    """Return the query for the page after `last`. It switches to base64 at the first key that is not UTF-8."""
+    """Return the query for the page after `last`. The query uses base64 from the first key that is not UTF-8
+    onwards.
+    """
     if wanted.get("encoding"):
         return {**wanted, "after": last.key}
     after = key_bytes(last)
@@ -58,7 +60,9 @@ def poll(client: api_client.Client, key: str, revision: int, *, prefix: bool) ->
 def delivery(
     client: api_client.Client, key: str, revision: int, timeout_s: float, now: Callable[[], float]
 ) -> kv.Delivery:
-    """Wait until every reachable server has a change of a published key, or for `timeout_s` seconds."""
+    """Wait until every reachable server has received a change to a published key, but no longer than `timeout_s`
+    seconds.
+    """
     deadline = now() + timeout_s
     while True:
         wait_s = min(POLL_S, max(0.0, deadline - now()))
@@ -80,7 +84,7 @@ def ahead(client: api_client.Client, lock: str, revision: int) -> tuple[list[kv.
 
 
 def await_turn(client: api_client.Client, queued: list[kv.Item], revision: int, wait_s: float) -> None:
-    """Wait until the last key of `queued` changes after `revision`, or for `wait_s` seconds."""
+    """Wait until the last key of `queued` changes after `revision`, but no longer than `wait_s` seconds."""
     last = max(queued, key=lambda item: item.create_revision)
     wanted = {"key": last.key, "encoding": last.encoding, "revision": revision + 1, "wait": f"{wait_s:.1f}s"}
     client.call(get("watch", wanted, patient=False))

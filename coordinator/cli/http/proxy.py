@@ -14,7 +14,7 @@ from collections.abc import Mapping
 import msgspec
 
 VARIABLES = ("https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY")
-"""In order of precedence."""
+"""The environment variables that name a proxy, in order of precedence."""
 DEFAULT_PORT = 1080  # curl's default
 
 

@@ -13,7 +13,8 @@ SERVER, CA, TOKEN = "TIERCAST_SERVER", "TIERCAST_CA", "TIERCAST_TOKEN"
 def system(environment: Mapping[str, str], name: str = "", server: str = "") -> contexts.Context:
     """Return the addresses, CA and token to use. Raises `UsageError`.
 
-    The arguments take precedence over the variables, and the variables over the context called `name`.
+    The arguments take precedence over the environment variables, and the variables take precedence over the
+    context called `name`.
     """
     server = server or settings.variable(environment, SERVER)
     is_complete = server and CA in environment and not name

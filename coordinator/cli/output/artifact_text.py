@@ -36,7 +36,7 @@ def sites(uses: Sequence[artifacts.SiteUse]) -> list[str]:
 
 
 def versions(counts: artifacts.Versions) -> str:
-    """Sum up what runs, as in `shop/2: 243 roles; shop/1: 5 offline, 2 fell back`."""
+    """Summarise the versions that the roles run, as in `shop/2: 243 roles; shop/1: 5 offline, 2 fell back`."""
     return "; ".join(f"{name}: {_counted(by_state)}" for name, by_state in counts.items())
 
 

@@ -10,7 +10,7 @@ from coordinator.config.changes import rendering
 
 
 class InvalidError(errors.TiercastError):
-    """The document has errors; the findings are printed instead of a message."""
+    """The document is invalid. The validation errors are printed instead of a message."""
 
     code = "invalid"
 
@@ -24,7 +24,9 @@ class InvalidError(errors.TiercastError):
 
 
 class ForbiddenError(InvalidError):
-    """The document is valid, but a change rule rejects it. The findings are the rules with their manual steps."""
+    """The document is valid, but a change rule rejects it. The findings list the violated rules with their manual
+    steps.
+    """
 
     code = "refused"
 
@@ -35,7 +37,9 @@ class ForbiddenError(InvalidError):
 
 
 def lines(items: Sequence[faults.Finding], texts: Mapping[str, str]) -> str:
-    """Format every finding, with its source line if the text is known or the server has sent the line."""
+    """Format every validation error and warning. Include its source line if the file's text is known or the
+    server has sent the line.
+    """
     return "\n".join(_rendered(finding, texts.get(finding.file, "")) for finding in items)
 
 

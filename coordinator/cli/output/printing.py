@@ -55,10 +55,10 @@ def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def table_rows(head: Sequence[str], rows: Sequence[Sequence[str]], indent: int = 0) -> list[list[str]]:
-    """Return the lines of the header and of each row, fitted to the terminal less `indent` columns.
+    """Return the lines of the header and of each row, fitted to the terminal's width minus `indent` columns.
 
-    If a table is too wide, its last column is wrapped. If that leaves too little space, the columns that do not fit
-    are printed below their row as `name: value`.
+    If a table is too wide, its last column is wrapped. If that leaves too little space, the columns that do not
+    fit are printed below their row as `name: value`.
     """
     cells = [list(head), *([session.clean(cell).replace("\n", " ") or EMPTY for cell in row] for row in rows)]
     widths = [max(len(row[index]) for row in cells) for index in range(len(head))]
@@ -117,7 +117,7 @@ def short(digest: str) -> str:
 
 
 def count(number: int, thing: str) -> str:
-    """A number with its unit: `1 site`, `2 sites`."""
+    """Format a number with its unit, as in `1 site` or `2 sites`."""
     return f"{number} {thing}" if number == 1 else f"{number} {thing}s"
 
 

@@ -179,7 +179,9 @@ def unnamed(view: base.StatusView) -> str:
 
 
 def _gone(view: base.StatusView, site: base.SiteView) -> str:
-    """Format an offline site, as in `north (3 servers, for 4 m)`. The details require all its servers to be listed."""
+    """Format an offline site, as in `north (3 servers, for 4 m)`. The duration and the reason are shown only if
+    the response lists all of the site's servers.
+    """
     total = sum(site.counts.values())
     lines = [printing.count(total, "server")]
     named = [blocking for blocking in _absent(view) if blocking.site == site.site]

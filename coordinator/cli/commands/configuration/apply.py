@@ -31,18 +31,20 @@ from coordinator.support import trace_context
 AGAIN_S = 30.0  # a request without a response is repeated for this long, with the same idempotency key
 AGAIN_PAUSE_S = 1.0
 TRACEPARENT = "TRACEPARENT"
-"""The variable in which a pipeline names its trace to the commands that it runs."""
+"""The environment variable in which a pipeline passes its trace context to the commands that it runs."""
 SINCE = "tiercast diff --full"
-"""Compares the active revision with the one before."""
+"""The command that compares the active revision with the previous one."""
 ABORT = "tiercast rollout abort"
-"""Undoes a failed rollout. Unlike a rollback, it also restores the previous values of secrets."""
+"""The command that undoes a failed rollout. Unlike a rollback, it also restores the previous values of secrets."""
 _AGAIN = frozenset({"unknown_outcome", "unreachable", "lost", "no_coordinator", "no_quorum", "busy"})
 
 _UNSAID = {
     "allow_removals": (removal_guard.NO_SITE, removal_guard.UNSAID, removal_guard.UNGUARDED),
     "at_once": (True,),
 }
-"""Fields that can be omitted for an older coordinator without loss, as long as they have one of these values."""
+"""Fields that can be omitted for an older coordinator without changing the request's meaning, provided that they
+have one of these values.
+"""
 
 
 class Choice(msgspec.Struct, frozen=True, kw_only=True):
@@ -61,7 +63,9 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def removing(self) -> int:
-        """The removals that the request allows. Without a number, it may not remove a whole site."""
+        """Return the removals that the request allows. If the user gave no number, the request may not remove a
+        whole site, except in the compatibility mode.
+        """
         if self.allow_removals is not None:
             return self.allow_removals
         if session.current().compatible:
@@ -202,8 +206,8 @@ def rollback(to: int | None, replace: bool, **given: Any) -> int:  # noqa: ANN40
 def _active_and(
     console: session.Session, client: api_client.Client, to: int | None
 ) -> tuple[base.RevisionView, int]:
-    """The active revision and the number of the target. The request names the target, so that repeating it does not
-    roll back twice.
+    """Return the active revision and the number of the revision to roll back to. The request includes that
+    number, so that repeating the request does not roll back twice.
     """
     answer = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions?limit=50")).as_(base.HistoryView)
     active = next((revision for revision in answer.revisions if revision.state == "active"), None)
@@ -219,7 +223,7 @@ def _active_and(
 def _back(
     revisions: Sequence[base.RevisionView], active: base.RevisionView, before: int, *, chosen: bool
 ) -> str:
-    """Describe the target, the result of its rollout, and the revisions that are skipped."""
+    """Describe the revision to roll back to, the result of its rollout, and the revisions that are skipped."""
     ended = {revision.version.revision: revision.outcome or "unknown" for revision in revisions}
     line = f"rolling back to revision {before} ({ended.get(before, 'unknown')})"
     good = (revision for revision in revisions if revision.outcome in {"converged", "reached"})
@@ -254,7 +258,9 @@ def agreed(
 def planned_by(
     client: api_client.Client, named: sources.Named, rollout: dict[str, Any] | None = None
 ) -> base.Planned:
-    """Return the coordinator's plan. An older coordinator takes rollout options only with the change itself."""
+    """Return the coordinator's plan. If an older coordinator rejects rollout options in a plan request, request
+    the plan without them.
+    """
     try:
         return plan.requested(client, named, rollout or {}).as_(base.Planned)
     except errors.TiercastError as error:
@@ -294,7 +300,9 @@ def agrees(
 
 
 def _is_unknown_field(error: errors.TiercastError, field: str = "") -> bool:
-    """Return whether an older coordinator rejected a field. Released versions say so only in the text of the error."""
+    """Return whether an older coordinator rejected a field as unknown. Released versions report this only in the
+    text of the error.
+    """
     return isinstance(error, api_client.ProblemError) and f"unknown field `{field}" in error.message
 
 
@@ -437,7 +445,7 @@ class Change:
         return self._awaited(answer, msgspec.structs.replace(applied, rollout=rollout), timeout_s=remaining_s)
 
     def _unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
-        """Report the state of the active revision, which already has this document."""
+        """Report the state of the active revision when that revision already has the submitted document."""
         line = f"unchanged: revision {applied.version.revision} already has this document"
         waits = self._choice.level is not rollout_wait.Level.NONE and not self._console.compatible
         if self._choice.dry_run or not waits or not applied.rollout:
@@ -467,7 +475,7 @@ class Change:
         return waiter.wait(self._choice.level, self._choice.timeout)
 
     def _unshipped(self, answer: api_client.Answer, line: str) -> int:
-        """Print the answer where nothing was prepared."""
+        """Print the response to a request that prepared no revision."""
         structured = printing.structured(self._choice.form, prepared.whole(answer.body, b"null"))
         if structured is not None:
             self._console.say(structured)
@@ -500,7 +508,7 @@ class Change:
                 self._console.sleep(AGAIN_PAUSE_S)
 
     def _without(self, answer: api_client.Answer, line: str) -> int:
-        """Print a change whose rollout is not waited for."""
+        """Print the result of a change without waiting for its rollout."""
         self._print(answer.body, b"null", line)
         return exits.Exit.OK
 
@@ -539,7 +547,9 @@ class Change:
 
 
 class _Rollback(Change):
-    """A change that restores an earlier document. It changes nothing if only secrets were rotated since then."""
+    """A change that restores an earlier document. It changes nothing if the only changes since that document were
+    rotations of secrets.
+    """
 
     def _unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
         self._console.message(

@@ -62,7 +62,7 @@ def diff(words: tuple[str, ...], form: str, *, full: bool, detailed_exitcode: bo
 
 
 def _sides(client: api_client.Client, words: Sequence[str]) -> tuple[sources.Named, sources.Named]:
-    """The old and the new document; an empty source is the active revision."""
+    """Return the sources of the old and the new document. An empty source stands for the active revision."""
     active = sources.Named()
     if not words:
         return sources.Named(revision=_before(client)), active
@@ -84,7 +84,7 @@ def _is_file(word: str) -> bool:
 
 
 def _is_document(word: str) -> bool:
-    """Whether this file is a whole document, and no part of one."""
+    """Return whether this file is a complete document rather than a part of one."""
     if not pathlib.Path(word).is_file():
         return False
     return reading.read(reading.files([word], lambda: b"")).document is not None

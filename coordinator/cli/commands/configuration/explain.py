@@ -1,4 +1,4 @@
-"""The command `explain`: the final values of a role and the lines of the source that they come from."""
+"""Defines `tiercast explain`, which shows the final values of a role and the source lines that they come from."""
 
 from collections.abc import Iterator, Sequence
 

@@ -1,4 +1,4 @@
-"""`history --diff`: each revision with what it changed, compared with the revision that it replaced."""
+"""Implements `history --diff`, which shows how each revision differs from the revision that it replaced."""
 
 from collections.abc import Sequence
 
@@ -29,8 +29,10 @@ def say(console: session.Session, client: api_client.Client, answer: api_client.
 
 
 def _with_parents(revisions: Sequence[base.RevisionView]) -> Sequence[base.RevisionView]:
-    """Fill in the revision that each one replaced, which release 0.1.0 does not report, from the previous listed
-    one that ran.
+    """Fill in the parent of each revision (the revision that it replaced), because release 0.1.0 does not report
+    parents.
+
+    The parent is taken to be the nearest earlier revision in the list that was not merely prepared.
     """
     if any(item.parent for item in revisions):
         return revisions

@@ -40,7 +40,9 @@ def options(command: click.decorators.FC) -> click.decorators.FC:
 
 
 def fields(planned: base.Planned | None, step: int | None, strand: tuple[str, ...]) -> Mapping[str, Any]:
-    """Return the fields of the request. They are omitted for a single step, because an older coordinator rejects them."""
+    """Return the migration fields of the request. The fields are omitted for a change with a single step, because
+    an older coordinator rejects them.
+    """
     if step is None and not strand and (planned is None or not planned.steps):
         return {}
     return {"steps": step or ALL, "strand": strand}
@@ -77,5 +79,5 @@ def check(planned: base.Planned) -> None:
 
 
 def is_refusal(error: errors.TiercastError) -> bool:
-    """Return whether a rule of change may have caused the error."""
+    """Return whether the error may mean that a change rule rejected the change."""
     return api_client.code_of(error) == "refused"

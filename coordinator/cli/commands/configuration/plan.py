@@ -75,7 +75,9 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
 
 
 def requested(client: api_client.Client, named: sources.Named, fields: dict[str, Any]) -> api_client.Answer:
-    """Request a plan from the coordinator. An older one does not accept default stages, so they are then omitted."""
+    """Request a plan from the coordinator. The default stages are omitted for an older coordinator, which does
+    not accept them.
+    """
     body = msgspec.json.encode({"source": named, **fields})
     ask = api_client.Ask(
         method="POST", path=f"{api_client.CFG}/plan", body=body, headers={"Content-Type": api_client.JSON}

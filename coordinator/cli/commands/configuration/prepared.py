@@ -71,7 +71,9 @@ class Waiter:
         self._form = form
 
     def wait(self, level: rollout_wait.Level, timeout_s: float) -> int:
-        """Wait; Ctrl-C detaches. Raises `ConflictError` if another revision replaces it."""
+        """Wait for the servers' checks. Ctrl-C stops only the waiting. Raises `ConflictError` if another revision
+        replaces the prepared one.
+        """
         try:
             return self._until(level, self._console.clock.monotonic() + timeout_s)
         except KeyboardInterrupt:
@@ -188,7 +190,9 @@ def _servers(view: apitypes_prepare.PreparedView) -> Iterator[str]:
 
 
 def chosen(*, prepare: bool, prepared: bool, withdrawn: bool, source: bool) -> None:
-    """Check that at most one of the options is given, and files only if they are needed. Raises `UsageError`."""
+    """Check that at most one of the options is given, and that files are given only if they are needed. Raises
+    `UsageError`.
+    """
     if sum((prepare, prepared, withdrawn)) > 1:
         raise errors.UsageError("--prepare, --prepared and --withdraw cannot be combined")
     if (prepared or withdrawn) and source:

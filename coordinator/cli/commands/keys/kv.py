@@ -308,7 +308,9 @@ def watch(key: str, rev: int, form: str, *, prefix: bool, socket: str | None) ->
 def _events(
     console: session.Session, key: str, revision: int, *, prefix: bool, reread: bool
 ) -> Iterator[apitypes_kv.Event]:
-    """Yield the coordinator's changes. With `reread`, the current keys replace changes that are no longer stored."""
+    """Yield the changes that the coordinator reports. If `reread` is set and some changes are no longer stored,
+    yield the current keys instead.
+    """
     for report in kv_requests.changes(console, key, revision, prefix=prefix):
         yield from report.events
         if report.reset:

@@ -1,8 +1,8 @@
 """Defines `tiercast kv lock`, which runs a command while holding a lock.
 
 Each waiter writes a leased key below KEY, and the oldest of these keys holds the lock. `etcdctl lock` and etcd's
-client libraries use the same scheme, so they share these locks. As long as this process is alive, the command and
-its descendants exit before the lease can expire, and the lock is released only after they have exited.
+client libraries use the same scheme, so they share these locks. Unless this process dies, the command and its
+descendants exit before the lease can expire, and the lock is released only after they have exited.
 """
 
 import contextlib
@@ -96,8 +96,8 @@ class _Deadline:
         self.passed = False
 
     def set(self, left_s: float, grace_s: float) -> None:
-        """Kill the command in `left_s` and send SIGTERM `grace_s` before that. This replaces the previous
-        deadline.
+        """Kill the command in `left_s` seconds, and send it SIGTERM `grace_s` seconds earlier. The new deadline
+        replaces the previous one.
         """
         self.clear()
         terminate = threading.Timer(max(0.0, left_s - grace_s), self._ask)

@@ -1,4 +1,5 @@
-"""Parses the command after `--` for `kv lock` and `kv watch`, forwards signals to it, and runs it for a change.
+"""Parses the command after `--` for `kv lock` and `kv watch`, forwards signals to the command, and runs it when a
+key changes.
 
 Keys and values reach the command only through its environment and standard input, never as arguments.
 """

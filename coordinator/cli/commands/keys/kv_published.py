@@ -20,7 +20,7 @@ NAMED = 20  # servers in one message
 
 
 def local(command: Callable[..., int]) -> Callable[..., int]:
-    """Add `--local` and `--dir`. The command receives `socket`, which is None without them."""
+    """Add `--local` and `--dir`. The command receives `socket`, which is None if neither option is given."""
 
     @click.option("--local", "is_local", is_flag=True, help="Use this server's copy of the published keys.")
     @click.option("--dir", "directory", default=None, help="The server's directory. It implies --local.")
@@ -34,7 +34,7 @@ def local(command: Callable[..., int]) -> Callable[..., int]:
 
 
 def wait(command: Callable[..., int]) -> Callable[..., int]:
-    """Add `--wait` and `--timeout`. The command receives `wait_s`, which is None without them."""
+    """Add `--wait` and `--timeout`. The command receives `wait_s`, which is None if neither option is given."""
 
     @click.option(
         "--wait", "waits", is_flag=True, help="Wait until every reachable server has the published key."
@@ -65,7 +65,9 @@ def reject_revision(revision: int | None) -> None:
 def page(
     socket: str, key: str, limit: int | None, *, prefix: bool, keys_only: bool
 ) -> tuple[kv.Ranged, bytes]:
-    """Read local keys in the form of the API's only page, and warn if the copy is stale."""
+    """Read keys from this server's copy, and return them as one page in the API's format. Warn if the copy is
+    stale.
+    """
     keys = local_socket.read(socket, key, prefix=prefix)
     if keys.age_s > limits.STALE_S:
         session.current().message(
@@ -81,7 +83,7 @@ def page(
 def events(
     console: session.Session, socket: str, key: str, *, prefix: bool
 ) -> Iterator[tuple[kv.Event, object]]:
-    """Yield each local change from now on, with its form for `-o json`."""
+    """Yield each change to this server's copy from now on, together with its representation for `-o json`."""
     known: dict[bytes, kv.Item] | None = None
     for changes in local_socket.watch(
         socket, key, prefix=prefix, on_outage=lambda reason: console.progress(f"{reason}; retrying")

@@ -39,8 +39,9 @@ class UserCommand:
     def wait(self, timeout_s: float | None = None) -> int:
         """Wait for the command to exit, stop the processes that it left behind, and return its exit status.
 
-        Those processes get SIGTERM, and SIGKILL after `limits.STOP_TIMEOUT_S`. If the command exited on its own, a
-        daemon that moved to its own session keeps running. Raises `subprocess.TimeoutExpired`; it can be called again.
+        Those processes get SIGTERM, and SIGKILL after `limits.STOP_TIMEOUT_S`. If the command exited on its own,
+        a daemon that moved to its own session keeps running. Raises `subprocess.TimeoutExpired`, after which
+        `wait` can be called again.
         """
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         self.reap()
