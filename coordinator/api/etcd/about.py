@@ -13,7 +13,9 @@ from coordinator.mic.state import membership
 from coordinator.support import endpoints
 
 VERSION: Final = "3.4.31"
-"""The version of the API that is served. Clients choose features by it; Kubernetes requests watch progress from 3.4.31 on."""
+"""The etcd API version that is served. Clients choose features by this version; for example, Kubernetes requests
+watch progress from 3.4.31 on.
+"""
 CLUSTER_VERSION: Final = "3.4.0"
 _ALARMS: Final = {"NOSPACE": rpc_pb2.NOSPACE, "CORRUPT": rpc_pb2.CORRUPT}
 
@@ -35,7 +37,7 @@ async def status(call: service.Call) -> Any:
 
 
 async def alarm(call: service.Call) -> Any:
-    """List the alarms of the store; this API neither raises nor clears any."""
+    """List the alarms of the store. Alarms cannot be raised or cleared through this API."""
     now = await call.ctx.store.status()
     header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
     kinds = {_ALARMS[word] for alarm in now.alarms for word in _ALARMS if word in alarm.upper()}

@@ -98,7 +98,7 @@ def identified(
 
 @functools.lru_cache(maxsize=4)
 def _issuers(roots: tuple[bytes, ...]) -> frozenset[str]:
-    """Return the ids of the trusted CAs. The coordinator issues all certificates, so none can come from a CA that
-    it does not know yet.
+    """Return the ids of the trusted CAs. The coordinator issues all certificates, so no certificate can come from
+    a CA that the coordinator does not know yet.
     """
     return frozenset(certificates.authority_id(root) for root in roots)

@@ -76,8 +76,8 @@ def _put(request: Any) -> None:
 
 
 def _changes(operations: Sequence[Any]) -> tuple[set[bytes], list[spans.Span]]:
-    """The keys that the operations put and the spans that they delete; a key may change only once. Raises
-    `EtcdError`.
+    """Return the keys that the operations put and the key ranges that they delete. Raises `EtcdError` if a key
+    would be changed more than once.
     """
     deleted = [
         spans.span(item.request_delete_range.key, item.request_delete_range.range_end)
@@ -109,7 +109,7 @@ def _apart(fresh: set[bytes], puts: set[bytes], deleted: Sequence[spans.Span]) -
 
 
 def allowed(rights: key_access.Rights, request: Any) -> None:
-    """Raises `NotAllowedError` if the caller may not do every part of the request."""
+    """Check that the caller may perform every part of the request. Raises `NotAllowedError` otherwise."""
     for item in request.compare:
         rights.may_read(spans.span(item.key, item.range_end).within)
     for item in (*request.success, *request.failure):
@@ -139,7 +139,7 @@ def writes(request: Any) -> bool:
 
 
 def plain(request: Any) -> bool:
-    """Whether a transaction of the store can express the whole request."""
+    """Return whether the whole request can be expressed as one of the store's own transactions."""
     return not any(item.range_end for item in request.compare) and not any(
         item.WhichOneof("request") == "request_txn"
         or item.request_range.revision > 0

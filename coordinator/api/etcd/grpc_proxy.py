@@ -33,13 +33,15 @@ _NUMBERS = itertools.count()
 
 
 def source(peer: str) -> str:
-    """The client's address, from the peer that gRPC names for a request."""
+    """Return the client's address, extracted from the peer name that gRPC reports for a request."""
     name = urllib.parse.unquote(peer.removeprefix(_PEER))
     return name.partition(" ")[2] if peer.startswith(_PEER) and name.startswith(_PREFIX) else peer
 
 
 class GrpcSocket:
-    """The Unix socket that gRPC listens on. Its path is removed once it is bound, so that only this process can connect."""
+    """The Unix socket that gRPC listens on. Its path is removed after the socket has been bound, so that only
+    this process can connect.
+    """
 
     def __init__(self) -> None:
         """Create the socket. Raises `OSError` if there is no temporary directory, or if its path is too long for
@@ -122,7 +124,9 @@ async def _first_record(connected: socket.socket) -> bytes:
 
 
 class _Relay(asyncio.Protocol):
-    """One of two connected sockets: forwards received data to the other, and pauses reading while that one is full."""
+    """One of two connected sockets. It forwards received data to the other socket, and pauses reading while the
+    other socket's buffer is full.
+    """
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport | None = None

@@ -117,7 +117,7 @@ class _Call:
     def __init__(self, request: web.Request) -> None:
         self._request = request
         self.begun: web.StreamResponse | None = None
-        """The response of a stream, once its first message has been sent."""
+        """The HTTP response of a stream, or None until the stream's first message has been sent."""
 
     def peer(self) -> str:
         return self._request.remote or ""
@@ -274,4 +274,4 @@ async def _set_server_header(_request: web.Request, response: web.StreamResponse
 
 
 async def _defer_continue(_request: web.Request) -> None:
-    """`Expect: 100-continue` is answered by `bodies.read`."""
+    """Do not respond to `Expect: 100-continue` yet, because `bodies.read` responds to it."""

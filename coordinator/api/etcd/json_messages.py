@@ -56,7 +56,7 @@ def written(answer: Any) -> bytes:
 
 
 class Requests:
-    """Splits a stream of JSON objects, one after the other, as they arrive."""
+    """Splits a stream of consecutive JSON objects into messages as the data arrives."""
 
     def __init__(self, make: Any) -> None:
         self._make = make
@@ -93,7 +93,9 @@ class Requests:
 
 
 def _check(data: dict[str, object], kind: Any) -> None:
-    """Raises `UnreadableError` at the first field with bytes that are not base64, or a word that its enumeration lacks."""
+    """Validate the fields of a message. Raises `UnreadableError` at the first field that contains invalid base64
+    or an unknown enumeration name.
+    """
     fields = {name: field for field in kind.fields for name in (field.name, field.json_name)}
     for name, value in data.items():
         field = fields.get(name)

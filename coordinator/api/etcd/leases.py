@@ -32,7 +32,7 @@ async def revoke(call: service.Call) -> Any:
 async def keep_alive(
     ctx: context.RequestContext, caller: context.Caller, requests: AsyncIterator[Any], write: service.Write
 ) -> None:
-    """Answer each request of the stream; for an expired lease the answer has a TTL of 0, as in etcd."""
+    """Respond to each request of the stream. As in etcd, the response for an expired lease has a TTL of 0."""
     async for request in requests:
         try:
             kept = await leases.keep_alive(ctx, caller, kv.LeaseAsked(lease=request.ID))

@@ -64,7 +64,7 @@ OPTIONS: Final = (
 
 
 class Tls(msgspec.Struct, frozen=True):
-    """The listener's own certificate and key, and the roots of client certificates. PEM."""
+    """The listener's own certificate and key, and the CA certificates that verify clients, all in PEM format."""
 
     cert: bytes
     key: bytes
@@ -105,7 +105,7 @@ class _Shown:
         )
 
     def changed(self) -> Any:
-        """The new TLS settings, or None if they are unchanged."""
+        """Return the new TLS settings, or None if they are unchanged."""
         given = self._given()
         if given == self._last:
             return None

@@ -1,4 +1,4 @@
-"""`/version`, `/health` and `/metrics` of etcd's HTTP API, for its clients, load balancers and Prometheus."""
+"""Serves `/version`, `/health` and `/metrics` of etcd's HTTP API to etcd clients, load balancers and Prometheus."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Final

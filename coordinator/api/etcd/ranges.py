@@ -34,7 +34,7 @@ def pair(item: port.KeyValue, *, keys_only: bool = False) -> Any:
 
 
 def check(request: Any) -> None:
-    """Raises `EtcdError` for options that are not supported."""
+    """Check that a range request has a key and supported sort options. Raises `EtcdError` otherwise."""
     if not request.key:
         raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_MISSING)
     if request.sort_target not in _SORTS or request.sort_order not in rpc_pb2.RangeRequest.SortOrder.values():

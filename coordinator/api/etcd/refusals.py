@@ -1,6 +1,7 @@
-"""Errors as etcd's clients expect them: the gRPC status code and the message by which clients distinguish them.
+"""Converts errors to the gRPC status codes and messages that etcd's clients expect.
 
-The messages are etcd's own (`api/v3rpc/rpctypes/error.go`); clients compare them.
+The messages are etcd's own (`api/v3rpc/rpctypes/error.go`), because clients tell errors apart by comparing their
+messages.
 """
 
 from typing import Final
@@ -13,21 +14,21 @@ _CODE = grpc.StatusCode
 
 
 class EtcdError(errors.UsageError):
-    """An error with a status and a message of etcd."""
+    """An error with one of etcd's statuses and messages."""
 
     status = _CODE.INVALID_ARGUMENT
 
 
 def refused(status: grpc.StatusCode, message: str) -> EtcdError:
-    """An error that clients recognize by this status and message."""
+    """Return an error that clients recognize by this status and message."""
     made = EtcdError(message)
     made.status = status
     return made
 
 
 def unsupported(what: str, instead: str = "") -> EtcdError:
-    """The error for an unsupported method, or for a field that would change the meaning; `instead` names the Tiercast
-    command that does the same.
+    """Return the error for an unsupported method, or for an unsupported field that would change the request's
+    meaning. `instead` names the equivalent Tiercast command.
     """
     return refused(
         _CODE.UNIMPLEMENTED, f"tiercast: {what} is not supported here{instead and '; instead: '}{instead}"

@@ -147,7 +147,9 @@ class Port:
             raise refusals.refused(_UNAVAILABLE, _NO_RESPONSE) from error
 
     async def _channel(self) -> Any:
-        """Return a connection to any coordinator, because a standby forwards to the leader. Raises `EtcdError`."""
+        """Return a connection to a coordinator. Any coordinator will do, because a standby forwards requests to
+        the leader. Raises `EtcdError`.
+        """
         targets = self._relay.coordinators()
         if not targets:
             raise refusals.refused(grpc.StatusCode.FAILED_PRECONDITION, _NO_PORT)

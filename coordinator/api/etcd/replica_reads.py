@@ -40,7 +40,9 @@ class Reads:
         return rpc_pb2.ResponseHeader(**self._ids, revision=revision, raft_term=1)
 
     def covering(self, wanted: spans.Span) -> snapshot.Snapshot:
-        """Return the current snapshot. Raises `EtcdError` unless it has a part of the span."""
+        """Return the current snapshot. Raises `EtcdError` if there is no snapshot, or if no part of the key range
+        is published to this site.
+        """
         current, (start, end) = self.copy.current, wanted.bounds
         if current is None:
             raise refusals.refused(

@@ -63,14 +63,14 @@ class Service:
     """Build the gRPC handlers from the rows."""
 
     def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
-        """Without `certificates` a token alone authenticates."""
+        """Create the service. If `certificates` is false, a token alone authenticates the caller."""
         self._mic = served
         self._verified: dict[Hashable, float] = {}
         """When the credentials of a stream were last verified, so that streams with equal credentials share the check."""
         self.certificates = client_certificates.ClientCertificates(served.ctx, required=certificates)
 
     def handlers(self, rows: tuple[Row, ...]) -> tuple[Any, ...]:
-        """One generic handler for each service."""
+        """Return one generic gRPC handler for each service."""
         result: dict[str, dict[str, Any]] = {}
         for row in rows:
             result.setdefault(row.service, {})[row.method] = handler(row, self.behaviour(row))
@@ -144,7 +144,9 @@ class Service:
         return answer
 
     async def _still(self, row: Row, context: Any) -> None:
-        """Recheck the permission of a long-lived stream periodically, and raise the error once it is revoked."""
+        """Recheck the permission of a long-lived stream periodically, and raise an error when the permission is
+        revoked.
+        """
         certificate = tuple(context.auth_context().get(client_certificates.AUTH_PROPERTY, ()))
         credentials = row.method, _token(context), certificate
         while True:
@@ -203,7 +205,7 @@ def _token(context: Any) -> str:
 
 
 def _first(several: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The first error in nested exception groups."""
+    """Return the first error in nested exception groups."""
     error: BaseException = several
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
@@ -218,12 +220,12 @@ async def _known(
 
 @functools.lru_cache(maxsize=64)
 def number(name: str) -> int:
-    """A number for the name of a cluster or a member, as etcd's API identifies them by numbers."""
+    """Derive a numeric id from the name of a cluster or a member, because etcd's API identifies both by number."""
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[:7], "big")
 
 
 async def header(ctx: request_context.RequestContext, make: Any, revision: int = 0) -> Any:
-    """The header of an answer; with `revision` 0 it has the current revision of the store."""
+    """Build the header of a response. If `revision` is 0, the header has the store's current revision."""
     status: port.StoreStatus = await ctx.store.status()
     return make(
         cluster_id=number(ctx.deps.cluster),

@@ -35,7 +35,7 @@ class Snapshot:
 
     @classmethod
     async def take(cls, access: operations.Access) -> Self:
-        """A snapshot of the current revision."""
+        """Create a snapshot of the current revision."""
         return cls(access, (await access.space.store.scan(keys.KV, limit=1)).revision)
 
     async def read(self, wanted: spans.Span, revision: int = 0) -> list[port.KeyValue]:
@@ -53,8 +53,8 @@ class Snapshot:
         return await scan(self._access, wanted, revision if revision > 0 else self.revision, limit)
 
     async def look(self, wanted: spans.Span) -> list[port.KeyValue]:
-        """Like `read`, and record the keys for `conditions`: a write that depends on them must include these
-        conditions. Raises `EtcdError`.
+        """Like `read`, but also record the keys for `conditions`. A write that depends on these keys must include
+        those conditions. Raises `EtcdError`.
         """
         data = await self.read(wanted)
         if not wanted.end:
@@ -64,7 +64,9 @@ class Snapshot:
 
     @property
     def conditions(self) -> tuple[commands.Compare, ...]:
-        """The conditions under which a write that depends on the keys seen is valid. Raises `EtcdError`."""
+        """Return the conditions that a write must include if it depends on the keys in `seen`. Raises
+        `EtcdError`.
+        """
         if len(self.seen) > COMPARED_KEYS:
             raise refusals.refused(
                 grpc.StatusCode.INVALID_ARGUMENT,

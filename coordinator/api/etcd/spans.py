@@ -1,7 +1,7 @@
 r"""Key ranges of etcd's requests, mapped to `/kv/`: a client's key `foo` is `/kv/foo` in the store. Pure.
 
-An empty `range_end` means the single key, `\0` every key from the start on, any other value the keys in [key,
-range_end).
+An empty `range_end` selects the single key. The value `\0` selects every key from `key` on. Any other value selects
+the keys in [key, range_end).
 """
 
 from collections.abc import Iterable
@@ -47,7 +47,7 @@ class Span(msgspec.Struct, frozen=True):
 
 
 def stored(key: bytes) -> bytes:
-    """The store's key for a client's key. Raises `EtcdError`."""
+    """Return the store's key for a client's key. Raises `EtcdError`."""
     if len(key) + len(keys.KV) > limits.STORE_KEY_BYTES:
         raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: request is too large")
     return keys.KV + key
@@ -58,7 +58,7 @@ def shown(key: bytes) -> bytes:
 
 
 def span(key: bytes, range_end: bytes) -> Span:
-    """The span that `key` and `range_end` of a request describe. Raises `EtcdError`."""
+    """Return the key range that `key` and `range_end` of a request describe. Raises `EtcdError`."""
     if not key and not range_end:
         raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_MISSING)
     start = stored(key.removeprefix(b"\0") if key == FROM_KEY else key)

@@ -15,7 +15,7 @@ from coordinator.store import commands, port
 
 
 class Answered(msgspec.Struct, frozen=True):
-    """Results of the store for one operation; `revision` is the store's revision after it."""
+    """The store's results for one operation. `revision` is the store's revision after the operation."""
 
     responses: Sequence[port.Response]
     revision: int
@@ -28,7 +28,9 @@ class Step(msgspec.Struct, frozen=True):
 
 
 async def made(item: Any, view: snapshot.Snapshot | None) -> Step:
-    """The step for one operation; `view` is None if the operation needs no earlier read. Raises `EtcdError`."""
+    """Return the step for one operation. `view` is None if the operation needs no earlier read. Raises
+    `EtcdError`.
+    """
     match item.WhichOneof("request"):
         case "request_put":
             return await _put(item.request_put, view)
@@ -99,7 +101,7 @@ def _ranged(items: Sequence[port.KeyValue], request: Any, answered: Answered) ->
 
 
 def header(answered: Answered) -> Any:
-    """A header inside a transaction has only the revision, as in etcd."""
+    """Build the header of a response inside a transaction. As in etcd, this header contains only the revision."""
     return rpc_pb2.ResponseHeader(revision=answered.revision)
 
 

@@ -44,7 +44,7 @@ async def txn(call: service.Call) -> Any:
 
 
 async def single(call: service.Call, operation: Any) -> Any:
-    """Execute one operation outside of a transaction. Raises like `txn`."""
+    """Execute one operation outside of a transaction. Raises the same errors as `txn`."""
     answer = await done(call, rpc_pb2.TxnRequest(success=[operation]))
     (response,) = answer.responses
     report = getattr(response, response.WhichOneof("response"))
@@ -53,7 +53,9 @@ async def single(call: service.Call, operation: Any) -> Any:
 
 
 async def done(call: service.Call, request: Any) -> Any:
-    """Execute a transaction; its header has only the revision. Raises like `txn`."""
+    """Execute a transaction, and return a response whose header contains only the revision. Raises the same
+    errors as `txn`.
+    """
     forms.check(request)
     access = kv_operations.Access(call.ctx, call.caller)
     forms.allowed(access.rights, request)
@@ -90,7 +92,7 @@ def _compare(item: Any) -> commands.Compare:
 
 
 async def _looked(access: kv_operations.Access, request: Any) -> Any:
-    """A transaction that only reads: it writes nothing to the store's log."""
+    """Execute a read-only transaction without writing to the store's log."""
     view = await snapshot.Snapshot.take(access)
     taken = await _taken(view, request)
     size, responses = 0, []
@@ -149,8 +151,8 @@ def _operations(taken: Taken) -> tuple[commands.Operation, ...]:
 
 
 async def _leases_known(access: kv_operations.Access, request: Any) -> bool:
-    """Return whether all leases in both branches exist. If one is missing, only the branch that is taken may fail
-    because of it.
+    """Return whether all leases in both branches exist. A missing lease may cause a failure only if it is in the
+    branch that is taken.
     """
     operations = (*request.success, *request.failure)
     wanted = {one.request_put.lease for one in operations if one.WhichOneof("request") == "request_put"}
@@ -158,7 +160,9 @@ async def _leases_known(access: kv_operations.Access, request: Any) -> bool:
 
 
 async def _bounded(access: kv_operations.Access, whole: transactions.Branches) -> None:
-    """Raises `TiercastError` if a branch has too many operations or too large an answer, before anything is written."""
+    """Check the limits of both branches before anything is written. Raises `TiercastError` if a branch has too
+    many operations or its response would be too large.
+    """
     commands.check(commands.Txn(whole.compare, whole.success, whole.failure))
     await kv_operations.bounded(access, whole)
     for branch in (whole.success, whole.failure):
@@ -172,7 +176,9 @@ async def _bounded(access: kv_operations.Access, whole: transactions.Branches) -
 
 
 def _answer(taken: Taken, result: port.TxnResult) -> Any:
-    """Raises `UnknownOutcomeError` if the transaction was committed but its results are missing."""
+    """Build etcd's response from the store's result. Raises `UnknownOutcomeError` if the transaction was
+    committed but its results are lost or too large.
+    """
     if result.repeated:
         raise errors.UnknownOutcomeError("the transaction was committed, but its results were lost")
     changed = any(_changes(response) for response in result.responses)

@@ -29,7 +29,7 @@ PROGRESS_S: Final = (
 
 
 class Change(msgspec.Struct, frozen=True):
-    """One event, and the pair before it if requested."""
+    """One event, with the previous key-value pair if the client has requested it."""
 
     event: port.Event
     before: port.KeyValue | None = None
@@ -54,13 +54,13 @@ class _Followed:
         """Every event up to this revision was sent."""
         self.sending = False
         self.noticed = True
-        """A message was sent since the last notice."""
+        """Whether a message has been sent since the last periodic progress notification."""
         self.following: port.Watch | None = None
 
     @property
     def covered(self) -> int:
-        """Every event up to this revision was sent; events that were read from the store and not yet sent do not
-        count.
+        """The revision up to which every event has been sent. Events that were read from the store but not yet
+        sent do not count.
         """
         if self.sending or self.following is None:
             return self.sent
@@ -96,7 +96,7 @@ class _Watches:
         self._newest = 0
         """The revision of the last event sent."""
         self._asked = False
-        """The client has requested the progress, and no answer was possible yet."""
+        """Whether the client has sent a progress request that could not be answered yet."""
 
     async def take(self, requests: AsyncIterator[Any]) -> None:
         """Process the client's requests; after the last one the watches continue until the client disconnects."""
@@ -114,7 +114,7 @@ class _Watches:
         await anyio.sleep_forever()
 
     async def notice(self) -> None:
-        """Send the progress to idle watches that request it."""
+        """Send a progress notification to each idle watch that has asked for such notifications."""
         while True:
             await anyio.sleep(PROGRESS_S)
             await self._present()
@@ -126,7 +126,7 @@ class _Watches:
     # --- messages -----------------------------------------------------------------------------------------------------------
 
     async def _present(self) -> int:
-        """The store's revision."""
+        """Return the store's current revision."""
         self._header = await service.header(self._ctx, rpc_pb2.ResponseHeader)
         return int(self._header.revision)
 
@@ -215,7 +215,7 @@ class _Watches:
             await self._progress()
 
     async def _sent(self, followed: _Followed) -> bool:
-        """Send the next batch of the store; returns whether the watch continues."""
+        """Send the store's next batch of events to the client, and return whether the watch continues."""
         assert followed.following is not None, "it is there before it is followed"
         batch = await followed.following.next()
         followed.sending = True
@@ -253,7 +253,9 @@ class _Watches:
         return Change(event, next((result for result in page.items if result.key == item.key), None))
 
     async def _forgotten(self, followed: _Followed, batch: port.Batch) -> bool:
-        """The store has compacted the changes since `sent`; the watch continues if its range had none."""
+        """Handle a compaction of the changes since `sent`, and return whether the watch continues. It continues
+        only if none of those changes were in its key range.
+        """
         oldest = batch.oldest or batch.revision + 1
         reached = await self._unchanged(followed, oldest)
         if reached < oldest - 1:
@@ -301,7 +303,9 @@ async def watch(
 
 
 def parts(items: Sequence[Change]) -> Iterator[Sequence[Change]]:
-    """Split events into messages at transaction boundaries: many clients accept no more than 4 MiB."""
+    """Split events into messages at transaction boundaries, because many clients accept messages of at most 4
+    MiB.
+    """
     begin = size = 0
     for count, item in enumerate(items):
         fresh = count > begin and item.event.item.mod_revision != items[count - 1].event.item.mod_revision
@@ -314,7 +318,7 @@ def parts(items: Sequence[Change]) -> Iterator[Sequence[Change]]:
 
 
 def kind(event: port.Event) -> int:
-    """The type of an event, as the filters of a watch name it."""
+    """Return the type of an event, in the form that the filters of a watch use."""
     return int(rpc_pb2.WatchCreateRequest.NODELETE if event.deleted else rpc_pb2.WatchCreateRequest.NOPUT)
 
 

@@ -70,7 +70,9 @@ class Kept:
         self._answers: OrderedDict[bytes, _Kept] = OrderedDict()
         self._bytes = 0
         self._callers: OrderedDict[tuple[bytes, str], float] = OrderedDict()
-        """When the coordinator last answered each caller and operation. Nothing is served without such an entry."""
+        """When the coordinator last responded, by caller and operation. Nothing is served for a caller and
+        operation that have no entry here.
+        """
         self._newest = names.NO_VERSION
 
     def keep(self, token: str, verb: str, question: bytes, data: bytes, now: float) -> None:

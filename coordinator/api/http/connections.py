@@ -49,14 +49,14 @@ class Guest(asyncio.Protocol):
         self.source = source
         self.ticket = 0
         self.begun = False
-        """Whether it has sent a request."""
+        """Whether the client has sent a request."""
         self.lost = asyncio.Event()
         self._transport: asyncio.Transport | None = None
         self._reads: asyncio.TimerHandle | None = None
 
     @property
     def connected(self) -> bool:
-        """Whether its handshake is done."""
+        """Whether the TLS handshake is complete."""
         return self._transport is not None
 
     def give_way(self) -> None:
@@ -104,7 +104,9 @@ class Guests:
     """All connections of one application."""
 
     def __init__(self, limit: int | None = None, descriptors: int | None = None) -> None:
-        """`descriptors` limits the open files of all connections together; by default each may have one."""
+        """Create the set of connections. `descriptors` limits the total number of open files of all connections;
+        the default allows one for each connection.
+        """
         self._limit = limit or CONNECTIONS
         self._descriptors = descriptors or self._limit
         self._all: dict[web.RequestHandler, Guest] = {}
@@ -116,7 +118,9 @@ class Guests:
 
     @contextlib.contextmanager
     def borrow(self, descriptors: int) -> Iterator[None]:
-        """Count further descriptors of a connection against the limit. Raises `OSError` if they do not fit."""
+        """Count additional file descriptors of a connection against the limit. Raises `OSError` if they would
+        exceed the limit.
+        """
         if len(self._all) + descriptors > self._descriptors:
             raise OSError(errno.EMFILE, "too many connections")
         self._descriptors -= descriptors

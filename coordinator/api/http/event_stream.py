@@ -39,7 +39,7 @@ Ask = Callable[[views.Events], Awaitable[views.EventsView]]
 
 
 def encoded(kind: str, number: str, data: bytes) -> bytes:
-    """One event in the format of the stream; JSON contains no line breaks."""
+    """Encode one event in the format of the stream. The JSON data contains no line breaks."""
     return b"id: %s\nevent: %s\ndata: %s\n\n" % (number.encode(), kind.encode(), data)
 
 
@@ -50,9 +50,9 @@ class Ring:
         self.last = ""
         self._term = ""
         self._first = 0
-        """Number of the event before the oldest one kept."""
+        """The number of the event that precedes the oldest event in the buffer."""
         self._base = b""
-        """A `reset` to that number, where there was one."""
+        """The encoded `reset` event for the state at `_first`, or empty if there is none."""
         self._kept: deque[bytes] = deque()
 
     def begin(self, last: str, base: bytes = b"") -> None:
@@ -106,7 +106,9 @@ class Hub:
     async def serve(
         self, request: web.Request, ask: Ask, after: str, headers: dict[str, str]
     ) -> web.StreamResponse:
-        """Serve one client until it disconnects. Raises `BusyError`, and what its first request raises."""
+        """Serve one client until it disconnects. Raises `BusyError`, or any error of the client's first request
+        to the coordinator.
+        """
         if self._viewers >= VIEWERS:
             raise bodies.BusyError(
                 f"too many clients are following events (limit {VIEWERS})",

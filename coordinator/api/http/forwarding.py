@@ -49,7 +49,7 @@ class Asking(msgspec.Struct, frozen=True):
     source: str
     request_id: str
     trace: str = ""
-    """The header `traceparent` of a change."""
+    """The `traceparent` header of a request that makes a change."""
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -89,7 +89,7 @@ class Upward:
         """Called after the coordinator has carried out one of the operations in `ENDING`."""
 
     async def ask(self, route: routes.Route, asking: Asking, request: msgspec.Struct | None) -> Answer:
-        """Send the request. If the caller wants to wait longer than one poll may last, repeat it. Raises
+        """Send the request. If the caller wants to wait longer than one poll may last, repeat the request. Raises
         `TiercastError`.
         """
         wait_s = getattr(request, "wait_s", 0.0)

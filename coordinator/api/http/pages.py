@@ -65,5 +65,7 @@ def _read(name: str, body: bytes) -> _File:
 
 
 def wanted(request: web.Request) -> bool:
-    """Whether the caller is a browser that shows pages; `curl` and programs get text."""
+    """Return whether the caller is a browser that displays HTML. `curl` and other programs get plain text
+    instead.
+    """
     return "text/html" in request.headers.get(hdrs.ACCEPT, "")

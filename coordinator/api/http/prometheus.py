@@ -55,7 +55,9 @@ class Page:
         return _text(self._meters.text() + metrics.text((up, *families)))
 
     async def targets(self, request: web.Request, request_id: str) -> web.Response:
-        """The servers of the active revision by site, for Prometheus' `http_sd_configs`. Raises `TiercastError`."""
+        """Return the servers of the active revision by site, for Prometheus' `http_sd_configs`. Raises
+        `TiercastError`.
+        """
         asking = forwarding.Asking(session.token(request), request.remote or "", request_id)
         sites: dict[str, list[str]] = {}
         after = ""

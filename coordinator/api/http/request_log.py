@@ -48,7 +48,7 @@ class Observed:
     def answered(
         self, request: web.Request, request_id: str, response: web.StreamResponse, span_s: float
     ) -> None:
-        """Called once for every request."""
+        """Log a request and update the metrics. Call this exactly one time for every request."""
         resource = request.match_info.route.resource
         known = resource.canonical if resource is not None else "unknown"
         method = request.method if request.method in {"GET", "HEAD", "POST", "DELETE"} else "other"

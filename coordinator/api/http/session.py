@@ -77,7 +77,7 @@ class Sessions:
         self._links: collections.OrderedDict[str, tuple[float, str]] = collections.OrderedDict()
 
     async def login(self, request: web.Request, request_id: str) -> web.Response:
-        """Raises `TiercastError`."""
+        """Log in with a password or a one-time code, and set the session cookie. Raises `TiercastError`."""
         from_here = request.headers.get("Sec-Fetch-Site", "none") in _HERE
         if request.content_type != parameters.JSON or not from_here:
             raise errors.NotAllowedError("logins are only accepted from this server's own web UI")
@@ -99,7 +99,7 @@ class Sessions:
         return _json(sessions.Link(code, LINK_S), 201)
 
     async def shown(self, request: web.Request, request_id: str) -> web.Response:
-        """Raises `TiercastError`."""
+        """Return the current session and its account. Raises `TiercastError`."""
         held = _held(request)
         account = await self._asked(base.Verb.WHOAMI, request, (held, request_id), kv.Nothing(), base.Who)
         return _json(sessions.Session(account, _word(held)))

@@ -25,7 +25,7 @@ _ETAG = re.compile(r'(?:W/)?"(\d{1,15})\.(\d{1,15})"', re.ASCII)
 
 
 def request(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
-    """Path, query and body as one request."""
+    """Combine the path, query and body into one request for the coordinator."""
     decoded = _SPECIAL.get(route.request, _plain)(route, given)
     for name, field in _fields(route.request).items():
         value = getattr(decoded, name)
@@ -83,7 +83,7 @@ def _in_path(route: routes.Route, given: parameters.Given, key: str) -> str | in
 
 
 def _in_query(route: routes.Route, given: parameters.Given) -> dict[str, Any]:
-    """The fields given in the query; `name` is that of a document."""
+    """Return the request fields that the query sets. The query parameter `name` is the name of a document."""
     fields = _fields(route.request)
     known = {key: fields[_field(route, key)] for key in given.query if _field(route, key) in fields}
     result = {field.name: _value(given, key, field.type) for key, field in known.items()}
@@ -126,12 +126,14 @@ _READ: dict[Any, Callable[[parameters.Given, str], Any]] = {
 
 
 def _rollout(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
-    """Over HTTP, counts by site are included unless the query says otherwise."""
+    """Build a rollout request. Over HTTP, counts by site are included unless the query turns them off."""
     return _plain(route, msgspec.structs.replace(given, query={"by_site": "true", **given.query}))
 
 
 def _events(_route: routes.Route, given: parameters.Given) -> msgspec.Struct:
-    """`Last-Event-ID`, or the query parameter for clients that cannot send headers."""
+    """Build an events request. The position comes from `Last-Event-ID`, or from the query parameter `after` for
+    clients that cannot send headers.
+    """
     return views.Events(after=given.last_event or _cursor(given.query.get("after", "")))
 
 
@@ -184,7 +186,7 @@ def _compared(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struc
 
 
 def _repeatable(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struct:
-    """Use the Idempotency-Key as the request id of a change to keys, so that the change is made only once."""
+    """Use the Idempotency-Key as the request id of a change to keys, so that a retry does not repeat the change."""
     key, own = given.idempotency_key, getattr(request, "request", None)
     if own is None or not key:
         return request

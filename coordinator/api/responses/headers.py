@@ -13,7 +13,7 @@ from coordinator.apitypes import base, routes
 
 
 class Meaning(msgspec.Struct, frozen=True):
-    """Status and headers."""
+    """The HTTP status and headers of a response."""
 
     status: int
     headers: Mapping[str, str]

@@ -26,7 +26,7 @@ class Document(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def document(problem: base.Problem, request_id: str) -> Document:
-    """The problem document for a client."""
+    """Build the problem document that is sent to the client."""
     row = statuses.row(problem.code)
     return Document(
         type=TYPE_PREFIX + problem.code,
@@ -41,7 +41,7 @@ def document(problem: base.Problem, request_id: str) -> Document:
 
 
 def of_error(error: errors.TiercastError) -> base.Problem:
-    """The problem of a local error."""
+    """Convert a local error to a problem."""
     return base.Problem(error.code, error.message, error.hint)
 
 
@@ -56,7 +56,7 @@ def answered(code: str, data: bytes) -> base.Problem:
 
 
 def _by_older(problem: base.Problem) -> base.Problem:
-    """Explain the error of a released coordinator that does not know an operation or a field.
+    """Explain the error of an older coordinator that does not know an operation or a field.
 
     The web role has already validated the request, so only an older coordinator can fail in this way.
     """

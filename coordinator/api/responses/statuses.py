@@ -57,7 +57,7 @@ OF_STATUS = {404: "not_found", 405: "method", 408: "slow", 413: "too_large", 415
 
 
 def row(code: str) -> Row:
-    """The row of this code; else that of `internal`."""
+    """Return the row for this code, or the row for `internal` if the code has no row."""
     return BY_CODE.get(code, BY_CODE["internal"])
 
 
