@@ -8,7 +8,7 @@ _RANDOM = random.SystemRandom()
 
 
 class SystemClock:
-    """`effects.Clock` of this machine."""
+    """Implements `effects.Clock` with this machine's clocks."""
 
     monotonic = staticmethod(time.monotonic)  # without a step in between, because every frame needs it
 
@@ -17,7 +17,7 @@ class SystemClock:
 
 
 class SystemRandom:
-    """`effects.Random` of the operating system; suitable for secrets."""
+    """Implements `effects.Random` with the operating system's random source, which is suitable for secrets."""
 
     def uniform(self, low: float, high: float) -> float:
         return _RANDOM.uniform(low, high)

@@ -1,8 +1,9 @@
-"""The compatibility mode: where releases 0.1.0 and 0.2.0 contradict each other, it selects the behaviour of 0.1.0.
+"""Implements the compatibility mode, which selects the behaviour of release 0.1.0 wherever 0.2.0 contradicts it.
 
-The mode belongs to the system. The coordinator publishes it in the signed target, and each server agent records it as a file in
-the server's directory. Worker processes read that file, and the web role passes the mode to commands in a response header.
-`TIERCAST_COMPAT=0.1` turns the mode on for one command or one server. docs/compatibility.md lists the differences.
+The mode is a system-wide setting. The coordinator publishes it in the signed target, and each server agent
+records it as a file in the server's directory. Worker processes read that file, and the web role passes the mode
+to commands in a response header. `TIERCAST_COMPAT=0.1` turns the mode on for one command or one server.
+docs/compatibility.md lists the differences.
 """
 
 import pathlib
@@ -21,7 +22,9 @@ MODE: Final = "0.1"
 VARIABLE: Final = "TIERCAST_COMPAT"
 HEADER: Final = "Tiercast-Compat"
 MARKER: Final = "compatibility"
-"""In the directory of a server. It contains `MODE` or `off`. A server that neither ran 0.1.0 nor was in the mode has no such file."""
+"""The file in a server's directory that records the mode, as `MODE` or `off`. The file is missing if the server
+has never run 0.1.0 and has never been in the mode.
+"""
 _PLACEHOLDERS = ("files", "server", "address", "role", "site")
 _BRACED = rf"\{{(?:{'|'.join(_PLACEHOLDERS)})\}}"
 _DIFFERING = re.compile(rf"(?<![{{$%])\{{state\}}|[$%]{_BRACED}|\{{{_BRACED}\}}")
@@ -52,10 +55,10 @@ def on_server(directory: str | pathlib.Path, *, default: bool = False) -> bool:
 
 
 def update_server(layout: settings.Layout, *, explicit: bool, published: bool | None) -> bool:
-    """Decide and record the mode of a server, and return whether it is on. Raises `OSError`.
+    """Decide and record the mode of a server, and return whether the mode is on. Raises `OSError`.
 
-    `published` is None while the server's target is one that 0.1.0 issued. The server then keeps its recorded mode. If it has
-    none, the mode is on, unless the server has already run 0.2.0.
+    `published` is None while the server's target is one that 0.1.0 issued. The server then keeps its recorded
+    mode. If no mode is recorded, the mode is on, unless the server has already run 0.2.0.
     """
     marker, before = layout.root / MARKER, recorded(layout.root)
     kept = not _ran_later_release(layout) if published is None and before is None else before
@@ -69,13 +72,17 @@ def update_server(layout: settings.Layout, *, explicit: bool, published: bool | 
 
 
 def _ran_later_release(layout: settings.Layout) -> bool:
-    """Return whether the server has files that 0.1.0 never wrote: a program's files in `state/`, or a role's readiness mark."""
+    """Return whether the server has files that 0.1.0 never wrote: a program's files in `state/`, or a role's
+    readiness file.
+    """
     marks = (node / "ready" / node.name.partition("@")[0].split("+")[0] for node in layout.nodes.glob("*@*"))
     return any(layout.state.glob("*/files/*")) or any(mark.is_file() for mark in marks)
 
 
 def fill(text: str, values: Mapping[str, str]) -> str:
-    """Replace placeholders as 0.1.0 did: five names, also inside other braces or after `$` and `%`."""
+    """Replace placeholders as 0.1.0 did. That release knew five names, and replaced them even inside other braces
+    or after `$` and `%`.
+    """
     for name in _PLACEHOLDERS:
         text = text.replace(f"{{{name}}}", values[name])
     return text
@@ -97,5 +104,7 @@ def differing_placeholders(role: "expansion.PlacedRole") -> list[str]:
 
 
 def affected(node: Sequence["expansion.PlacedRole"]) -> Sequence["expansion.PlacedRole"]:
-    """Return the roles of a worker process if it must restart when the mode changes, or else none."""
+    """Return the roles of a worker process if the process must restart when the mode changes. Otherwise return no
+    roles.
+    """
     return node if sharing(node) or any(map(differing_placeholders, node)) else ()

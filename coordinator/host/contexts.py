@@ -31,7 +31,7 @@ _FILE = "tiercast/contexts.yaml"
 
 
 class Context(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One system, with the token to use."""
+    """The connection settings for one Tiercast system, including the token."""
 
     server: str | tuple[str, ...]
     """One address of the form `https://address:port`, or several that are tried in order."""
@@ -41,7 +41,7 @@ class Context(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defa
 
     @property
     def servers(self) -> tuple[str, ...]:
-        """All addresses in order."""
+        """Return all addresses, in the order in which they are tried."""
         return (self.server,) if isinstance(self.server, str) else self.server
 
 
@@ -53,10 +53,10 @@ class Contexts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def path(environment: Mapping[str, str]) -> pathlib.Path:
-    """Return the path of the contexts file. Raises `UsageError` if the environment names no place for it.
+    """Return the path of the contexts file. Raises `UsageError` if the environment does not determine a path.
 
-    `TIERCAST_CONTEXT_FILE` comes first. Otherwise the file is in `XDG_CONFIG_HOME`, unless that variable is not an
-    absolute path or a file already exists in `~/.config`.
+    `TIERCAST_CONTEXT_FILE` takes precedence. Otherwise the file is in `XDG_CONFIG_HOME`, unless that variable is
+    not an absolute path or a file already exists in `~/.config`.
     """
     if named := settings.variable(environment, VARIABLE):
         return pathlib.Path(named)

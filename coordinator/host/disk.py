@@ -34,7 +34,7 @@ class DirectoryDisk:
         _make_directories(self.root)
 
     def read(self, name: str) -> bytes | None:
-        """The file's bytes, or None if there is none."""
+        """Return the file's content, or None if the file does not exist."""
         *folders, last = _parts(name)
         try:
             with self._directory(folders, create=False) as directory:
@@ -45,7 +45,7 @@ class DirectoryDisk:
             return file.read()
 
     def write(self, name: str, data: bytes) -> None:
-        """Replace the file: temporary file, fsync, rename, fsync of the directory."""
+        """Replace the file atomically: write and fsync a temporary file, rename it, and fsync the directory."""
         if self._pairs and self._exchanged(name, data):
             return
         *folders, last = _parts(name)
@@ -105,7 +105,7 @@ class DirectoryDisk:
             os.fsync(directory)
 
     def remove(self, name: str) -> None:
-        """Remove the file durably; no error if there is none."""
+        """Remove the file durably. A missing file is not an error."""
         *folders, last = _parts(name)
         try:
             with self._directory(folders, create=False) as directory:
@@ -115,7 +115,7 @@ class DirectoryDisk:
             return
 
     def names(self, prefix: str = "") -> Sequence[str]:
-        """Sorted names of the files whose name starts with `prefix`; without leftover temporary files."""
+        """Return the sorted names of the files that start with `prefix`, excluding leftover temporary files."""
         folder = prefix.rpartition("/")[0]
         if folder:
             _parts(folder)
@@ -127,7 +127,7 @@ class DirectoryDisk:
 
     @contextlib.contextmanager
     def _directory(self, folders: Sequence[str], *, create: bool) -> Iterator[int]:
-        """A descriptor of the directory to which `folders` lead."""
+        """Yield a descriptor of the directory whose path components are `folders`."""
         current = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             for folder in folders:
@@ -177,12 +177,14 @@ def _write_durably(directory: int, name: str, data: bytes) -> None:
 
 
 def _lacks_inodes(disk: os.statvfs_result) -> bool:
-    """Return whether the file system has run out of inodes. One that allocates them on demand never does."""
+    """Return whether the file system has run out of inodes. A file system that allocates inodes on demand never
+    runs out.
+    """
     return disk.f_files > 0 and disk.f_ffree == 0
 
 
 def _make_directories(path: pathlib.Path) -> None:
-    """Create the missing directories, 0700 and durable, from the top."""
+    """Create the missing directories durably and with mode 0700, starting with the outermost."""
     if path.is_dir():
         return
     _make_directories(path.parent)

@@ -11,19 +11,21 @@ from collections.abc import Awaitable, Callable
 import anyio
 
 COLLECT_AFTER = 20_000
-"""Number of new objects before the garbage collector runs. Decoding a roll-up of a large site creates thousands of
-lasting objects at once: with Python's default of 700, the collector took half of the time and freed nothing.
+"""The number of new objects after which the garbage collector runs. Decoding a roll-up of a large site creates
+thousands of long-lived objects. With Python's default of 700, the collector took half of the time and freed
+nothing.
 """
 
 
 REUSED_BYTES = 1024 * 1024
-"""The size up to which glibc reuses freed buffers. uvloop allocates 256 KiB for every TLS record. By default
-glibc requests that from the kernel and returns it each time, which took two thirds of a connection's CPU time.
+"""The size up to which glibc reuses freed buffers. uvloop allocates 256 KiB for every TLS record. By default,
+glibc requests each such buffer from the kernel and then returns it, which took two thirds of a connection's CPU
+time.
 """
 
 
 def factory() -> Callable[[], asyncio.AbstractEventLoop]:
-    """The factory of the event loop."""
+    """Return the function that creates the event loop."""
     try:
         import uvloop  # noqa: PLC0415 it may be missing
     except ImportError:
@@ -40,6 +42,6 @@ def tune() -> None:
 
 
 def run(main: Callable[[], Awaitable[None]]) -> None:
-    """Run until `main` returns; raises what it raises."""
+    """Run the event loop until `main` returns. Exceptions from `main` propagate."""
     tune()
     anyio.run(main, backend_options={"loop_factory": factory()})

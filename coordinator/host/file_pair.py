@@ -1,7 +1,8 @@
-"""Speeds up a small, frequently replaced file by swapping it with its previous version, which the next write
-overwrites.
+"""Speeds up writes to a small, frequently replaced file. Each write overwrites the file's previous version and
+then swaps the two files.
 
-This takes half the CPU time of creating and removing files, and keeping the descriptors open halves the rest.
+Swapping takes half the CPU time of creating and removing files, and keeping the descriptors open halves that time
+again.
 
 Invariants: the durability guarantees are those of `disk.DirectoryDisk.write`. The previous version is never
 overwritten if others can access it, or if its directory has been moved.

@@ -17,7 +17,9 @@ FILE = "lock"
 
 
 class DirectoryLock:
-    """Held from construction until `release` or the end of the process; children do not inherit it."""
+    """A lock that is held from construction until `release` or until the process exits. Child processes do not
+    inherit it.
+    """
 
     def __init__(self, directory: str | pathlib.Path) -> None:
         """Acquire the lock. Raises `InUseError` with the id of the process that holds it."""
@@ -37,7 +39,7 @@ class DirectoryLock:
             fcntl.flock(self._shield, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
     def release(self) -> None:
-        """Release the lock; the file stays, because removing it would allow two holders."""
+        """Release the lock. The lock file stays, because removing it would let two processes hold the lock."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
             os.close(self._shield)
@@ -56,8 +58,8 @@ class DirectoryLock:
 
 
 def holder(directory: str | pathlib.Path) -> int | None:
-    """Return the id of the process that holds the directory's lock, or None. It never takes the lock, which could
-    disturb a starting server.
+    """Return the id of the process that holds the directory's lock, or None. The check never takes the lock,
+    because that could disturb a starting server.
     """
     try:
         noted = (pathlib.Path(directory) / FILE).read_text(encoding="ascii").strip()

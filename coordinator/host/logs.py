@@ -29,7 +29,9 @@ _SECRET_WORDS = ("secret", "token", "password", "private", "authorization")
 _FACTS = "facts"
 
 Fact = object
-"""Any value with a readable `str`; numbers, booleans and None are kept."""
+"""The value of a log field. Numbers, booleans and None are logged unchanged; any other value needs a readable
+`str`.
+"""
 
 
 class Log:
@@ -146,8 +148,8 @@ def configure(
 
 
 def _event(record: logging.LogRecord) -> str:
-    """Return the record's message. If it has an exception, only the first line is used, because libraries append
-    the exception's text.
+    """Return the record's message. If the record has an exception, return only the first line, because libraries
+    append the exception's text.
     """
     text = record.getMessage()
     return text.partition("\n")[0] if record.exc_info else text
@@ -182,7 +184,7 @@ def _shown(key: str, value: Fact) -> Fact:
 
 
 def _harmless(value: Fact) -> str:
-    """The text on one line, without control characters."""
+    """Return the text as one line, without control characters."""
     text = str(value)
     return text if text.isprintable() else text.encode("unicode_escape").decode()
 

@@ -36,7 +36,7 @@ class Metrics:
         )
 
     def text(self) -> bytes:
-        """The exposition format, for `/metrics`."""
+        """Return the metrics in the Prometheus exposition format, for `/metrics`."""
         return prometheus_client.generate_latest(self._registry)
 
 
@@ -56,7 +56,7 @@ class _Given(registry.Collector):
 
 
 def text(families: Iterable[measurements.Family]) -> bytes:
-    """These metrics in the exposition format."""
+    """Return these metric families in the Prometheus exposition format."""
     held = prometheus_client.CollectorRegistry()
     held.register(_Given(families))
     return prometheus_client.generate_latest(held)

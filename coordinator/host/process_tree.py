@@ -79,7 +79,8 @@ def send(process: effects.ProcessId, signal: int) -> None:
 def end_now(processes: Iterable[effects.ProcessId], within_s: float) -> None:
     """Kill the processes and block until they have exited, so that their ports and files are free.
 
-    A process that the kernel cannot kill, for example because it waits for a dead disk, is left after `within_s`.
+    If the kernel cannot kill a process, for example one that is blocked on a failed disk, stop waiting after
+    `within_s`.
     """
     with contextlib.ExitStack() as stack:
         dying = select.poll()

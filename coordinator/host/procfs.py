@@ -1,6 +1,6 @@
-"""Read Linux processes from /proc: their identity and their relations.
+"""Reads the identity of Linux processes, and their relations to each other, from /proc.
 
-Read-only. A process that ends while it is read counts as missing.
+The module changes nothing. A process that exits while it is being read counts as missing.
 """
 
 import functools
@@ -11,7 +11,7 @@ import msgspec
 
 PROC = pathlib.Path("/proc")
 OWN = 0
-"""In place of a process id: this process."""
+"""Pass this value instead of a process id to refer to the current process."""
 ZOMBIE_STATES = frozenset("ZXx")
 
 
@@ -26,18 +26,18 @@ class Stat(msgspec.Struct, frozen=True):
 
     @property
     def running(self) -> bool:
-        """A zombie has ended: it only waits for its parent to read its status."""
+        """Return whether the process is still running. A zombie counts as exited."""
         return self.state not in ZOMBIE_STATES
 
 
 @functools.cache
 def boot_id() -> str:
-    """The id of this boot of the kernel, from which start ticks count."""
+    """Return the id of the current kernel boot. Process start times are counted in ticks since that boot."""
     return (PROC / "sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
 
 
 def stat(pid: int | str) -> Stat | None:
-    """None if there is no such process."""
+    """Return the status of a process, or None if the process does not exist."""
     try:
         text = (PROC / str(pid) / "stat").read_bytes()
     except (FileNotFoundError, ProcessLookupError):
@@ -50,7 +50,9 @@ def stat(pid: int | str) -> Stat | None:
 
 
 def memory_bytes(pid: int, page_bytes: int) -> int | None:
-    """Resident memory, by the second field of /proc/<pid>/statm; None if there is no such process."""
+    """Return the resident memory of a process (the second field of /proc/<pid>/statm), or None if the process
+    does not exist.
+    """
     try:
         return int((PROC / (str(pid) if pid else "self") / "statm").read_bytes().split()[1]) * page_bytes
     except (FileNotFoundError, ProcessLookupError, PermissionError, IndexError):
@@ -58,7 +60,9 @@ def memory_bytes(pid: int, page_bytes: int) -> int | None:
 
 
 def environment(pid: int) -> tuple[bytes, ...]:
-    """`NAME=value` as given at the start; empty if the process has ended or is not readable for us."""
+    """Return the `NAME=value` entries with which a process started. The result is empty if the process has exited
+    or its environment is not readable.
+    """
     try:
         return tuple((PROC / str(pid) / "environ").read_bytes().split(b"\0"))
     except (FileNotFoundError, ProcessLookupError, PermissionError):
@@ -66,7 +70,7 @@ def environment(pid: int) -> tuple[bytes, ...]:
 
 
 def processes() -> Iterator[Stat]:
-    """All running processes, without zombies."""
+    """Yield all running processes, excluding zombies."""
     for entry in PROC.iterdir():
         result = stat(int(entry.name)) if entry.name.isdigit() else None
         if result is not None and result.running:

@@ -1,4 +1,6 @@
-"""The installed role types, found by entry point; each is checked against the contract when it is loaded."""
+"""Finds the installed role types by their entry points, and checks each against the role interface when loading
+it.
+"""
 
 import importlib.metadata
 from collections.abc import Callable
@@ -20,8 +22,8 @@ def load(
 ) -> role.Catalogue:
     """Return all usable role types by name.
 
-    An unusable type is omitted, and `tell` is called with its name and the reason. Documents that need it are
-    rejected, but all other types keep working.
+    An unusable type is omitted, and `tell` is called with its name and the reason. Documents that need that type
+    are rejected, but all other types keep working.
     """
     result: dict[names.RoleTypeName, role.RoleType] = {}
     for point in importlib.metadata.entry_points(group=group):

@@ -1,7 +1,7 @@
 """Reads passwords and passphrases from the first line of a file or of standard input, never from an argument.
 
-An existing secret may have several readings. Version 0.1.0 decoded some bytes differently, and only its reading
-matches what it encrypted or stored.
+An existing secret may have several possible decodings, called *readings*. Version 0.1.0 decoded some bytes
+differently, so data that 0.1.0 encrypted or stored matches only that version's decoding.
 
 Invariant: a secret decodes to the same text however it was saved or typed.
 """
@@ -19,8 +19,8 @@ PIPED = "standard input"
 
 
 def file(path: pathlib.Path, *, new: bool) -> tuple[str, ...]:
-    """Return the possible readings of a file's first line; a new secret has only one. Raises `UsageError`, which
-    never reveals the secret.
+    """Return the possible decodings of a file's first line. A new secret has only one decoding. Raises
+    `UsageError`, which never reveals the secret.
     """
     try:
         with path.open("rb") as opened:
@@ -31,7 +31,7 @@ def file(path: pathlib.Path, *, new: bool) -> tuple[str, ...]:
 
 
 def piped(stdin: BinaryIO, *, new: bool) -> tuple[str, ...]:
-    """Return the possible readings of the first line of standard input; see `file`."""
+    """Return the possible decodings of the first line of standard input; see `file`."""
     return readings(_line(stdin), PIPED, new=new)
 
 
@@ -48,7 +48,9 @@ def next_line(stdin: BinaryIO) -> tuple[bytes, BinaryIO]:
 
 
 def readings(data: bytes, source: str, *, new: bool) -> tuple[str, ...]:
-    """Return the possible readings of the first line of `data`, with the standard one first. Raises `UsageError`."""
+    """Return the possible decodings of the first line of `data`, with the standard one first. Raises
+    `UsageError`.
+    """
     former = io.TextIOWrapper(io.BytesIO(data), "utf-8", "surrogateescape").readline().rstrip("\r\n")
     try:
         text = decoding.secret(data).partition("\n")[0]
@@ -78,8 +80,8 @@ def _unread(source: str, wrong: decoding.NotTextError) -> errors.UsageError:
 
 
 def _line(stream: BinaryIO) -> bytes:
-    """Reads one line at most; in an encoding with two bytes per character it reads everything, because lines do not
-    end at a line feed byte.
+    """Read at most one line. If the encoding has two bytes per character, read the remaining input too, because a
+    line feed byte does not mark the end of a line there.
     """
     line = stream.readline(LINE_BYTES)
     return line + stream.read(LINE_BYTES) if _is_wide(line) else line

@@ -50,7 +50,7 @@ def filled(root: pathlib.Path) -> Iterator[disk.DirectoryDisk]:
 
 
 def emptied(root: pathlib.Path, *, existed: bool) -> None:
-    """Remove what `filled` has written, and the directory itself unless it existed before."""
+    """Remove what `filled` has written. Also remove the directory itself, unless it existed before."""
     _clear(root)
     if not existed:
         with contextlib.suppress(OSError):
@@ -81,7 +81,9 @@ def _move_up(root: pathlib.Path) -> None:
 
 
 def _clear(root: pathlib.Path) -> None:
-    """Remove the entries and then the staging directory, whose identity marks the other entries as leftovers."""
+    """Remove the entries first and the staging directory last, because the `identity` in the staging directory is
+    what marks the other entries as leftovers.
+    """
     for name in (*reversed(ENTRIES), _STAGE):
         place = root / name
         if place.is_dir():

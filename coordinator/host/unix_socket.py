@@ -44,7 +44,9 @@ async def serve(
     mode: int = 0o600,
     task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve until cancelled; reports its start once it listens. Raises `OSError` if the path cannot be used at first."""
+    """Serve until cancelled, and notify `task_status` when the socket is listening. Raises `OSError` if the path
+    cannot be used at startup.
+    """
     listener = await _listen(path, mode)
     task_status.started()
     try:
@@ -84,8 +86,8 @@ async def _replaced(path: str, mode: int) -> anyio.abc.SocketListener:
 
 
 def connect(connected: socket.socket, path: str, directory: str | pathlib.Path) -> None:
-    """Connect, waiting for a removed socket to be recreated as long as a process holds the lock of `directory`.
-    Blocking. Raises `OSError`.
+    """Connect to a socket. If the socket file is missing and a process holds the lock of `directory`, block
+    briefly until the file is recreated. Raises `OSError`.
     """
     pause = threading.Event()
     for _ in range(round(BACK_S / PAUSE_S)):

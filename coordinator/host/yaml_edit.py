@@ -79,7 +79,9 @@ def _added(text: str, node: yaml.MappingNode, new: Mapping[str, Any]) -> _Edit:
 
 
 def _end(node: yaml.Node) -> int:
-    """The end of the last value; a block's own end mark is after the comments that follow it."""
+    """Return the offset at which the node's last value ends. A block's own end position would include the
+    comments that follow it.
+    """
     if isinstance(node, yaml.CollectionNode) and not node.flow_style and node.value:
         last = node.value[-1]
         return _end(last[1] if isinstance(last, tuple) else last)
