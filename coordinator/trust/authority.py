@@ -1,10 +1,11 @@
-"""The cluster's certificate authority, and a server's identity as files and as an enrolment bundle.
+"""Implements the cluster's certificate authority, and stores a server's identity as files or as an enrolment
+bundle.
 
-This module decides which servers get a certificate, and `certificates` builds them. All file access goes through
-`effects.Disk`, which creates files with mode 0600 in directories with mode 0700.
+This module decides which servers get a certificate, and `certificates` builds the certificates. All file access
+goes through `effects.Disk`, which creates files with mode 0600 in directories with mode 0700.
 
-Invariant: an identity consists of several files and exists only once the last one is written, so a crash leaves
-no identity instead of a partial one.
+Invariant: an identity consists of several files and does not exist until the last one is written, so a crash
+never leaves a partial identity.
 """
 
 import hmac
@@ -26,11 +27,11 @@ ADMISSION_FILE = "identity/admission"
 JOINED_FILE = "identity/joined"
 """The parents that an enrolled server contacts first, as JSON: [[address, port], ...]."""
 CURRENT_FILE = "identity/current"
-"""The identity after its first renewal. Until then, the files from the enrolment are used."""
+"""The file that holds the identity after its first renewal. Until then, the files from the enrolment are used."""
 NEXT_KEY_FILE = "identity/next.key"
 """A private key for which a certificate has been requested but not issued yet."""
 ROTATED_FILE = "identity/authority/current"
-"""The authority after its first rotation."""
+"""The file that holds the authority after its first rotation."""
 _BACK = "restore identity/ from a backup, or move this file aside: the previous identity may still be valid"
 CHAIN = 32  # former CAs that a handshake can be chained to, at 700 bytes each; a context that pins an older one must be made anew
 BUNDLE_VERSION = 1
@@ -49,7 +50,9 @@ class Authority(msgspec.Struct, frozen=True):
     number: int = 1
     """Serial number; each rotation increments it."""
     former_secret_keys: tuple[bytes, ...] = ()
-    """The keys for secrets from before each rotation of the signing key, newest first. Old snapshots need them."""
+    """The encryption keys for secrets that were in use before each rotation of the signing key, newest first. Old
+    snapshots need them.
+    """
 
     def __repr__(self) -> str:
         return f"Authority(cluster={self.cluster!r})"
@@ -64,7 +67,7 @@ class Authority(msgspec.Struct, frozen=True):
         return (secret_values.derive_key(self.signing_private), *self.former_secret_keys)
 
     def first_trust(self) -> bytes:
-        """The signed `trust` object that the cluster starts with."""
+        """Return the signed `trust` object that the cluster starts with."""
         signer = self.signer()
         body = signing.TrustBody(1, 1, (signer.unendorsed(),), (self.ca_pem,))
         return signer.sign(signing.TRUST, msgspec.msgpack.encode(body))
@@ -170,7 +173,9 @@ class Identity(msgspec.Struct, frozen=True):
         return certificates.key_digest(certificates.private_key(self.key_pem).public_key())
 
     def replace(self, disk: effects.Disk) -> None:
-        """Replace the saved identity. One file, so that a crash leaves either the old identity or this one."""
+        """Replace the saved identity. The new identity is written as one file, so a crash leaves either the old
+        or the new one.
+        """
         disk.write(CURRENT_FILE, msgspec.msgpack.encode((self.key_pem, self.cert_pem, self.ca_pem)))
 
     @classmethod
@@ -192,7 +197,9 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 class Bundle(msgspec.Struct, frozen=True):
-    """All that a new server needs for its first start. Secret: it contains the private key."""
+    """Everything that a new server needs for its first start. Keep it secret, because it contains the private
+    key.
+    """
 
     identity: Identity
     trust: bytes
@@ -221,9 +228,10 @@ def create_authority(cluster: names.ClusterId, wall_s: float) -> Authority:
 
 
 def issue(authority: Authority, server_id: names.ServerId, public: bytes, wall_s: float) -> bytes:
-    """The certificate (PEM) of a server's public key (PEM), followed by the cross-certificates to former CAs.
+    """Issue a certificate for a server's public key, and return it followed by the cross-certificates to former
+    CAs. The key and the result are PEM.
 
-    Raises `IdentityError` on a key that is not P-256.
+    Raises `IdentityError` if the key is not P-256.
     """
     leaf = certificates.of_server(_issuer(authority), authority.cluster, server_id, public, wall_s)
     return b"".join((leaf, *authority.chain))
@@ -241,8 +249,8 @@ def issue_https(
 
 
 def program_mark(authority: Authority, token: str) -> str:
-    """Return the `ProgramIdentity.mark` for a token. It changes when the signing key is rotated, but not when the
-    CA is.
+    """Return the HMAC that ties a client certificate to a token (`ProgramIdentity.mark`). The HMAC changes when
+    the signing key is rotated, but not when the CA is rotated.
     """
     return hmac.new(authority.signing_private, f"program certificate {token}".encode(), "sha256").hexdigest()
 
@@ -261,14 +269,14 @@ def issue_program(
 
 
 def enrolled(authority: Authority, server_id: names.ServerId, wall_s: float) -> Identity:
-    """A new identity with a newly generated key."""
+    """Create a server identity with a newly generated key."""
     key_pem = certificates.new_key()
     cert_pem = issue(authority, server_id, certificates.public_pem(key_pem), wall_s)
     return Identity(server_id, authority.cluster, key_pem, cert_pem, authority.ca_pem)
 
 
 def bundle(identity: Identity, trust: bytes, admission: bytes, parents: Sequence[tuple[str, int]]) -> bytes:
-    """The file that `server enroll` writes and `server run --identity` reads."""
+    """Return the content of the file that `server enroll` writes and `server run --identity` reads."""
     pems = (identity.key_pem, identity.cert_pem, identity.ca_pem)
     file = _BundleFile(BUNDLE_VERSION, *pems, trust, admission, tuple(parents))
     return msgspec.json.format(msgspec.json.encode(file), indent=2) + b"\n"

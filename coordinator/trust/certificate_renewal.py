@@ -60,7 +60,7 @@ class Wanted(msgspec.Struct, frozen=True):
 def request(
     cluster: names.ClusterId, server_id: names.ServerId, old_pem: bytes, new_pem: bytes, *, uses: bool
 ) -> bytes:
-    """Build a request; needs both private keys (PEM), which may be the same key."""
+    """Build a request from the old and the new private key (PEM), which may be the same key."""
     csr = certificates.signing_request(new_pem, server_id)
     statement = _statement(cluster, server_id, csr, uses=uses)
     signature = certificates.private_key(old_pem).sign(statement, ec.ECDSA(hashes.SHA256()))
@@ -69,8 +69,8 @@ def request(
 
 
 def read(cluster: names.ClusterId, data: bytes) -> Wanted:
-    """Verify a request. Raises `UnauthenticatedError` on an invalid signature. The caller checks that the signing key
-    is that server's.
+    """Verify a request. Raises `UnauthenticatedError` if a signature is invalid. The caller must check that the
+    signing key belongs to the requesting server.
     """
     try:
         request = msgspec.msgpack.decode(data, type=Request)

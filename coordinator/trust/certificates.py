@@ -59,14 +59,14 @@ class Issuer(msgspec.Struct, frozen=True):
 
 
 def new_key() -> bytes:
-    """A new ECDSA P-256 private key, PEM."""
+    """Generate an ECDSA P-256 private key, and return it as PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     form = serialization.PrivateFormat.PKCS8
     return key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
 
 
 def public_pem(key_pem: bytes) -> bytes:
-    """The public half of a private key, PEM; sent in a request for a certificate."""
+    """Return the public key (PEM) of a private key, for use in a certificate request."""
     form = serialization.PublicFormat.SubjectPublicKeyInfo
     return private_key(key_pem).public_key().public_bytes(serialization.Encoding.PEM, form)
 
@@ -82,7 +82,9 @@ def key_digest(key: object) -> str:
 
 
 def signing_request(key_pem: bytes, common: str) -> bytes:
-    """A certificate signing request (PKCS #10, PEM): the public key, signed by its own private key."""
+    """Return a certificate signing request (PKCS #10, PEM), which contains the public key and is signed with the
+    private key.
+    """
     builder = x509.CertificateSigningRequestBuilder().subject_name(_name(common))
     return builder.sign(private_key(key_pem), hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
@@ -117,10 +119,11 @@ def without_path_limit(issuer: Issuer) -> bytes:
 
 
 def succeeded(old: Issuer, new: Issuer, wall_s: float) -> bytes:
-    """Cross-certificate (PEM) of the new root, signed by the old one: clients that trust only the old root accept the
-    new one.
+    """Return a cross-certificate (PEM) for the new root, signed by the old root, so that clients that trust only
+    the old root accept the new one.
 
-    Both roots have one name, so it is self-issued (RFC 5280 section 3.2) and does not count towards the path length.
+    Both roots have the same name, so the cross-certificate is self-issued (RFC 5280 section 3.2) and does not
+    count towards the path length.
     """
     successor = x509.load_pem_x509_certificate(new.ca_pem)
     root_name = x509.load_pem_x509_certificate(old.ca_pem).subject
@@ -221,8 +224,8 @@ def named(certificate: x509.Certificate) -> tuple[names.ClusterId, names.ServerI
 
 
 def authority_id(ca_pem: bytes) -> str:
-    """Return a CA's key identifier. Certificates refer to their CA by it, because all CAs of a cluster have the
-    same name.
+    """Return a CA's key identifier. Certificates refer to their CA by this identifier, because all CAs of a
+    cluster have the same name.
 
     Raises `x509.ExtensionNotFound` or one of `UNREADABLE`.
     """

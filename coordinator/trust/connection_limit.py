@@ -1,10 +1,11 @@
-"""Limits the number of unauthenticated connections by evicting one from the source that has the most.
+"""Limits the number of unauthenticated connections by evicting one from the source address that has the most
+connections.
 
 If new connections were rejected at the limit instead, one peer could lock out all others by never finishing its
 handshakes.
 
-Invariant: at most `room` connections are held. A further one evicts the oldest connection of the source that has
-the most, counting the new one. A source therefore never loses a connection to a source that has more.
+Invariant: at most `room` connections are open. A further connection evicts the oldest connection of the source
+that has the most, counting the new one. A source therefore never loses a connection to a source that has more.
 """
 
 import contextlib

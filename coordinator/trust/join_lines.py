@@ -32,7 +32,7 @@ class Line(msgspec.Struct, frozen=True):
     """A join token, which an administrator gives to the owner of a new machine."""
 
     pin: str
-    """sha256 of the CA certificate, hexadecimal."""
+    """The fingerprint of the CA certificate: its sha256 in hexadecimal."""
     id: str
     secret: str
 
@@ -65,10 +65,11 @@ def pin(ca_pem: bytes) -> str:
 
 
 def vouched(wanted: str, roots: tuple[bytes, ...], der: bytes) -> tuple[names.ClusterId, bytes]:
-    """Verify a peer's certificate against the pinned CA, and return the cluster id and that CA (PEM).
+    """Verify a peer's certificate against the CA with the expected fingerprint, and return the cluster id and
+    that CA (PEM).
 
-    `wanted` is the pin, and `roots` are the CAs that the peer presented. Raises `IdentityError` if none of them
-    matches the pin, or if the pinned CA did not issue the certificate.
+    `wanted` is the fingerprint, and `roots` are the CAs that the peer presented. Raises `IdentityError` if none
+    of them has the fingerprint, or if the matching CA did not issue the certificate.
     """
     pinned = next((root for root in roots if pin(root) == wanted), None)
     if pinned is None:
@@ -96,8 +97,8 @@ def secret(ca_key_pem: bytes, cluster: names.ClusterId, line_id: str) -> str:
 
 
 def request_proof(line: Line, cluster: names.ClusterId, public: bytes, wall_s: float) -> bytes:
-    """Return the proof with which a machine requests a certificate for its public key (DER). `wall_s` is its
-    current time.
+    """Return the proof with which a machine requests a certificate for its public key (DER). `wall_s` is the
+    machine's current time.
     """
     return _proof(line.secret, _JOIN, cluster, line.id, public, repr(wall_s).encode())
 
@@ -110,7 +111,7 @@ def grant_proof(line: Line, cluster: names.ClusterId, public: bytes, grant: byte
 
 
 def same(data: bytes, other: bytes) -> bool:
-    """Whether two proofs are equal, in constant time."""
+    """Return whether two proofs are equal, comparing them in constant time."""
     return hmac.compare_digest(data, other)
 
 

@@ -55,12 +55,14 @@ def checked(password: str, name: str) -> bytes:
 
 
 def hashed(password: bytes, cost: Cost, random: effects.Random) -> str:
-    """The PHC string to store for a password that `checked` has accepted."""
+    """Hash a password that `checked` has accepted, and return the PHC string to store."""
     return _kdf(cost, bytes.fromhex(random.token(SALT_BYTES))).derive_phc_encoded(password)
 
 
 def matches(password: str, stored: str, cost: Cost) -> bool:
-    """Whether the password matches the stored hash. With an empty `stored` it takes as long and returns False."""
+    """Return whether the password matches the stored hash. If `stored` is empty, the check takes the same time
+    and returns False.
+    """
     given = _bytes(unicodedata.normalize("NFKC", password[: limits.PASSWORD_CHARACTERS + 1]))
     if not usable(stored):
         _kdf(cost, _NOBODYS).derive(given)
@@ -73,7 +75,7 @@ def matches(password: str, stored: str, cost: Cost) -> bool:
 
 
 def usable(stored: str) -> bool:
-    """Whether a stored hash has our format and costs no more than ours."""
+    """Return whether a stored hash has Tiercast's format and its cost does not exceed Tiercast's own."""
     match = _STORED.fullmatch(stored)
     if match is None:
         return False

@@ -29,4 +29,6 @@ class ProgramIdentity(msgspec.Struct, frozen=True):
     issuer: str = ""
     """The `certificates.authority_id` of the CA that issued the certificate."""
     mark: str = ""
-    """Proves to the coordinator that it issued a certificate for this token, even after a CA rotation."""
+    """An HMAC that proves to the coordinator that it issued a certificate for this token, even after a CA
+    rotation.
+    """

@@ -45,7 +45,9 @@ def sealed(public_pem: bytes, data: bytes, to: str) -> bytes:
 
 
 def opened(key_pem: bytes, box: bytes, to: str) -> bytes:
-    """Decrypt a box. Raises `DamagedError` if it is for another key or recipient, or was altered."""
+    """Decrypt the result of `sealed`. Raises `DamagedError` if the data is for another key or recipient, or was
+    altered.
+    """
     try:
         result = msgspec.msgpack.decode(box, type=_Box)
         once = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), result.public)

@@ -1,8 +1,9 @@
-"""A server's request for a secret, and the coordinator's response. This module does no I/O.
+"""Defines a server's request for a secret, and the coordinator's response. This module does no I/O.
 
-The server signs the request with the key of its certificate, and the coordinator encrypts the response to that key. A
-relay can neither read the value nor change it, because the server compares the result with the pin in the signed
-document. Large values travel in pieces, so that each request finishes in time on a slow line.
+The server signs the request with the key of its certificate, and the coordinator encrypts the response to that
+key. A relay therefore cannot read the value. Nor can it change the value, because the server compares the result
+with the version and digest (the *pin*) in the signed document. Large values are sent in chunks, so that each
+request finishes in time on a slow network.
 """
 
 import msgspec
@@ -27,7 +28,7 @@ class Wanted(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def key(self) -> str:
-        """Identifies the response in a bundle."""
+        """Return the key under which a bundle stores the response to this request."""
         return f"{self.server_id} {self.pin} {self.offset}"
 
 
@@ -39,7 +40,9 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Piece(msgspec.Struct, frozen=True):
-    """The response: a part of the payload that only the server can decrypt, or the reason why there is none."""
+    """The response: a chunk of the payload that only the requesting server can decrypt, or the reason why no
+    chunk was sent.
+    """
 
     box: bytes = b""
     problem: str = ""
@@ -62,29 +65,29 @@ def read(cluster: names.ClusterId, data: bytes) -> tuple[Wanted, str]:
 
 
 def respond(wanted: Wanted, payload: bytes) -> Piece:
-    """Encrypt the requested piece of a payload to the server."""
+    """Encrypt the requested chunk of a payload to the server's public key."""
     start = max(0, wanted.offset)
     return Piece(sealing.sealed(wanted.public_pem, payload[start : start + PIECE_BYTES], _recipient(wanted)))
 
 
 class Download:
-    """The server's side of the transfer of one version. It resumes after a failed request."""
+    """A server's download of one version of a secret. The download resumes after a failed request."""
 
     def __init__(self, name: str, pin: str) -> None:
         self._name, self._pin = name, pin
         self._received = b""
 
     def request(self, identity: authority.Identity) -> bytes:
-        """Return the request for the next piece."""
+        """Return the request for the next chunk."""
         wanted = self._wanted(identity)
         key = certificates.private_key(identity.key_pem)
         signature = key.sign(_statement(identity.cluster, wanted), ec.ECDSA(hashes.SHA256()))
         return msgspec.msgpack.encode(Request(wanted, signature))
 
     def take(self, identity: authority.Identity, response: bytes) -> bytes | None:
-        """Add a response. Return the verified payload, or None if more pieces follow.
+        """Add a response. Return the verified payload, or None if more chunks follow.
 
-        Raises `NotFoundError` if the coordinator did not send a piece, or `DamagedError` if the data was altered.
+        Raises `NotFoundError` if the coordinator did not send a chunk, or `DamagedError` if the data was altered.
         """
         try:
             piece = msgspec.json.decode(response, type=Piece)
@@ -111,5 +114,8 @@ def _statement(cluster: names.ClusterId, wanted: Wanted) -> bytes:
 
 
 def _recipient(wanted: Wanted) -> str:
-    """Bind a piece to its place. The result never equals a server's id, to which the authority's keys are sealed."""
+    """Return the recipient id that binds an encrypted chunk to its server, secret version and offset.
+
+    The result never equals a bare server id, which is the recipient id when the authority's keys are encrypted.
+    """
     return f"{wanted.server_id} secret {wanted.pin} {wanted.offset}"

@@ -1,7 +1,9 @@
-"""Encrypts the values of secrets at rest, and ties a value to its pin. This module does no I/O.
+"""Encrypts the values of secrets at rest, and computes their *pins*. A pin is the version number and digest by
+which a document refers to a value. This module does no I/O.
 
-A value travels and is stored as a *payload*: 32 random bytes, the value, and padding (ISO/IEC 7816-4) that hides the
-length of a password. The pin contains a digest of the payload. Everyone who can read the document sees the pin, but cannot test guesses against it without the random bytes.
+A value is sent and stored as a *payload*: 32 random bytes, the value, and padding (ISO/IEC 7816-4) that hides the
+length of a password. The pin's digest covers the whole payload. Everyone who can read the document sees the pin,
+but cannot test guesses against it without the random bytes.
 """
 
 import hashlib
@@ -23,7 +25,7 @@ _DIGEST_CHARACTERS = 32  # 128 bits; forging a value requires a second preimage,
 
 
 def new_payload(value: bytes) -> bytes:
-    """Return the payload of a new version."""
+    """Return the payload for a new version of a secret: random bytes, the value and padding."""
     data = os.urandom(SALT_BYTES) + value + b"\x80"
     return data + bytes(-len(data) % BLOCK_BYTES)
 
@@ -33,7 +35,7 @@ def value_of(payload: bytes) -> bytes:
 
 
 def pin_of(version: int, payload: bytes) -> str:
-    """Return the pin by which a document refers to this payload."""
+    """Return the version number and digest (the pin) by which a document refers to this payload."""
     return f"{version}-{hashlib.sha256(payload).hexdigest()[:_DIGEST_CHARACTERS]}"
 
 
@@ -43,18 +45,20 @@ def derive_key(seed: bytes) -> bytes:
 
 
 def key_id(key: bytes) -> str:
-    """Return a public name for a key."""
+    """Return an id for a key that is safe to publish."""
     return hashlib.sha256(b"tiercast/1 secrets key id" + key).hexdigest()[:16]
 
 
 def encrypt(key: bytes, payload: bytes, pin: str) -> bytes:
-    """Encrypt a payload with AES-256-GCM, and bind it to its pin."""
+    """Encrypt a payload with AES-256-GCM, and bind the ciphertext to `pin`, the payload's version and digest."""
     nonce = os.urandom(_NONCE_BYTES)
     return nonce + aead.AESGCM(key).encrypt(nonce, payload, pin.encode())
 
 
 def decrypt(key: bytes, data: bytes, pin: str) -> bytes:
-    """Return the payload. Raises `DamagedError` if the key or the pin differs, or if the data was altered."""
+    """Decrypt a payload. Raises `DamagedError` if `key` or `pin` is not the one used for encryption, or if the
+    data was altered.
+    """
     try:
         return aead.AESGCM(key).decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], pin.encode())
     except (ValueError, exceptions.InvalidTag) as wrong:

@@ -31,7 +31,7 @@ def sign(identity: authority.Identity, kind: str, payload: bytes) -> bytes:
 
 
 def verify(cluster: names.ClusterId, kind: str, data: bytes) -> Statement:
-    """Return a statement whose signature matches its own key. Raises `SignatureError`."""
+    """Decode a statement, and verify its signature with the public key that it contains. Raises `SignatureError`."""
     try:
         statement = msgspec.msgpack.decode(data, type=Statement)
         signed = _signed_bytes(cluster, kind, statement.server_id, statement.payload)

@@ -78,7 +78,7 @@ def pinned_client_context(ca_pem: bytes) -> ssl.SSLContext:
 
 
 def peer_identity(peer: ssl.SSLObject, cluster: names.ClusterId, wall_s: float) -> peers.PeerIdentity:
-    """The identity of the peer after a finished handshake. Raises `IdentityError`."""
+    """Return the peer's identity after a completed handshake. Raises `IdentityError`."""
     return identified(peer.getpeercert(True), cluster, wall_s)
 
 

@@ -42,10 +42,10 @@ def identifier(text: str) -> str | None:
 
 
 def digest(text: str) -> str:
-    """The digest to store for a token."""
+    """Return the digest to store for a token."""
     return hashlib.sha256(text.encode()).hexdigest()
 
 
 def matches(text: str, stored: str) -> bool:
-    """Whether the text is the token whose digest is stored."""
+    """Return whether the text is the token that has the stored digest."""
     return hmac.compare_digest(digest(text), stored)
