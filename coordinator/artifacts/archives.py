@@ -123,7 +123,7 @@ def _normalised(name: bytes) -> bytes:
 
 
 class _Budgeted:
-    """A stream that yields only as many bytes as the member that is being read may have."""
+    """A stream that limits how many bytes can be read for the current archive member."""
 
     def __init__(self, stream: IO[bytes]) -> None:
         self._stream = stream
@@ -202,7 +202,9 @@ def _read_zip(file: IO[bytes], members: _Members) -> None:
 
 
 def _zip_name(member: zipfile.ZipInfo) -> bytes:
-    """Return a member's name. Unix tools store names as they are, and some Windows tools use backslashes."""
+    """Return the name of a zip member. Unix tools store names unchanged, whereas some Windows tools use
+    backslashes as separators.
+    """
     if member.create_system == _ZIP_UNIX:
         return member.filename.encode("utf-8" if member.flag_bits & _ZIP_UTF8 else "cp437")
     name = member.filename.replace("\\", "/")

@@ -45,7 +45,9 @@ def load(artifacts: store.Store, digest: str) -> sources.Source:
 
 
 def verify(artifacts: store.Store, digest: str) -> Summary:
-    """Compare an artifact with its manifest, and mark it as verified or not. Raises `DamagedError`."""
+    """Compare an artifact's files with its manifest, and record whether the artifact passed. Raises
+    `DamagedError`.
+    """
     try:
         source = load(artifacts, digest)
         _compare(source)
@@ -114,8 +116,8 @@ def _load_base(artifacts: store.Store, base: str) -> sources.Source | None:
 
 
 def import_pack(artifacts: store.Store, path: pathlib.Path, digest: str, name: str) -> Summary:
-    """Store the artifact in a pack, or repair the stored copy. Raises `DamagedPackError`, `DamagedBaseError`,
-    `NoSpaceError`, and the errors of `manifest.check`.
+    """Unpack a pack into the store, or use it to repair the stored copy of the artifact. Raises
+    `DamagedPackError`, `DamagedBaseError`, `NoSpaceError`, and the errors of `manifest.check`.
     """
     pack.check(path)
     scratch, base_digest = artifacts.new_scratch(), ""
@@ -143,7 +145,7 @@ def import_pack(artifacts: store.Store, path: pathlib.Path, digest: str, name: s
 
 
 def extract_pack(path: pathlib.Path, digest: str, scratch: pathlib.Path, folder: pathlib.Path) -> Summary:
-    """Write the artifact in a pack without a base to a folder, with its original modes. Raises `DamagedError`.
+    """Unpack a pack that has no base into `folder`, restoring the original file modes. Raises `DamagedError`.
 
     The files are verified in `scratch`, a new folder on the same file system, before they are moved.
     """
@@ -167,7 +169,9 @@ def _write_files(
     base: sources.Source | None,
     duplicate: Callable[[bytes, bytes], object],
 ) -> None:
-    """Create the entries below a new folder. The files are write-protected, and the folders are not yet."""
+    """Create the entries below a new folder. The files are write-protected, but the folders stay writable for
+    now.
+    """
     in_base = (
         {} if base is None else {entry.content: entry for entry in base.entries if entry.kind is Kind.FILE}
     )

@@ -57,7 +57,7 @@ def of(entries: Iterable[Entry]) -> Manifest:
 
 
 def encode(manifest: Manifest) -> bytes:
-    """Raises `TooLargeError`."""
+    """Encode a manifest as msgpack. Raises `TooLargeError` if the result exceeds the size limit."""
     encoded = msgspec.msgpack.encode(manifest)
     if len(encoded) > limits.ARTIFACT_MANIFEST_BYTES:
         raise errors.TooLargeError(
@@ -69,7 +69,7 @@ def encode(manifest: Manifest) -> bytes:
 
 
 def decode(encoded: bytes) -> Manifest:
-    """Raises `DamagedError`, and the errors of `check`."""
+    """Decode and check a manifest. Raises `DamagedError` if it cannot be decoded, or the errors of `check`."""
     try:
         manifest: Manifest = msgspec.msgpack.decode(encoded, type=Manifest)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -92,7 +92,7 @@ def file_count(manifest: Manifest) -> int:
 
 
 def quoted(path: bytes) -> str:
-    """Return a path for a message."""
+    """Format a path for use in a message."""
     return repr(path.decode(errors="replace")[:200])
 
 
@@ -163,7 +163,9 @@ def _parent(path: bytes) -> bytes:
 
 
 def _escapes(path: bytes, links: Mapping[bytes, bytes]) -> bool:
-    """Resolve a link as the kernel would, including the links on its way. A loop leads nowhere."""
+    """Return whether a symbolic link leads outside the artifact. Links are followed as the kernel would follow
+    them, and a loop does not count as an escape.
+    """
     position, _, name = path.rpartition(b"/")
     remaining, followed = [name], 0
     while remaining and followed <= _LINKS_FOLLOWED:

@@ -34,7 +34,7 @@ class Want(Message, frozen=True, tag=2):
     bases: Annotated[tuple[Digest, ...], msgspec.Meta(max_length=BASES)] = ()
     """The versions that the client has, the most useful first."""
     suspect: bool = False
-    """The last download was damaged, so the server should check its cached pack."""
+    """Whether the last download was damaged, in which case the server should check its cached pack."""
 
 
 class Read(Message, frozen=True, tag=3):
@@ -59,7 +59,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
     """The size of the pack, or 0 while it is unknown."""
     left_s: Size | None = None
     problem: Text = ""
-    """Why the download is not advancing. It continues automatically."""
+    """Why the download is stalled. The download resumes automatically."""
     failure: Text = ""
     """An error code if the problem needs an operator, as a full disk does."""
 

@@ -1,11 +1,12 @@
-"""Packs: one file that turns an artifact that the receiver has (the base), or nothing, into another artifact.
+"""Reads and writes packs. A pack is one file that contains an artifact, either in full or as a patch against an
+artifact that the receiver already has (the base).
 
-A pack consists of `MAGIC`, a `Header`, `Block` records, and the SHA-256 digest of all that, which is the pack's id.
-The header has the manifest as a zstd patch against the base's manifest. The blocks have the content that the base
-lacks, in the order of the manifest, as zstd patches against the base's most similar files.
+A pack consists of `MAGIC`, a `Header`, `Block` records, and the SHA-256 digest of all that, which is the pack's
+id. The header has the manifest as a zstd patch against the base's manifest. The blocks have the content that the
+base lacks, in the order of the manifest, as zstd patches against the base's most similar files.
 
-Invariant: `Reader` checks the manifest against the expected digest before it returns it, and every file against
-the manifest. A pack can therefore come from an untrusted place.
+Invariant: `Reader` checks the manifest against the expected digest before returning the manifest, and checks
+every file against the manifest. A pack can therefore come from an untrusted source.
 """
 
 import hashlib
@@ -68,7 +69,9 @@ class DamagedBaseError(errors.DamagedError):
 
 
 def new_files(entries: manifest.Manifest, base: manifest.Manifest) -> Iterator[Entry]:
-    """Yield the files whose content a pack contains: the first one of each content that the base lacks."""
+    """Yield the files whose content a pack must contain because the base lacks it. Of several identical files,
+    only the first is yielded.
+    """
     known = {entry.content for entry in base if entry.kind is Kind.FILE}
     for entry in entries:
         if entry.kind is Kind.FILE and entry.size and entry.content not in known:
@@ -77,7 +80,7 @@ def new_files(entries: manifest.Manifest, base: manifest.Manifest) -> Iterator[E
 
 
 def identity(path: pathlib.Path) -> str:
-    """Return the id that a pack states. Raises `OSError`."""
+    """Return the id that is recorded in a pack, without verifying it. Raises `OSError`."""
     with path.open("rb") as file:
         file.seek(-ID_BYTES, os.SEEK_END)
         return file.read().hex()
@@ -176,7 +179,9 @@ class _Similar:
                 self._indexes.update(dict.fromkeys(_likenesses(entry.path), index))
 
     def ranges(self, entry: Entry, offset: int, length: int) -> list[_Range]:
-        """Return the part of the base against which a piece of a file is compressed, if there is one."""
+        """Return the byte ranges of the base against which this part of a file is compressed. The list may be
+        empty.
+        """
         if self._base is None:
             return []
         index = next((self._indexes[key] for key in _likenesses(entry.path) if key in self._indexes), None)
@@ -192,7 +197,9 @@ class _Similar:
 
 
 def _likenesses(path: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the keys of a path, best first: itself, without version numbers and hashes, and the file name alone."""
+    """Yield the lookup keys for finding a similar file, best first: the path itself, the path without version
+    numbers and hashes, and the file name alone.
+    """
     return enumerate((path, _VERSION.sub(b"0", path), path.rpartition(b"/")[2]))
 
 
@@ -247,7 +254,7 @@ class Reader:
     """Reads a pack from its start. All methods raise `DamagedPackError`."""
 
     def __init__(self, file: IO[bytes], digest: str) -> None:
-        """`digest` is that of the artifact that the pack must contain."""
+        """Open a pack. `digest` identifies the artifact that the pack must contain."""
         self._file = file
         self._base: sources.Source | None = None
         self._block = memoryview(b"")
@@ -272,7 +279,7 @@ class Reader:
         return entries
 
     def copy(self, entry: Entry, output: IO[bytes]) -> None:
-        """Write the content of the next of the `new_files`."""
+        """Write the content of `entry`, which must be the next file in the order of `new_files`."""
         digest, left = hashlib.sha256(), entry.size
         while left:
             if not self._block:

@@ -27,7 +27,9 @@ def bases(held: Sequence[store.Held], digest: str, name: str) -> tuple[str, ...]
 
 
 def unused_at_relay(held: Sequence[store.Held], pinned: Collection[str], now: float) -> list[str]:
-    """Return the digests that a relay can remove. `pinned` are those that the roles of its site use."""
+    """Return the digests of the artifacts that a relay can remove. `pinned` are the artifacts that the roles of
+    its site use.
+    """
     families = {family(one.name) for one in held if one.digest in pinned}
     ranks: dict[str, int] = {}
     unused = []
@@ -52,7 +54,9 @@ class Ran(msgspec.Struct, frozen=True):
 def remember(
     history: Mapping[str, Ran], ready: Mapping[str, tuple[str, ...]], wanted: Collection[str], now: float
 ) -> dict[str, Ran]:
-    """Update a server's history. `ready` has the digests of the ready roles, and `wanted` all roles with artifacts."""
+    """Return a server's updated history. `ready` maps each ready role to its artifact digests, and `wanted` lists
+    all roles that use artifacts.
+    """
     result = {}
     for role, ran in history.items():
         removed_at = None if role in wanted else now if ran.removed_at is None else ran.removed_at

@@ -17,7 +17,7 @@ Progress = Callable[[int, int], None]
 
 
 class Source(msgspec.Struct, frozen=True):
-    """A manifest, and the place on this machine of each file's content."""
+    """A manifest, together with the local path of each file's content."""
 
     entries: manifest.Manifest
     locate: Callable[[Entry], bytes]
@@ -28,7 +28,7 @@ def no_progress(_done: int, _total: int) -> None:
 
 
 def in_folder(folder: pathlib.Path, entries: manifest.Manifest) -> Source:
-    """Return the source whose files are at their own paths below a folder."""
+    """Return a source whose files are located below `folder`, at the paths that the manifest lists."""
     prefix = os.fsencode(folder) + b"/"
     return Source(entries, lambda entry: prefix + entry.path)
 
@@ -46,7 +46,7 @@ def special_file(path: bytes) -> errors.UsageError:
 
 
 def read(path: pathlib.Path, progress: Progress = no_progress) -> Source:
-    """Read a folder, or a file that becomes the only entry. Raises `UsageError`, `TooLargeError` or `OSError`.
+    """Read a folder, or a single file, as an artifact. Raises `UsageError`, `TooLargeError` or `OSError`.
 
     The limits and the links are checked before any content is read.
     """

@@ -87,7 +87,9 @@ class Store(msgspec.Struct, frozen=True):
         return os.access(self.folder(digest) / VERIFIED, os.F_OK)
 
     def mark(self, digest: str, *, verified: bool) -> None:
-        """Allow or forbid the use of an artifact. This is a rename, so it works on a full disk. Raises `OSError`."""
+        """Mark an artifact as verified, which allows its use, or as unverified. The change is a rename, so it
+        works on a full disk. Raises `OSError`.
+        """
         old, new = (UNVERIFIED, VERIFIED) if verified else (VERIFIED, UNVERIFIED)
         try:
             (self.folder(digest) / old).replace(self.folder(digest) / new)
@@ -106,7 +108,7 @@ class Store(msgspec.Struct, frozen=True):
         return tuple(sorted(result, key=lambda held: (-held.stored_at, held.digest)))
 
     def remove(self, digest: str) -> None:
-        """Remove an artifact and every pack that leads to it or from it. Raises `OSError`."""
+        """Remove an artifact, and every pack that contains it or uses it as a base. Raises `OSError`."""
         self.mark(digest, verified=False)
         for pack in listing(self.packs):
             if digest in pack.name:

@@ -1,13 +1,13 @@
-"""The pure state machine that downloads one artifact. It never gives up.
+"""The pure state machine that downloads one artifact. The download is retried indefinitely.
 
-The shell performs the outputs in order. If no output is left, it waits for the next message. If an output fails, the
-shell discards the remaining ones and passes `Failed`.
+The caller performs the outputs in order, and then waits for the next message. If an output fails, the caller
+discards the remaining outputs and passes `Failed`.
 
-The receiver requests only as much as the line delivers within `QUEUE_S`, so a download keeps the line busy without
-building a queue in front of heartbeats and configuration changes.
+The receiver requests only as much as the network delivers within `QUEUE_S`, so a download uses the available
+bandwidth without building a queue in front of heartbeats and configuration changes.
 
-Invariants: a byte that is on disk is not requested again unless the pack turned out to be damaged. The download is
-`done` only after the shell has verified and stored the artifact.
+Invariants: a byte that is on disk is not requested again unless the pack turned out to be damaged. The download
+is `done` only after the caller has verified and stored the artifact.
 """
 
 import collections
@@ -44,7 +44,9 @@ class Installed(msgspec.Struct, frozen=True):
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """The connection has ended, or an output has failed. Any code but the three above is a fault of this machine."""
+    """The connection has closed, or an output has failed. Any code other than `UNREACHABLE`, `DAMAGED_PACK` and
+    `DAMAGED_BASE` means a fault on this machine.
+    """
 
     code: str
     detail: str
@@ -93,7 +95,9 @@ class Window:
         return min(messages.CHUNK_BYTES, max(CHUNK_MIN_BYTES, int(self.size) // 8))
 
     def measure(self, length: int, round_trip_s: float) -> None:
-        """Grow while responses arrive without much queueing, and shrink when they are delayed."""
+        """Grow the window while responses arrive without much queueing delay, and shrink it when they are
+        delayed.
+        """
         self._fastest_s = min(self._fastest_s, round_trip_s)
         headroom = 1 - (round_trip_s - self._fastest_s) / QUEUE_S
         self.size = min(WINDOW_MAX_BYTES, max(WINDOW_MIN_BYTES, self.size + length * max(-0.5, headroom)))
