@@ -32,7 +32,9 @@ FEW = 8  # the last acks are read at once, so that a small site and the end of a
 Acks = list[tuple[names.LinkId, messages.AckState, float]]
 """Acks, each with its connection and arrival time."""
 Parts = list[tuple[names.LinkId, bytes, float]]
-"""The per-server parts of split acks that have the same shared part, each with its connection and arrival time."""
+"""The per-server parts of split acks (see `split_acks`) whose shared part is identical. Each comes with its
+connection and arrival time.
+"""
 Beats = list[tuple[names.LinkId, messages.Heartbeat, float]]
 """Heartbeats, each with its connection and arrival time."""
 _Frames = list[tuple[names.LinkId, bytes, float]]
@@ -118,7 +120,7 @@ class AckBatch:
 
     @property
     def pending(self) -> bool:
-        """Whether there is anything to handle before another input."""
+        """Return whether any acks or heartbeats are waiting, which must be handled before the next input."""
         return bool(self._arrivals or self._beats)
 
     def _wait(self, wait_s: float) -> None:

@@ -41,7 +41,7 @@ class Receiver(msgspec.Struct, frozen=True):
 
 
 class Courier:
-    """Feeds the current bundle of a server's directory to a receiver, and writes down the receiver's acks."""
+    """Feeds the current bundle in a server's directory to a receiver, and saves the receiver's acks to disk."""
 
     def __init__(self, server_directory: pathlib.Path, receiver: Receiver) -> None:
         self.bundle: bundles.Bundle | None = None
@@ -55,8 +55,10 @@ class Courier:
         self._wake = anyio.Event()
 
     async def adopt(self) -> tuple[str, bytes]:
-        """Verify the incoming bundle and make it the current one. Returns an error code with its message, or the
-        bundle without its content.
+        """Verify the incoming bundle and make it the current one.
+
+        On failure, return an error code and its message. On success, return an empty code and the encoded bundle
+        without its content.
         """
         try:
             bundle = await self._read(INCOMING)
@@ -131,7 +133,7 @@ class Courier:
 
 
 def newest_acks(server_directory: pathlib.Path) -> dict[names.ServerId, messages.AckState]:
-    """Return the newest ack of each server that a courier of this server has written down."""
+    """Return each server's newest ack among those that this server's couriers have saved."""
     files, acks = disk.DirectoryDisk(server_directory), dict[names.ServerId, messages.AckState]()
     for name in files.names(ACKS):
         for row in msgspec.msgpack.decode(files.read(name) or b"\x90", type=tuple[messages.Row, ...]):

@@ -2,8 +2,8 @@
 
 The contexts are rebuilt when the server's identity is renewed or the trusted CAs change.
 
-Invariant: once a CA is retired, its certificates cannot open a connection. The owners of open connections are
-notified, so that they close those that used such a certificate.
+Invariant: after a CA is retired, its certificates cannot open a connection. The owners of open connections are
+notified, and close any connection that was opened with such a certificate.
 """
 
 import asyncio
@@ -31,8 +31,8 @@ class Credentials:
         self._watching: list[Callable[[], None]] = []
         self.revoked: frozenset[names.ServerId] = frozenset()
         self.pins: dict[names.ServerId, Callable[[str], bool]] = {}
-        """For each store member's server, a check of its key digest. Store members send no hello with a
-        membership record.
+        """Maps the server of each store member to a function that checks its key digest. The check is needed
+        because store members send no hello with a membership record.
         """
 
     def renew(self, identity: authority.Identity) -> None:
@@ -57,7 +57,7 @@ class Credentials:
 
     @property
     def roots(self) -> tuple[bytes, ...]:
-        """The trusted CAs, PEM."""
+        """Return the trusted CA certificates in PEM."""
         return self._roots or (self.identity.ca_pem,)
 
     def counts(self, peer: peers.PeerIdentity) -> bool:
@@ -74,7 +74,7 @@ class Credentials:
 
     @property
     def expired(self) -> bool:
-        """Whether the certificate has expired by this machine's clock."""
+        """Return whether this server's certificate has expired according to this machine's clock."""
         return certificates.validity(self.identity.cert_pem)[1] < self._clock.wall()
 
     def _forget(self) -> None:
@@ -90,7 +90,7 @@ class Credentials:
         return tls.client_context(self.identity, self._roots)
 
     def peer(self, transport: asyncio.BaseTransport) -> peers.PeerIdentity:
-        """The identity of the peer of a TLS connection. Raises `IdentityError`."""
+        """Return the identity of the peer of a TLS connection. Raises `IdentityError`."""
         session: ssl.SSLObject = transport.get_extra_info("ssl_object")
         peer = tls.peer_identity(session, self.identity.cluster, self._clock.wall())
         if not self.counts(peer):  # it was retired during the handshake

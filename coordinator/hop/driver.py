@@ -32,7 +32,7 @@ class Machine(Protocol):
 
     @property
     def deadline(self) -> float:
-        """Monotonic second at which the next `Tick` is due."""
+        """Return the monotonic time at which the next `Tick` is due."""
         ...
 
     def handle(self, event: Any, now: float) -> tuple[object, ...]:  # noqa: ANN401 each tier has inputs of its own beside the hop's
@@ -48,7 +48,7 @@ class AckTable(Protocol):
 
     @property
     def awaited(self) -> int:
-        """The number of children that are expected to send an ack."""
+        """Return the number of children that are expected to send an ack."""
         ...
 
     def take_acks(self, acks: ack_batch.Acks, now: float) -> tuple[object, ...] | None:
@@ -58,13 +58,15 @@ class AckTable(Protocol):
     def take_group(
         self, shared: messages.AckState, parts: ack_batch.Parts, now: float
     ) -> tuple[object, ...] | None:
-        """Like `take_acks`, for split acks that have the same shared part. `handle` only ever receives whole
-        acks.
+        """Handle split acks that have the same shared part, as `take_acks` does. `handle` only ever receives
+        whole acks.
         """
         ...
 
     def take_beats(self, beats: ack_batch.Beats) -> tuple[object, ...] | None:
-        """Like `take_acks`, for heartbeats that carry no freshness object."""
+        """Handle a batch of heartbeats that carry no freshness object. The result has the same meaning as that of
+        `take_acks`.
+        """
         ...
 
 
@@ -137,7 +139,9 @@ class Driver:
         supervisor restarts it.
         """
         self.counters = link.Counters()
-        """The traffic of closed connections and of broadcasts. `traffic` adds that of the open connections."""
+        """The traffic of closed connections and of broadcasts. The `traffic` method adds the traffic of the open
+        connections.
+        """
 
     # --- input ----------------------------------------------------------------------------------------------------
 
@@ -266,8 +270,8 @@ class Driver:
             self.feed(events.Tick())
 
     def _weed(self) -> None:
-        """Close the connections whose peer has a certificate from a retired CA, so that they reconnect with new
-        ones.
+        """Close the connections whose peer has a certificate from a retired CA, so that the peers reconnect with
+        new certificates.
 
         Outgoing connections are closed after a random delay, so that the children do not all reconnect
         simultaneously.

@@ -39,7 +39,7 @@ class FormerAddresses:
         return self._open.keys()
 
     async def follow(self, wanted: Collection[str]) -> None:
-        """Listen at these addresses, and at no others."""
+        """Listen on these previous addresses, and close the listeners on any other previous address."""
         for address in [address for address in self._open if address not in wanted]:
             await self._open.pop(address).close("this address is no longer in use")
         for address in wanted:

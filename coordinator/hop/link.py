@@ -72,7 +72,7 @@ class Own(Protocol):
     def client(self) -> ssl.SSLContext: ...
 
     def peer(self, transport: asyncio.BaseTransport) -> peers.PeerIdentity:
-        """The identity of the peer after a finished handshake. Raises `IdentityError`."""
+        """Return the peer's identity after a completed handshake. Raises `IdentityError`."""
         ...
 
     def counts(self, peer: peers.PeerIdentity) -> bool:
@@ -86,7 +86,7 @@ class Own(Protocol):
 
 
 def unix_peer(connected: socket.socket) -> UnixPeer:
-    """The peer of a Unix socket. Raises `IdentityError` unless it is this user or root."""
+    """Return the peer of a Unix socket. Raises `IdentityError` unless the peer runs as this user or as root."""
     pid, uid, _gid = _UCRED.unpack(connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
     if uid not in {os.geteuid(), _ROOT_UID}:
         raise errors.IdentityError(
@@ -100,7 +100,7 @@ class LinkEvents(Protocol):
     """The callbacks of a connection, in the order in which they are called."""
 
     def opened(self, link: "Link") -> None:
-        """The peer is authenticated and has sent nothing yet."""
+        """Called when the peer is authenticated, before it has sent any frame."""
 
     def received(self, link: "Link", frame: messages.AnyFrame) -> None: ...
 
@@ -147,10 +147,10 @@ class Link(asyncio.Protocol):
     """The authenticated peer. It is set before `opened` is called."""
 
     def __init__(self, events: LinkEvents, recognise: Callable[[asyncio.BaseTransport], Peer]) -> None:
-        """`recognise` returns the peer's identity, or raises `IdentityError`."""
+        """Create the connection. `recognise` returns the peer's identity, or raises `IdentityError`."""
         self.id = names.LinkId(next(_IDS))
         self.local = False
-        """Both ends are on this machine; set when `opened` is called."""
+        """Whether both ends are on this machine. The value is set when `opened` is called."""
         self.counters = Counters()
         """This connection's traffic, excluding frames that were batched in `acks` or sent by `send_to_all`."""
         self.refused: errors.IdentityError | None = None
@@ -170,7 +170,9 @@ class Link(asyncio.Protocol):
         self._drained = asyncio.Event()
         self._drained.set()
         self.piling = False
-        """Whether the write buffer exceeds `WRITE_HIGH_BYTES`. Its size limit is checked only while this is true."""
+        """Whether the write buffer exceeds `WRITE_HIGH_BYTES`. The buffer's size limit is checked only while this
+        is true.
+        """
         self._abort_timer: asyncio.TimerHandle | None = None
         self._paced = True
         self._resting = False
@@ -213,10 +215,10 @@ class Link(asyncio.Protocol):
             self.send_encoded(wire.encode(frame), bulk=isinstance(frame, BULK))
 
     def send_encoded(self, data: bytes, *, bulk: bool = False) -> None:
-        """Send the result of `wire.encode`; the same bytes may go to many links.
+        """Send the result of `wire.encode`. The same bytes may be sent on many connections.
 
-        `bulk` frames keep their order, and wait while data is queued, so that a whole document can be sent without
-        delaying heartbeats. They are lost if the link is closed first.
+        `bulk` frames keep their order and wait while other data is queued, so that a whole document can be sent
+        without delaying heartbeats. Waiting frames are lost if the connection closes.
         """
         if not self.open:
             return
@@ -397,7 +399,9 @@ class Link(asyncio.Protocol):
             self._transport.resume_reading()
 
     def _next_size(self, start: int) -> int | None:
-        """Size of the frame at `start` if it is complete. Raises `ProtocolError` before an oversized one is buffered."""
+        """Return the size of the frame at `start`, or None if the frame is incomplete. Raises `ProtocolError`
+        before an oversized frame is buffered.
+        """
         here = len(self._buffer) - start - wire.HEADER_BYTES
         if here < 0:
             return None

@@ -1,9 +1,9 @@
-"""The connection from a WS or DC role to the coordinator. It sends requests and serves none.
+"""The connection from a WS or DC role to the coordinator. The role sends requests over it and serves none.
 
 The state machine is the usual subscriber plus request handling. It receives no configuration, because the role
 uses its server's copy, and it stores nothing.
 
-Invariant: every request completes. Without a connection, the state machine fails it immediately as `unreachable`.
+Invariant: every request completes. If there is no connection, the request fails immediately as `unreachable`.
 """
 
 from collections.abc import Callable
@@ -52,7 +52,7 @@ class Asker:
 
     @property
     def deadline(self) -> float:
-        """When the next `Tick` is due."""
+        """Return when the next `Tick` is due."""
         other = self.asks.deadline
         return self.subscriber.deadline if other is None else min(self.subscriber.deadline, other)
 
@@ -140,8 +140,8 @@ class Upstream:
 
     @property
     def may_wait(self) -> int:
-        """Return how many long-polling requests may be pending while the coordinator still accepts other
-        requests.
+        """Return the number of long-polling requests that may be pending without making the coordinator reject
+        other requests.
         """
         accepted = self._machine.asks.accepted
         return max(accepted // 2, accepted - limits.ASKS_UNDER_WAY)

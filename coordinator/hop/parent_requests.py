@@ -23,8 +23,8 @@ class Upward:
         self._waiting: dict[int, asyncio.Future[tuple[str, bytes]]] = {}
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
-        """Send a request and return (code, data) from the coordinator, or from a relay that cannot reach it. The
-        code is empty on success.
+        """Send a request and return the response as (code, data). The code is empty on success. If a relay cannot
+        reach the coordinator, the response comes from that relay.
         """
         self._numbers += 1
         number = self._numbers

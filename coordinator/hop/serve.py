@@ -108,7 +108,7 @@ class Server:
 
     @property
     def unknown(self) -> int:
-        """The number of unauthenticated connections."""
+        """Return the number of unauthenticated connections."""
         return len(self._unknown)
 
     async def close(self, reason: str) -> None:
@@ -196,8 +196,8 @@ class Server:
         self._full = True
 
     def _log_crowded(self, source: str, *, crowded: bool) -> None:
-        """Log that connections are being evicted. This is not logged again until their number falls below half
-        the limit.
+        """Log that connections are being evicted. The message is not repeated until the number of unauthenticated
+        connections falls below half the limit.
         """
         if crowded and not self._crowded:
             self._crowded = True

@@ -1,4 +1,6 @@
-"""What the services that share the configuration's ports have in common: routing by preface, and authorization."""
+"""Routes and authorizes connections for the services that use the same ports as configuration traffic. A
+connection's preface selects its service.
+"""
 
 import socket
 
@@ -24,7 +26,9 @@ class Router:
 def admitted(
     content: mirror.Content, peer: peers.PeerIdentity, admission: bytes, *, may_be_unassigned: bool = False
 ) -> objects.Admission:
-    """Judge a client as its server agent would be judged, and return its record. Raises `NotAllowedError`."""
+    """Authorize a client by the rules for server agents, and return its membership record. Raises
+    `NotAllowedError`.
+    """
     situation = authorization.Situation(content, signing.Keyring(peer.cluster, content.trust.content), None)
     as_agent = messages.Hello(
         messages.GREETING,

@@ -60,7 +60,7 @@ class Stream:
             raise _ended(wrong) from wrong
 
     async def receive(self) -> bytes:
-        """The next message. Raises `UnreachableError`, `ProtocolError`."""
+        """Return the next message. Raises `UnreachableError` or `ProtocolError`."""
         try:
             size = int.from_bytes(await self._read(HEADER_BYTES), "big")
             if size > self._service.message_bytes:
@@ -72,8 +72,8 @@ class Stream:
             raise _ended(wrong) from wrong
 
     async def _read(self, size: int) -> bytes:
-        """Read `size` bytes. The timeout applies to silence, not to the total time, because a slow line may take
-        long.
+        """Read `size` bytes. The timeout applies to periods of silence, not to the total time, because the
+        network may be slow.
         """
         parts = []
         while size:

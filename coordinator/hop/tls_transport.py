@@ -115,11 +115,11 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
                 self._fail(wrong)
 
     def close(self) -> None:
-        """Close gracefully, once the peer has read everything and closes too. The caller enforces a timeout with
-        `abort`.
+        """Close gracefully: wait until the peer has read all data and has closed its end. The caller enforces a
+        timeout with `abort`.
 
-        Closing a socket while data is still arriving resets it, and the peer could lose data that it has not read
-        yet.
+        Closing a socket while data is still arriving resets the connection, and the peer could lose data that it
+        has not read yet.
         """
         if not self._closing:
             self._closing = True

@@ -17,12 +17,12 @@ from coordinator.propagation.failover import records
 from coordinator.support import redaction, tcp
 
 PREFACE = b"V"
-"""Differs from the first byte of a TLS handshake and from that of a join request."""
+"""The first byte of a connection. It differs from the first byte of a TLS handshake and of a join request."""
 MESSAGE_BYTES = 1024 * 1024  # about 1,500 sets that two servers share
 RESPONSE_S = 3.0
 IDLE_S = 15.0
 PROBLEMS = (OSError, EOFError, errors.TiercastError)
-"""What a failed connection raises."""
+"""The exceptions that a failed connection raises."""
 _HEADER_BYTES = 4
 _LOG = logs.Log("servershell.failover")
 
@@ -33,7 +33,7 @@ class Connection:
     """One authenticated connection."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, own: link.Own) -> None:
-        """Raises `IdentityError`."""
+        """Wrap a TLS stream and identify its peer. If that fails, close the stream and raise `IdentityError`."""
         self._reader, self._writer, self._own = reader, writer, own
         try:
             self.peer = own.peer(writer.transport)
@@ -81,7 +81,9 @@ async def connect(contact: records.Contact, own: link.Own, local_address: str | 
 
 
 class Listener:
-    """Accepts these connections on the agent's port, and passes every other connection without TLS to `others`."""
+    """Accepts voter connections on the server agent's port, and passes all other connections that do not start
+    with TLS to `others`.
+    """
 
     def __init__(self, own: link.Own, respond: Respond, others: serve.Strangers) -> None:
         self._own = own
@@ -91,7 +93,9 @@ class Listener:
         self._closed = False
 
     async def attend(self, connected: socket.socket, until: float) -> None:
-        """Serve one connection until it ends. The handshake must be complete by `until` of the loop's clock."""
+        """Serve one connection until it closes. The handshake must be complete by `until`, a time on the event
+        loop's clock.
+        """
         if connected.recv(1, socket.MSG_PEEK) != PREFACE:
             await self._others.attend(connected, until)
             return

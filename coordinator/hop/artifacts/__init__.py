@@ -1,1 +1,3 @@
-"""Moves artifacts between servers, on connections of their own that share the ports of the configuration."""
+"""Transfers artifacts between servers over separate connections, which use the same ports as configuration
+traffic.
+"""

@@ -35,7 +35,7 @@ class Job:
     def __init__(self) -> None:
         self.scope = anyio.CancelScope()
         self.family: str | None = None
-        """For a fetch, the application whose stored versions may be the base."""
+        """For a fetch job, the application whose stored versions can serve as the base of a patch."""
         self.error: errors.TiercastError | None = None
         self.download: download.Download | None = None
         self._ended = anyio.Event()
@@ -142,7 +142,11 @@ class Depot:
             _LOG.warning("cannot remove unused artifacts", reason=redaction.reason(error))
 
     def _bases(self, held: tuple[store.Held, ...]) -> set[str]:
-        """Return the versions that a download may be patching. On a full disk, the space is worth more."""
+        """Return the stored versions that a running download may use as its base, so that they are not removed.
+
+        A download that needs an operator, for example because the disk is full, protects no versions: freeing
+        space matters more.
+        """
         families = {job.family for job in self._jobs.values() if not job.progress.failure}
         return {one.digest for one in held if retention.family(one.name) in families}
 

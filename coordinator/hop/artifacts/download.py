@@ -24,7 +24,9 @@ Work = Callable[[store.Store, worker.Task], Awaitable[content.Summary]]
 
 
 class Route(msgspec.Struct, frozen=True):
-    """Where a process can currently fetch artifacts, and its proof that it may."""
+    """The sources from which a process can currently fetch artifacts, and the proof that it is authorized to do
+    so.
+    """
 
     admission: bytes
     preferred: Sequence[Address]
@@ -55,12 +57,14 @@ async def connect(uplink: Uplink, address: Address) -> store_stream.Stream:
 
 
 async def send(stream: store_stream.Stream, message: messages.Message) -> None:
-    """Raises `UnreachableError`."""
+    """Encode and send a message. Raises `UnreachableError` if the connection fails."""
     await stream.send(msgspec.msgpack.encode(message))
 
 
 async def receive(stream: store_stream.Stream) -> messages.Response:
-    """Raises `UnreachableError` or `ProtocolError`."""
+    """Receive and decode a response. Raises `UnreachableError` if the connection fails, or `ProtocolError` if the
+    response is invalid.
+    """
     try:
         response: messages.Response = messages.RESPONSE.decode(await stream.receive())
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

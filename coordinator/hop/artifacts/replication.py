@@ -15,9 +15,10 @@ RETRY_S = 0.5
 async def push(
     uplink: download.Uplink, peers: Mapping[str, download.Address], keep: messages.Keep, needed: int
 ) -> tuple[int, dict[str, str]]:
-    """Ask all peers to fetch an artifact, until `needed` of them have it or the others have failed.
+    """Ask all peers to fetch an artifact, and wait until `needed` of them have it or the remaining peers have
+    failed.
 
-    Return the number of peers that have it, and the problem of each peer that has failed.
+    Return the number of peers that have the artifact, and the problem of each peer that has failed.
     """
     done: set[str] = set()
     problems: dict[str, str] = {}
@@ -37,7 +38,9 @@ async def push(
 
 
 async def _persuade(uplink: download.Uplink, address: download.Address, keep: messages.Keep) -> str:
-    """Return an empty string once the peer has the artifact, or the reason why it does not get it."""
+    """Ask one peer to fetch an artifact. Return an empty string when the peer has the artifact, or the reason for
+    the failure.
+    """
     problem = "it does not respond"
     with anyio.move_on_after(STALLED_S) as patience:
         while True:
@@ -65,9 +68,11 @@ async def pull(
     wanted: Iterable[tuple[str, str]],
     report: Callable[[str, messages.Progress], None] = lambda _name, _progress: None,
 ) -> None:
-    """Fetch the missing ones of these (digest, name) in order, so that each can be the base of the next.
+    """Fetch the artifacts in `wanted`, a list of (digest, name), that are not stored yet. They are fetched in
+    order, so that each can be the base of the next.
 
-    An artifact whose download stalls is skipped. Its job continues for a while, and the caller's next call extends it.
+    An artifact whose download stalls is skipped. Its background job continues for a while, and the next call
+    extends that time.
     """
     for digest, name in wanted:
         moved_at = anyio.current_time()

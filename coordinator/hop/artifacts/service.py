@@ -31,7 +31,7 @@ _LOG = logs.Log("artifacts")
 
 
 class Terms(msgspec.Struct, frozen=True):
-    """How one client is served."""
+    """The conditions under which one client is served."""
 
     bytes_per_s: float | None = None
     """The bandwidth that all clients of the client's site share."""
@@ -39,7 +39,7 @@ class Terms(msgspec.Struct, frozen=True):
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """What differs between a coordinator and a site relay."""
+    """The behaviour of the service that differs between a coordinator and a site relay."""
 
     content: Callable[[], Awaitable[mirror.Content]]
     """Returns the newest trust bundle and membership records."""
@@ -112,7 +112,9 @@ class Service:
         await stream.receive()  # the client closes first, so that it gets the whole response
 
     async def _await(self, stream: store_stream.Stream, job: depot.Job) -> bool:
-        """Wait briefly for a job, and return whether it has ended. Unless it has succeeded, tell the client why not."""
+        """Wait briefly for a job, and return whether it has ended. If the job is still running or has failed,
+        send the client its progress or its error.
+        """
         has_ended = await job.wait(WAITING_S)
         if has_ended and job.error is None:
             return True

@@ -1,6 +1,7 @@
-"""A connection with the framing of `store_stream` that calls back for each message.
+"""A connection that uses the framing of `store_stream` and invokes a callback for each message.
 
-A relay has one for each of its servers. Without a task and timeouts per message, a change costs a fraction of the CPU time.
+A relay has one such connection for each of its servers. Callbacks need no task and no per-message timeouts, so
+distributing a change takes a fraction of the CPU time.
 """
 
 import asyncio

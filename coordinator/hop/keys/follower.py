@@ -1,4 +1,6 @@
-"""Keeps a replica current by following one parent at a time. The decisions are those of `keys.receiver`."""
+"""Keeps a replica of the published keys current by following one parent at a time. `keys.receiver` makes the
+decisions.
+"""
 
 import itertools
 from collections.abc import Callable, Mapping, Sequence
@@ -44,7 +46,9 @@ class Follower:
         cluster: names.ClusterId,
         servers: Callable[[], Mapping[names.ServerName, messages.Stored]] | None = None,
     ) -> None:
-        """A relay passes `servers`, which returns what its servers have stored."""
+        """Create a follower. A relay passes `servers`, a function that returns the revision that each of its
+        servers has stored.
+        """
         self._copy, self._ground, self._cluster, self._servers = copy, ground, cluster, servers
         self._route: Route | None = None
         self._keyring: signing.Keyring | None = None
@@ -56,7 +60,9 @@ class Follower:
         self.is_connected = False
 
     def follow(self, route: Route | None) -> None:
-        """Set the parents. None means that the document publishes nothing, and removes the copy."""
+        """Set the parents to follow. If `route` is None, the document publishes no keys, and the local copy is
+        removed.
+        """
         old, self._route = self._route, route
         if not self._is_configured or _places(old) != _places(route):
             self._scope.cancel()
@@ -75,7 +81,7 @@ class Follower:
                 await anyio.sleep_forever()
 
     async def adopt(self, whole_update: bytes, created: float) -> bool:
-        """Take the keys of a bundle unless the copy is newer. Returns False if no keys are expected yet.
+        """Adopt the keys from a bundle, unless the local copy is newer. Return False if no keys are expected yet.
 
         Raises `SignatureError`, `ProtocolError` or `OSError`.
         """
@@ -116,14 +122,16 @@ class Follower:
             await anyio.sleep(self._ground.random.uniform(delay_s / 2, delay_s))
 
     def _report(self, error: Exception) -> None:
-        """Log the first failure of an outage, and every new failure that is not about the line."""
+        """Log the first failure of an outage. After that, log a failure only if its reason is new and is not a
+        connectivity error.
+        """
         reason = redaction.reason(error)
         if not self._problem or (reason != self._problem and not isinstance(error, errors.UnreachableError)):
             _LOG.warning("cannot update the published keys", reason=reason)
             self._problem = reason
 
     async def _session(self, address: Address, route: Route) -> None:
-        """Follow a parent until another one may be better."""
+        """Receive updates from one parent, and return when it is time to try a better parent."""
         assert self._ground.own is not None
         assert self._route is not None
         stream = await store_stream.dial(*address, self._ground.own, self._ground.local_address, SERVICE)

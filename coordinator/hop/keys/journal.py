@@ -52,6 +52,6 @@ class Journal:
             os.fdatasync(file.fileno())
 
     def remove(self) -> None:
-        """Raises `OSError`."""
+        """Delete the file if it exists. Raises `OSError`."""
         self._trees = None
         self._path.unlink(missing_ok=True)

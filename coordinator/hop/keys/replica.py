@@ -109,7 +109,7 @@ class Replica:
 
     @property
     def changed(self) -> anyio.Event:
-        """An event that is set when the current revision is replaced."""
+        """Return an event that is set when the current revision is replaced."""
         return self._changed
 
     def since(self, earlier: snapshot.Snapshot) -> list[snapshot.Change]:

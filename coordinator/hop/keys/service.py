@@ -1,7 +1,9 @@
-"""Serves published keys to children. The active coordinator and the site relays run this service on their usual ports.
+"""Serves published keys to children. The active coordinator and the site relays run this service on their usual
+ports.
 
-Invariants: a server receives only the keys of the site in its membership record, and only while that record is valid.
-Each connection has one small update in flight, so keys never fill a line's queues in front of the configuration.
+Invariants: a server receives only the keys of the site in its membership record, and only while that record is
+valid. Each connection has one small update in flight, so keys never fill the network queues ahead of
+configuration traffic.
 """
 
 import asyncio
@@ -33,12 +35,14 @@ _FAILURES = (OSError, errors.TiercastError, msgspec.DecodeError, UnicodeDecodeEr
 
 
 class Source(msgspec.Struct, frozen=True):
-    """What differs between a coordinator and a site relay."""
+    """The behaviour of the service that differs between a coordinator and a site relay."""
 
     content: Callable[[], mirror.Content]
     """Returns the newest trust bundle and membership records."""
     accepts: Callable[[objects.Admission, bool], bool]
-    """Returns whether to serve a server, or with True, the relay on that server."""
+    """Returns whether to serve a child with this membership record. The second argument is True if the child is
+    the relay on that server.
+    """
     current: Callable[[names.SiteName], snapshot.Snapshot | None]
 
 
@@ -59,7 +63,9 @@ class _Child:
         self.wants_servers = False
         self.awaits_ack = False
         self.due = 0.0
-        """The monotonic time by which the ack must arrive or, without one outstanding, the next update must be sent."""
+        """A monotonic deadline. If an ack is outstanding, the ack must arrive by then; otherwise the next update
+        must be sent by then.
+        """
 
 
 class Service:
@@ -73,7 +79,7 @@ class Service:
         self._checked: mirror.Content | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.stored: dict[names.ServerName, messages.Stored] = {}
-        """What each server last confirmed, directly or through its relay."""
+        """The generation and revision that each server last confirmed as stored, directly or through its relay."""
 
     def beside(self, others: serve.Strangers) -> serve.Strangers:
         """Return a handler that serves connections for keys and passes all other connections to `others`."""
@@ -86,7 +92,9 @@ class Service:
             self._send_next(child)
 
     def ask_relays(self, site: names.SiteName) -> None:
-        """Update `stored` soon with what the servers behind a site's relays have."""
+        """Ask a site's relays which revision each of their servers has stored. `stored` is updated when the
+        relays respond.
+        """
         for child in self._children.get(site, {}).values():
             if child.is_relay:
                 child.wants_servers = True
@@ -106,7 +114,8 @@ class Service:
     async def attend(self, connected: socket.socket, until: float) -> None:
         """Authorize a connection, and then serve it through callbacks.
 
-        The listener treats a connection as unauthenticated until this method returns, and then closes its descriptor.
+        The listener treats the connection as unauthenticated until this method returns, and then closes the
+        listener's own descriptor.
         """
         first: asyncio.Queue[bytes] = asyncio.Queue()
         line = connection.Connection(lambda data: first.put_nowait(data) if first.empty() else None)
@@ -181,7 +190,9 @@ class Service:
                 child.line.transport.abort()
 
     def _send_next(self, child: _Child, *, always: bool = False) -> None:
-        """Send the child's next update unless one is in flight. With `always`, an empty one is sent if there is none."""
+        """Send the child's next update, unless an update is already in flight. If `always` is set and nothing has
+        changed, send an empty update.
+        """
         if child.awaits_ack:
             return
         update = next(child.parts, None)
@@ -220,6 +231,6 @@ class Service:
         self._send_next(child)
 
     def connected(self, site: names.SiteName) -> dict[names.ServerName, messages.Stored]:
-        """Return what the connected servers of a site have stored."""
+        """Return the generation and revision that each connected server of a site has stored."""
         servers = (child.member.name for child in self._children.get(site, {}).values())
         return {name: self.stored[name] for name in servers if name in self.stored}
