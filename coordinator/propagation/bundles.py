@@ -1,6 +1,8 @@
-"""Defines a bundle, which carries to a site by file what the coordinator would otherwise send over its line. Pure.
+"""Defines a bundle: a file that carries to a site what the coordinator would otherwise send over the network.
+This module does no I/O.
 
-The objects in a bundle go through `intake` like those from a parent, so a bundle can do nothing that a parent could not.
+The objects in a bundle go through `intake` like those from a parent, so a bundle can do nothing that a parent
+could not.
 """
 
 import msgspec
@@ -38,11 +40,15 @@ class Bundle(msgspec.Struct, frozen=True):
     keys: bytes = b""
     """The keys that are published to the site, as one update for a receiver that has none."""
     created: float = 0.0
-    """Seconds since 1970. It gives the age of the keys, and is never used for ordering."""
+    """When the bundle was created, in seconds since 1970. The time gives the age of the keys, and is never used
+    for ordering.
+    """
 
 
 class Signed(msgspec.Struct, frozen=True, array_like=True):
-    """A bundle as it is stored. `trust` leads from the keys that a server knows to the key that signed `bundle`."""
+    """A bundle as it is stored. `trust` contains the chain of endorsements from the keys that a server knows to
+    the key that signed `bundle`.
+    """
 
     trust: bytes
     bundle: bytes
@@ -81,7 +87,9 @@ def check(bundle: Bundle, receiver: intake.Intake, server_id: names.ServerId) ->
 
 
 def feed(bundle: Bundle, receiver: intake.Intake) -> list[intake.Output]:
-    """Offer a bundle. Repeat the call until `is_taken`, because the receiver stores one thing at a time."""
+    """Offer a bundle to the receiver. Repeat the call until `is_taken` returns True, because the receiver stores
+    one batch at a time.
+    """
     outputs = list(receiver.offered(_NO_LINK, messages.Offer(bundle.objects, None)))
     for body in bundle.bodies:
         outputs += receiver.piece(_NO_LINK, body)
@@ -91,7 +99,9 @@ def feed(bundle: Bundle, receiver: intake.Intake) -> list[intake.Output]:
 
 
 def is_taken(bundle: Bundle, receiver: intake.Intake) -> bool:
-    """Return whether the receiver has stored everything in the bundle, has something newer, or has rejected it."""
+    """Return whether the receiver is finished with a bundle: it has stored the whole bundle, already has a newer
+    target, or has rejected the bundle's target.
+    """
     serial = receiver.content.numbers.target
     is_complete = serial == bundle.serial and all(body.digest in receiver.shelf for body in bundle.bodies)
     return is_complete or serial > bundle.serial or receiver.refusing(bundle.serial)

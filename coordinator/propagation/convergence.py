@@ -136,8 +136,8 @@ class Convergence:
             facts.asked = self.asked.get(server)
 
     def seen(self, seen: Mapping[names.ServerId, Seen], now: float, wall: float, before: float = 0.0) -> None:
-        """Load the server states that a previous leader committed. They are history and never count as a
-        connection.
+        """Load the server states that a previous leader committed. A loaded state never makes a server count as
+        connected.
 
         A server that had not finished the current rollout gets a grace period to reconnect. `before` is the last
         wall-clock time at which the previous leader is known to have been active.
@@ -198,7 +198,8 @@ class Convergence:
             self.row(link, row, now)
 
     def group(self, link: names.LinkId, group: messages.Group, now: float) -> Sequence[messages.Row]:
-        """Record a group of acks on a fast path, and return the rows that the caller must pass to `rows` instead.
+        """Record a group of acks that differ only in their per-server parts, using a fast path. Return the rows
+        that the fast path cannot handle, which the caller must pass to `rows`.
 
         The fast path covers servers that were applying the revision and are still applying it or are now ready.
         Its result is the same as that of calling `row` for each server.

@@ -120,7 +120,7 @@ class Master:
         self.shelf = shelf
         self._convergence = convergence.Convergence()
         self._served_at: float | None = None
-        """The time of the last `serve` call, while `convergence` does not reflect that call yet."""
+        """The time of the last `serve` call. It is set only while `convergence` does not reflect that call yet."""
         self.sightings = parked_servers.Sightings()
         self.signs = store_signs.Signs()
         """The store positions that servers have seen in freshness objects."""
@@ -168,7 +168,7 @@ class Master:
 
     @property
     def deadline(self) -> float:
-        """When the next `Tick` is due."""
+        """Return when the next `Tick` is due."""
         others = (self.asks.deadline, self.convergence.deadline, self._drain.deadline)
         return min((self.publisher.deadline, *(d for d in others if d is not None)))
 

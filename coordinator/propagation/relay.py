@@ -82,7 +82,7 @@ class Relay:
 
     @property
     def content(self) -> mirror.Content:
-        """The mirrored objects that are durable."""
+        """Return the mirrored objects that have been stored durably."""
         return self.intake.content
 
     def _authorize(
@@ -97,7 +97,7 @@ class Relay:
 
     @property
     def deadline(self) -> float:
-        """When the next `Tick` is due."""
+        """Return when the next `Tick` is due."""
         due = min(self.subscriber.deadline, self.publisher.deadline)
         flush, drain = self.table.deadline, self._drain.deadline
         if flush is not None and flush < due:
@@ -217,7 +217,7 @@ class Relay:
         return tuple(self._process(self.subscriber.follow(parents, now), now))
 
     def imported(self, outputs: Iterable[intake.Output], now: float) -> tuple[Output, ...]:
-        """Handle what the intake has made of a bundle."""
+        """Handle the outputs that `intake` produced for an imported bundle."""
         return tuple(self._process(outputs, now))
 
     def redial(self, now: float) -> tuple[Output, ...]:
@@ -332,7 +332,7 @@ class Relay:
         return names.SiteName("") if admission is None else admission.content.site
 
     def _settled(self, server: names.ServerId, ack: messages.AckState) -> bool:
-        """Whether no further ack of this server is expected."""
+        """Return whether no further ack is expected from this server."""
         version = self.content.version
         if self._expected:
             early = self._expected.of(server, self._site(server), ack)
@@ -400,6 +400,6 @@ class Relay:
 
 
 def _keeps_rights(before: mirror.Content, after: mirror.Content) -> bool:
-    """Whether everything that `_authorize` reads is unchanged; a new revision usually changes only the target."""
+    """Return whether all inputs of `_authorize` are unchanged. A new revision usually changes only the target."""
     first = before.target is None and after.target is not None
     return not first and before.admissions is after.admissions and before.trust is after.trust

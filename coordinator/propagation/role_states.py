@@ -22,7 +22,9 @@ class State(enum.StrEnum):
 
     @property
     def is_problem(self) -> bool:
-        """Whether the server reports the role by name, which also affects rollouts."""
+        """Whether this state is a problem. The server lists such a role by name in its ack, and the role affects
+        rollouts.
+        """
         return self not in {State.HEALTHY, State.PROGRESSING}
 
     @property

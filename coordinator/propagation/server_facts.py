@@ -1,5 +1,5 @@
-"""Values for what the coordinator expects of a server, knows about it, and commits about it. `convergence`
-maintains them.
+"""Defines what the coordinator expects of a server, what it knows about the server, and what it commits to the
+store. `convergence` maintains these values.
 """
 
 import dataclasses
@@ -27,14 +27,14 @@ class Seen(msgspec.Struct, frozen=True, array_like=True, gc=False):
     last: float
     """The wall-clock time of the last message from the server."""
     owes: names.RolloutId = names.RolloutId("")
-    """The rollout that the server was connected for but did not finish. It then counts as reachable or lost, not
-    as offline.
+    """The rollout that the server did not finish although it was connected. Such a server counts as reachable or
+    lost, not as offline.
     """
     oldest: names.Version = names.NO_VERSION
     """The oldest version that the server can have; see `Facts.oldest`."""
     linked: bool = False
-    """Whether the server was connected when this was written. If so, it counts as seen until that leader stopped,
-    not only until `last`.
+    """Whether the server was connected when this state was committed. If so, the server counts as seen until the
+    committing leader stopped, not only until `last`.
     """
 
 
@@ -50,7 +50,9 @@ class Facts:
     """
     ack: messages.AckState | None = None
     since: float = 0.0
-    """The monotonic time at which `sync` last changed or, for a disconnected server, of its last message."""
+    """The monotonic time at which `sync` last changed. For a disconnected server, it is the time of the server's
+    last message.
+    """
     silent: bool = False
     """Whether the server may have disconnected before the activation and has not acked this version."""
     latched: bool = False
@@ -58,9 +60,11 @@ class Facts:
     done: bool = False
     """Whether the server has converged at least once under this target."""
     oldest: names.Version = names.NO_VERSION
-    """The oldest version that the server can have: the last one that it acked, or the one that added it.
+    """The oldest version that the server can have: the last version that it acked, or the version that added the
+    server.
 
-    It is `NO_VERSION` if that is unknown or if the server has released everything.
+    The value is `NO_VERSION` if the version is unknown, or if the server has acked `released` and so runs no
+    revision.
     """
     sync: sync_words.Sync = sync_words.Sync.UNKNOWN
     reachable: bool = False

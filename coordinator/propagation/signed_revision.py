@@ -21,7 +21,9 @@ _RECORD = objects.Kind.RECORD.value
 def sign_target(
     signer: signing.Signer, target: objects.Target, record: mirror.SignedRecord | None
 ) -> mirror.SignedTarget:
-    """Sign a target. `record` is that of its active revision, verified or signed by the caller."""
+    """Sign a target. `record` is the record of the target's active revision, which the caller must have verified
+    or signed.
+    """
     digest = b"" if record is None else hashlib.sha256(record.raw).digest()
     content = msgspec.structs.replace(target, record=digest)
     return mirror.SignedTarget(signer.sign(objects.Kind.TARGET, objects.encode(content)), content)

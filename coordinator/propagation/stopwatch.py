@@ -36,8 +36,8 @@ class Took(msgspec.Struct, frozen=True):
     stored_ms: float
     """The time until the revision was durable and was passed on."""
     ready_ms: float
-    """The time until the requested child was ready or, if no child was requested, until everything here was
-    ready.
+    """The time until the requested child was ready. If no child was requested, it is the time until all of this
+    tier's children or roles were ready.
     """
     last: str = ""
     """The role that became ready last."""

@@ -7,7 +7,7 @@ import msgspec
 
 
 class Sync(enum.StrEnum):
-    """The state of one server, from worst to best; `parked` is counted apart."""
+    """The state of one server, ordered from worst to best. Unassigned (`parked`) servers are counted separately."""
 
     STRANDED = "stranded"
     LOST = "lost"

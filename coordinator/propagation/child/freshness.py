@@ -28,7 +28,7 @@ class Freshness(msgspec.Struct):
     since: float | None = None
     """When this child started to expect freshness objects, in monotonic seconds."""
     withheld: float | None = None
-    """Since when the freshness object has announced newer objects than the parent has sent, in monotonic seconds."""
+    """The monotonic time since which the parent has withheld objects that the freshness object announces."""
     order: tuple[int, int, int] = (0, 0, 0)
     spoken: objects.Numbers = objects.Numbers()
     wall: float = 0.0

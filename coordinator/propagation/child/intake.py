@@ -36,7 +36,7 @@ class Refused(msgspec.Struct, frozen=True):
 
 
 class Changed(msgspec.Struct, frozen=True):
-    """Output: something newer has been stored durably, and `content` and the body cache now contain it."""
+    """Output: newer objects or bodies have been stored durably, and are now in `content` and the body cache."""
 
 
 _CHANGED = Changed()
@@ -306,7 +306,7 @@ class Intake:
         return () if body is None or wanted.previous is not None else self._take(wanted, record, body)
 
     def piece(self, link: names.LinkId, chunk: messages.Chunk) -> tuple[Output, ...]:
-        """Handle a chunk of a body; one that was not requested is dropped."""
+        """Handle a chunk of a body. A chunk that was not requested is dropped."""
         judge = self._hold(chunk) if self.holding.stage is prepared_body.Stage.COMING else ()
         return (*judge, *self._piece(link, chunk), *self._onwards())
 
@@ -388,7 +388,9 @@ class Intake:
         return ()
 
     def judged(self, digest: names.Digest, refusal: Refusal | None) -> tuple[Output, ...]:
-        """Handle the result of validating a large body. It is ignored if that body is no longer the prepared one."""
+        """Handle the result of validating a large body. The result is ignored if that body is no longer the
+        prepared one.
+        """
         if self._judging is None or self._judging[0] != digest or digest != self.holding.digest:
             return ()
         self._judged(refusal)

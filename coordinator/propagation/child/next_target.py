@@ -30,7 +30,7 @@ class Wanted(msgspec.Struct):
     requested: int | None = None
     """Offset of the last requested chunk."""
     nudged: int | None = None
-    """Offset that was missing at the last heartbeat."""
+    """The offset of the chunk that was outstanding at the last heartbeat."""
     runs: objects.Pointer | None = None
     """In a worker process: the revision that its server runs, if that is not the target's active revision."""
     previous: objects.Pointer | None = None

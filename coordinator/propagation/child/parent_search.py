@@ -113,7 +113,8 @@ class Search:
         """Dial a parent if there is no connection yet, or if a better parent may be available.
 
         `stale` means that the current parent no longer forwards fresh data from the coordinator. `quiet` means
-        that it has been silent for a shorter time; other parents are then asked whether they have a newer target.
+        that fresh data has stopped too, but not yet for long enough to count as stale. Other parents are then
+        asked whether they have a newer target.
         """
         if not self.parents:
             return ()

@@ -1,12 +1,12 @@
-"""Prefetches the body of the prepared revision in the background. The body is validated and stored before it is
-reported as `held`.
+"""Prefetches the body of the prepared revision in the background. The body is reported as `held` only after it
+has been validated and stored.
 
 A prepared revision does not run, and this module never changes the accepted version. When a later target
 activates the revision, the body is already here, so only one small object has to be sent.
 
-Invariants: only the revision that the newest target prepares is pulled. A body that fails validation is pulled
-once and never held, whereas one that did not fit on the disk is retried. `Holding.status` reports any problem
-until the body is held.
+Invariants: only the revision that the newest target prepares is pulled. A body that fails validation is neither
+stored nor pulled again, whereas a body that did not fit on the disk is retried. `Holding.status` reports any
+problem until the body is stored.
 """
 
 import enum
@@ -129,7 +129,7 @@ class Holding:
         self._nudged = self._assembly.offset
 
     def again(self) -> None:
-        """Retry a rejected body. The earlier rejection is still reported until the body is held."""
+        """Retry a rejected body. The earlier rejection is still reported until the body is stored."""
         if self.stage is Stage.REFUSED and self.pointer is not None:
             if self.pointer.size_bytes > limits.DOCUMENT_BYTES:
                 return

@@ -1,9 +1,9 @@
-"""Keeps a server agent's list of parents: the configured ones and those that they refer it to. This module does
-no I/O.
+"""Keeps a server agent's list of parents: the configured parents, and further addresses that those parents supply
+(referrals). This module does no I/O.
 
 A server that was offline may only know a coordinator that has since moved or become a standby, and only the
-active coordinator and the site relays have its new membership record. A referral is unsigned, so it is only an
-address to dial: the handshake verifies that parent like any other.
+active coordinator and the site relays have the server's new membership record. A referral is unsigned, so it is
+only an address to dial: the handshake verifies that parent like any other.
 
 Invariants: a configured parent is never dropped. Referrals from a parent that is itself a referral are ignored.
 """
@@ -38,7 +38,7 @@ class Referrals:
 
     @property
     def parents(self) -> tuple[events.Parent, ...]:
-        """Return all parents, best first. A referred parent comes before the parent that referred to it."""
+        """Return all parents, best first. A referral comes before the parent that supplied it."""
         listed: list[events.Parent] = []
         for parent in self.given:
             listed += (*self._named[parent], parent)

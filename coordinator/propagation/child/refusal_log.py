@@ -10,7 +10,7 @@ KEPT = 8  # reasons remembered per link
 
 
 def warning(phrase: str, link: names.LinkId, detail: str) -> events.Note:
-    """A warning for the log."""
+    """Build a warning for the log."""
     return events.Note(events.Severity.WARNING, phrase, {"link": link, "detail": detail})
 
 

@@ -1,6 +1,7 @@
-"""The coordinator's participants for all sets: which sets exist, and what is exchanged with each server. Pure.
+"""Runs the coordinator's participant in every failover set. It tracks which sets exist and what is exchanged with
+each server, and does no I/O.
 
-The owner must store `votes` durably before it sends what `message` returns.
+The owner must store `votes` durably before it sends the result of `message`.
 """
 
 from collections.abc import Container, Mapping
@@ -14,7 +15,9 @@ from coordinator.propagation.protocol import activity
 
 
 class Message(msgspec.Struct, frozen=True):
-    """What one server is sent: reports, and the equivalent decisions in case it runs release 0.2.0."""
+    """The message for one server: the coordinator's reports, and equivalent decisions in case the server runs
+    release 0.2.0.
+    """
 
     reports: tuple[records.Report, ...]
     decisions: tuple[tuple[activity.Decision, ...], ...]
@@ -23,17 +26,17 @@ class Message(msgspec.Struct, frozen=True):
 
 
 class Coordinator:
-    """The state machine."""
+    """The coordinator's state machine for all failover sets."""
 
     def __init__(self, run: int, votes: Mapping[str, records.Vote], now: float) -> None:
-        """`run` must rise with every new leader."""
+        """Start from the stored `votes`. `run` must increase with every new leader."""
         self._run = run
         self.participants = {
             name: voting.Participant(records.COORDINATOR, run, vote, now) for name, vote in votes.items()
         }
         self.can_vote: dict[names.ServerName, bool] = {}
         self.sets_of: dict[names.ServerName, list[str]] = {}
-        """The servers to poll, each with its sets."""
+        """The servers to poll, each with the failover sets that it takes part in."""
         self._older: dict[names.ServerName, tuple[records.Stamp, dict[names.RoleName, str]]] = {}
         self._informed: set[tuple[names.ServerName, str, records.Version]] = set()
 
@@ -49,7 +52,7 @@ class Coordinator:
         retries: Container[str],
         now: float,
     ) -> None:
-        """Advance every set. `contests` includes the single instances that are left of former sets."""
+        """Advance every failover set. `contests` also includes former sets of which only one instance remains."""
         for name in contests.keys() - self.participants.keys():
             vote = records.Vote(records.Record(name))
             self.participants[name] = voting.Participant(records.COORDINATOR, self._run, vote, now)
@@ -110,7 +113,11 @@ class Coordinator:
 def _unshared(
     settings: records.Settings, record: records.Record, owners: Mapping[standby.Instance, str]
 ) -> records.Settings | None:
-    """An instance joins a set only after its former set has released it, so that only one set gives it orders."""
+    """Return the settings without the instances that another failover set still owns, or None if the settings
+    cannot be applied yet.
+
+    An instance joins a set only after its former set has released it, so that it never gets orders from two sets.
+    """
     free = tuple(one for one in settings.members if owners.get(one.instance, record.name) == record.name)
     if len(free) == len(settings.members):
         return settings

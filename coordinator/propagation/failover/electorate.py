@@ -1,7 +1,9 @@
-"""The coordinator's part in one set: derive the settings from the document, and choose the voters. Pure.
+"""Derives a failover set's settings from the document and chooses its voters, on the coordinator. This module
+does no I/O.
 
-The servers of a site vote if all instances are on that site, the lease is finite, and the servers have shown that they
-reach each other. The coordinator is added to make the number odd. In all other cases the coordinator decides alone.
+The servers of a site vote if all instances are on that site, the lease is finite, and the servers have shown that
+they reach each other. The coordinator is added if that makes the number of voters odd. In all other cases the
+coordinator decides alone.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,7 +17,9 @@ from coordinator.propagation.protocol import activity
 from coordinator.support import wording
 
 SERVERS = 5
-"""The largest number of voting servers. More voters add traffic and tolerate no failure that is likely."""
+"""The maximum number of voting servers. More voters would add traffic without protecting against any likely
+failure.
+"""
 
 
 class Fleet(msgspec.Struct, frozen=True):
@@ -25,13 +29,13 @@ class Fleet(msgspec.Struct, frozen=True):
     """The servers that are members of the system. A server that was revoked is missing."""
     by_site: Mapping[names.SiteName, Sequence[names.ServerName]]
     can_vote: Mapping[names.ServerName, bool]
-    """For each server that has responded, whether its release takes part in votes."""
+    """For each server that has responded, whether its Tiercast release supports voting."""
 
 
 def candidates(
     contest: standby.Contest, record: records.Record, fleet: Fleet
 ) -> tuple[names.ServerName, ...]:
-    """Return the servers of the instances, followed by other servers of their site that are to vote."""
+    """Return the servers that run the instances, followed by the other servers of their site that should vote."""
     servers = dict.fromkeys(instance.server for instance in contest.instances)
     if contest.site is not None and contest.lease_s:
         on_site = fleet.by_site.get(contest.site, ())
@@ -47,7 +51,9 @@ def candidates(
 def settings(
     contest: standby.Contest | None, coordinator: voting.Participant, fleet: Fleet, now: float
 ) -> records.Settings:
-    """Return the settings that the set should have. `contest` is None, or has one instance, if the set is dissolved."""
+    """Return the settings that the failover set should have. If the set is being dissolved, `contest` is None or
+    has only one instance.
+    """
     record = coordinator.record
     old = record.settings
     if contest is None or len(contest.instances) == 1:
@@ -62,14 +68,18 @@ def settings(
 
 
 def tick(coordinator: voting.Participant, intent: succession.Intent, fleet: Fleet, now: float) -> None:
-    """Advance the coordinator's participant, and take over from voters that can no longer form a majority."""
+    """Advance the coordinator's participant. If the voters can no longer form a majority, the coordinator takes
+    over from them.
+    """
     if _is_majority_gone(coordinator, fleet, now):
         coordinator.override(coordinator.record, records.COORDINATOR, now)
     coordinator.tick(now, intent)
 
 
 def limitation(contest: standby.Contest, record: records.Record, fleet: Fleet) -> str:
-    """Explain why a group with a lease stops if it loses the coordinator. Return an empty string if it does not."""
+    """Return why a failover set with a finite lease would stop if it lost the coordinator, or an empty string if
+    it would keep running.
+    """
     if record.is_site_run or not contest.lease_s:
         return ""
     older = sorted({one.server for one in contest.instances if not fleet.can_vote.get(one.server, True)})
@@ -92,7 +102,9 @@ def _members(contest: standby.Contest) -> tuple[records.Member, ...]:
 def _contacts(
     servers: tuple[names.ServerName, ...], record: records.Record, fleet: Fleet
 ) -> tuple[records.Contact, ...]:
-    """The current voters and the holder remain contacts until they have been replaced."""
+    """Return the servers that exchange reports. The current voters and the lease holder's server stay in the list
+    until they have been replaced.
+    """
     old = {contact.server: contact for contact in record.settings.contacts}
     holder = () if record.holder is None else (record.holder.server,)
     contacts = []
@@ -110,7 +122,9 @@ def _voters(
     fleet: Fleet,
     now: float,
 ) -> tuple[names.ServerName, ...]:
-    """A server becomes a voter only while the holder hears it, so that a change of voters never costs the lease."""
+    """Choose the voters. A server becomes a voter only while the lease holder receives its reports, so that a
+    change of voters never causes the loss of the lease.
+    """
     record, own = coordinator.record, {instance.server for instance in contest.instances}
     old = record.settings.voters
     holder = None if record.holder is None else coordinator.heard(record.holder.server, now)
@@ -129,7 +143,11 @@ def _voters(
 def _is_over(
     contest: standby.Contest | None, coordinator: voting.Participant, fleet: Fleet, now: float
 ) -> bool:
-    """Whether nothing is left to decide: the holder is gone, or it has an indefinite lease and, if it remains, is active."""
+    """Return whether nothing is left to decide.
+
+    That is the case if the lease holder is gone, or if its lease is indefinite. A holder that remains in the
+    document must also be active.
+    """
     record, view = coordinator.record, coordinator.view(now)
     if record.holder is None:
         return True
@@ -142,7 +160,9 @@ def _is_over(
 
 
 def _is_majority_gone(coordinator: voting.Participant, fleet: Fleet, now: float) -> bool:
-    """Whether so many voters were revoked or downgraded that the rest, all of them reachable, are a minority."""
+    """Return whether so many voters were revoked or downgraded that the remaining ones cannot form a majority.
+    The result is False while any remaining voter is unreachable.
+    """
     voters = coordinator.record.settings.voters
     left = [
         voter

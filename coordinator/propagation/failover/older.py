@@ -41,7 +41,7 @@ def report(
     sent: tuple[activity.Decision, ...],
     answer: activity.Answer,
 ) -> records.Report:
-    """Return the report that a server's response to the decisions of `record` stands for."""
+    """Convert a server's response to the decisions for `record` into the equivalent report."""
     roles = {decision.role for decision in sent}
     has_lease = any(decision.mode == activity.ACTIVE for decision in sent)
     return records.Report(
@@ -55,9 +55,11 @@ def report(
 
 
 def resumed(name: str, vote: records.Vote | None, holder: standby.Instance | None) -> records.Vote:
-    """Return the vote with which a coordinator starts. `holder` is the one stored in the format of release 0.2.0.
+    """Return the vote with which a coordinator starts. `holder` is the lease holder as stored in the format of
+    release 0.2.0.
 
-    If an older coordinator has changed that holder, the set begins anew with the instance that is found active.
+    If an older coordinator has changed that holder, the failover set starts from scratch with whichever instance
+    is found to be active.
     """
     preferred = () if holder is None else (holder,)
     if vote is None:

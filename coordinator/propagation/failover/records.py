@@ -1,4 +1,6 @@
-"""The data on which the voters of one set of instances agree, and the report that they exchange. Pure."""
+"""Defines the data on which the voters of a failover set agree, and the report that they exchange. This module
+does no I/O.
+"""
 
 import math
 
@@ -19,7 +21,7 @@ Ballot = tuple[int, str]
 """A round number, and the participant that started the round."""
 NO_BALLOT: Ballot = (0, "")
 Stamp = tuple[int, float]
-"""A run of a participant's process, and a moment by the clock of that run."""
+"""A timestamp: the number of one run of a participant's process, and a time on that run's clock."""
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
@@ -28,7 +30,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     instance: standby.Instance
     address: str
     moves_to: standby.Instance | None = None
-    """The instance to which this one hands over as soon as that is safe."""
+    """The instance to which this instance hands over as soon as a handover is safe."""
 
 
 class Contact(msgspec.Struct, frozen=True, array_like=True):
@@ -43,7 +45,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     """The part of a record that the coordinator derives from the document."""
 
     members: tuple[Member, ...] = ()
-    """The preferred instance comes first."""
+    """The instances of the set, with the preferred instance first."""
     contacts: tuple[Contact, ...] = ()
     voters: tuple[names.ServerName, ...] = (COORDINATOR,)
     lease_s: float = INDEFINITE
@@ -54,21 +56,27 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     name: str
     era: Era = (0, "")
-    """Rises when an administrator overrides the voters. A record of a later era replaces all earlier ones."""
+    """Increases when an administrator overrides the voters. A record with a later era replaces all records with
+    earlier eras.
+    """
     serial: int = 0
     settings: Settings = Settings()
     terms: int = 0
     """Rises whenever the voters or the length of the lease change."""
     former_lease_s: float = 0.0
-    """A longer lease that the holder may still have, until the holder confirms the current one."""
+    """The length of an earlier, longer lease that the holder may still have. It applies until the holder confirms
+    the current length.
+    """
     holder: standby.Instance | None = None
     """The only instance that may be active."""
     fence: int = 0
-    """The fencing number, which rises with every choice of a holder."""
+    """The fencing token, which increases whenever a holder is chosen."""
     cause: str = ""
     """Why the holder was chosen."""
     alone: bool = False
-    """Whether all earlier holders are known to have stopped, so that their leases need not be awaited."""
+    """Whether all earlier holders are known to have stopped, so that there is no need to wait for their leases to
+    expire.
+    """
     started: bool = False
     """Whether the holder has been seen active."""
     synced: tuple[standby.Instance, ...] = ()
@@ -78,7 +86,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     verify: bool = False
     """Whether the successor must prove that it has the holder's last write."""
     failure: str = ""
-    """Why the last handover was abandoned. A move is not retried while this is set."""
+    """Why the last handover was abandoned. A planned move to another instance is not retried while this is set."""
 
     @property
     def version(self) -> Version:
@@ -86,17 +94,19 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def tenure(self) -> tuple[Era, int, int]:
-        """A lease is valid only for the holder, voters and duration that this value identifies."""
+        """Identify the current holder, voters and lease duration. A lease is valid only while this value is
+        unchanged.
+        """
         return self.era, self.fence, self.terms
 
     @property
     def is_site_run(self) -> bool:
-        """Whether servers vote, as opposed to the coordinator alone."""
+        """Whether the site's servers vote. If not, the coordinator decides alone."""
         return self.settings.voters != (COORDINATOR,)
 
     @property
     def instances(self) -> list[standby.Instance]:
-        """The members, and a holder that the document has removed."""
+        """Return the set's instances, including the holder even if the document has removed it."""
         members = [member.instance for member in self.settings.members]
         return members if self.holder is None or self.holder in members else [*members, self.holder]
 
@@ -135,9 +145,9 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     bound: bool = True
     """Whether a lease that the sender has granted to the holder may still be running."""
     backs: Stamp | None = None
-    """The moment, by the holder's clock, from which the sender has granted the lease."""
+    """The time from which the sender has granted the lease, on the holder's clock."""
     lease_left_s: float = 0.0
-    """How much is left of the lease that the sender has passed on to its own instance."""
+    """The remaining time of the lease that the sender has passed on to its own instance."""
 
 
 _REPORTS = msgspec.msgpack.Decoder(tuple[Report, ...])

@@ -1,8 +1,10 @@
-"""Compute the next record of a set from the current record and from what the instances report. Pure.
+"""Computes the next record of a failover set from the current record and the instances' reports. This module does
+no I/O.
 
-A record only names the holder. `voting` makes sure that a new holder gets no lease while an earlier lease may be running,
-unless the record is marked `alone`. This module sets that mark only if the earlier holder was seen stopped, or if an
-administrator has declared its server dead.
+A record only names the holder, which is the instance that may be active. `voting` makes sure that a new holder
+gets no lease while an earlier lease may be running, unless the record's `alone` flag is set. This module sets
+that flag only if the earlier holder was seen to have stopped, or if an administrator has declared its server
+dead.
 """
 
 from collections.abc import Mapping
@@ -19,15 +21,19 @@ from coordinator.support import wording
 SYNCED_S = 5.0
 """A standby counts as synced for this long after its `synced` command last succeeded."""
 BEHIND_S = 10.0
-"""A standby may no longer take over once the holder has been active for this long without the standby being synced."""
+"""If a standby stays unsynced for this long while the holder is active, the standby may no longer take over."""
 PROOF_S = 10.0
 """How long the successor has to prove, after the holder has stopped, that it has the last write."""
 STEADY_S = 15.0
-"""A move waits this long after its standby has reconnected, so that a flapping link does not cause an outage."""
+"""After a standby has reconnected, a planned move to it waits this long, so that a flapping connection does not
+cause an outage.
+"""
 FORCED_STOP_S = 70.0
 """How long a forced switchover waits for a reachable holder to stop."""
 FENCE_LEAP = 1000
-"""Added to the fencing number by an override, because unreachable voters may have issued higher numbers."""
+"""The amount that an override adds to the fencing token, because unreachable voters may have issued higher
+tokens.
+"""
 
 SYNCED = "synced"
 FIRST, FAILOVER, CRASH, HANDOVER = "first start", "failover", "crash", "switchover"
@@ -42,9 +48,9 @@ class Seen(msgspec.Struct, frozen=True):
     current: bool
     """Whether the instance was observed after it had been given the current record."""
     electable: bool
-    """Whether its server reaches a majority of the voters."""
+    """Whether the instance's server reaches a majority of the voters."""
     cut_off: bool
-    """Whether its server has lost the connection to the holder's server."""
+    """Whether the instance's server has lost its connection to the holder's server."""
     lease_left_s: float
 
 
@@ -69,16 +75,16 @@ class Request(msgspec.Struct, frozen=True):
 
     to: standby.Instance
     fence: int
-    """The fencing number at the time of the request. The request is void once another holder has been chosen."""
+    """The fencing token at the time of the request. The request becomes void when another holder is chosen."""
     force: bool = False
 
     def applies_to(self, record: records.Record) -> bool:
-        """Whether the request has yet to be carried out."""
+        """Return whether the request still has to be carried out."""
         return self.fence == record.fence and record.member(self.to) is not None
 
 
 class Intent(msgspec.Struct, frozen=True):
-    """What a participant wants besides keeping one instance active."""
+    """The changes that a participant wants to make, in addition to keeping one instance active."""
 
     settings: records.Settings | None = None
     request: Request | None = None
@@ -92,7 +98,9 @@ NO_INTENT = Intent()
 
 
 def decide(record: records.Record, view: View, intent: Intent) -> records.Record:
-    """Return the next record, without a new serial, or `record` itself if nothing is to change."""
+    """Return the next record, or `record` itself if nothing should change. The result does not have a new serial
+    number yet.
+    """
     if intent.request is not None and not intent.request.applies_to(record):
         intent = replace(intent, request=None)
     if record.holder is None:
@@ -105,7 +113,9 @@ def decide(record: records.Record, view: View, intent: Intent) -> records.Record
 
 
 def forced(record: records.Record, to: standby.Instance) -> records.Record:
-    """Return the record in which `to` is the holder, whatever its data. An indefinite lease is not awaited."""
+    """Return a record that makes `to` the holder, even if its data is out of date. If the previous lease is
+    indefinite, the new holder does not wait for it to expire.
+    """
     alone = records.INDEFINITE in {record.settings.lease_s, record.former_lease_s}
     return replace(_chosen(record, to, FORCED, alone=alone), fence=record.fence + FENCE_LEAP)
 
@@ -126,12 +136,14 @@ def mode(record: records.Record, instance: standby.Instance, state: str) -> str:
 
 
 def is_synced(told: activity.Told) -> bool:
-    """Whether the instance is a standby whose `synced` command has succeeded recently."""
+    """Return whether the instance is a standby whose `synced` command has succeeded recently."""
     return told.mode == activity.STANDBY and 0 <= told.synced_ago_s < SYNCED_S
 
 
 def states(record: records.Record, view: View) -> dict[standby.Instance, str]:
-    """Return the state of each reachable instance as users see it. A holder is `active` once the voters have noted that."""
+    """Return the state of each reachable instance as users see it. A holder is shown as `active` only after the
+    voters have recorded that it started.
+    """
     result = {}
     for instance, seen in view.seen.items():
         is_starting = seen.told.mode == activity.ACTIVE and instance == record.holder and not record.started
@@ -141,7 +153,9 @@ def states(record: records.Record, view: View) -> dict[standby.Instance, str]:
 
 
 def waits(record: records.Record, view: View, intent: Intent) -> str:
-    """Explain why no instance, or not the wanted instance, is active. Return an empty string if all is well."""
+    """Return why no instance is active, or why the wanted instance is not the active one. Return an empty string
+    if there is no problem.
+    """
     holder = record.holder
     if holder is None:
         unknown = [one.instance for one in record.settings.members if _state(one.instance, view) == "unknown"]
@@ -164,7 +178,7 @@ def waits(record: records.Record, view: View, intent: Intent) -> str:
 
 
 def loss_warning(record: records.Record, to: standby.Instance, view: View) -> str:
-    """Say what may be lost if `to` is made active by force."""
+    """Return a warning about the data that may be lost if `to` is made active by force."""
     holder = record.holder
     others = [one for one in record.instances if one != to and one not in view.seen]
     if holder is None or holder == to:
@@ -186,7 +200,11 @@ def loss_warning(record: records.Record, to: standby.Instance, view: View) -> st
 
 
 def _chosen(record: records.Record, holder: standby.Instance, cause: str, *, alone: bool) -> records.Record:
-    """Until the new holder has started, the old holder can take over again; after a handover, only the old holder can."""
+    """Return the record with a new holder.
+
+    Until the new holder has started, the old holder may take over again, unless it crashed. After a handover, no
+    other instance may take over during that time.
+    """
     previous = () if cause == CRASH or record.holder is None else (record.holder,)
     candidates = previous if cause == HANDOVER else (*record.synced, *previous)
     synced = tuple(one for one in dict.fromkeys(candidates) if one != holder)
@@ -197,7 +215,9 @@ def _chosen(record: records.Record, holder: standby.Instance, cause: str, *, alo
 
 
 def _first(record: records.Record, view: View, intent: Intent) -> records.Record:
-    """Choose the instance that is active, or else the one that was active last, or else the preferred one."""
+    """Choose the first holder: the active instance if there is one, otherwise the one that was active last,
+    otherwise the preferred one.
+    """
     if intent.settings is not None:
         settings = replace(intent.settings, voters=record.settings.voters)
         if settings != record.settings:
@@ -256,7 +276,10 @@ def _candidates(record: records.Record, view: View) -> list[standby.Instance]:
 
 
 def _note_start(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
-    """From the holder's first write on, only standbys that follow this holder count as synced."""
+    """Record that the holder has become active, and clear the list of synced standbys.
+
+    From the holder's first write on, only standbys that follow this holder count as synced.
+    """
     seen = None if record.holder is None else view.seen.get(record.holder)
     if record.started or seen is None or not seen.current or seen.told.mode != activity.ACTIVE:
         return None
@@ -264,7 +287,11 @@ def _note_start(record: records.Record, view: View, _intent: Intent) -> records.
 
 
 def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
-    """A program may call itself synced long after its connection has gone silent, so its server must hear the holder too."""
+    """Update the list of synced standbys.
+
+    A program may report that it is synced long after its connection has gone silent, so a standby is added only
+    if its server is also in contact with the holder's server.
+    """
     holder = record.member(record.holder)
     if not record.started or record.successor is not None or holder is None:
         return None
@@ -338,7 +365,7 @@ def _begin_handover(record: records.Record, view: View, intent: Intent) -> recor
 
 
 def _unready(record: records.Record, wanted: standby.Instance, view: View) -> str:
-    """Explain why a handover to this standby must not begin."""
+    """Return why a handover to this standby must not begin, or an empty string if it may begin."""
     seen = view.seen.get(wanted)
     if seen is None or not seen.electable:
         return f"{wanted.server} is offline"
@@ -369,7 +396,9 @@ def _finish_handover(record: records.Record, view: View, _intent: Intent) -> rec
 
 
 def _handover_state(record: records.Record, holder: standby.Instance, view: View) -> str:
-    """Describe a handover in progress. A position that is still being measured is not a problem yet."""
+    """Describe a handover in progress. A replication position that is still being measured does not count as a
+    problem yet.
+    """
     if not _has_stopped(holder, view):
         return f"{holder} is stopping"
     problem = _unproven(record, view)
@@ -381,7 +410,7 @@ def _handover_state(record: records.Record, holder: standby.Instance, view: View
 
 
 def _unproven(record: records.Record, view: View) -> str:
-    """Explain why the successor must not replace the stopped holder."""
+    """Return why the successor must not replace the stopped holder, or an empty string if it may."""
     holder, successor = record.holder, record.successor
     assert holder is not None
     assert successor is not None

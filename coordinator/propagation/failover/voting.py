@@ -1,11 +1,12 @@
-"""One participant of a set: agree with the others on the next record, and grant or hold the lease. Pure.
+"""Implements one participant of a failover set, which agrees with the others on the next record and grants or
+holds the lease. This module does no I/O.
 
-Each record is decided by one instance of Paxos among the voters of the previous record. The participants only exchange
-reports of their complete state, so messages may be lost, repeated or reordered.
+Each record is decided by one instance of Paxos among the voters of the previous record. The participants only
+exchange reports of their complete state, so messages may be lost, repeated or reordered.
 
-The owner of a `Participant` must store `vote` durably before it sends a report or passes an order on. Two instances are
-never active together, because the holder needs the backing of a majority, and a voter backs no new holder while a lease
-that it has granted to an earlier holder may be running.
+The owner of a `Participant` must store `vote` durably before it sends a report or passes an order on. Two
+instances are never active together, because the holder needs a lease from a majority, and a voter grants no lease
+to a new holder while its lease to an earlier holder may still be running.
 """
 
 import math
@@ -61,15 +62,15 @@ def lease_end(granted: float, lease_s: float) -> float:
 
 
 class Participant:
-    """The coordinator's or one server's part in one set."""
+    """The state machine with which the coordinator or one server takes part in a failover set."""
 
     def __init__(self, me: names.ServerName, run: int, vote: records.Vote, now: float) -> None:
-        """`run` must rise with every start of the process."""
+        """Start from the stored `vote`. `run` must increase with every start of the process."""
         self.me = me
         self.vote = vote
         self._run = run
         self._until_s = 0.0
-        """The end of this server's lease, if it has the holder."""
+        """When the lease expires, if the holder runs on this server."""
         self._passed_on_s = 0.0
         self._heard: dict[names.ServerName, _Heard] = {}
         self._instances: tuple[activity.Told, ...] = ()
@@ -79,7 +80,10 @@ class Participant:
         self._round_at = now
         self._backs: records.Stamp | None = None
         self._bound_s = self._earlier_s = self._longest_end(now)
-        """When the leases granted to this holder, and to earlier holders, have expired. A restart forgets them."""
+        """When the leases that this participant granted expire: `_bound_s` for the current holder, and
+        `_earlier_s` for earlier holders. The times are lost in a restart, so both start at the latest possible
+        expiry.
+        """
         self._majority_since = math.inf
         self._active_since = math.inf
         self._synced_at: dict[standby.Instance, float] = {}
@@ -94,7 +98,7 @@ class Participant:
 
     @property
     def is_changing(self) -> bool:
-        """Whether a decision is in progress, so that reports should be exchanged without delay."""
+        """Return whether a decision is in progress, in which case reports should be exchanged without delay."""
         record = self.record
         is_starting = bool(record.settings.members) and not record.started
         return self.vote.promised != records.NO_BALLOT or record.successor is not None or is_starting
@@ -119,7 +123,9 @@ class Participant:
         self._count(now)
 
     def observe(self, orders: Orders, instances: tuple[activity.Told, ...]) -> None:
-        """Take the state of the local instances, which must have been read after `orders` were passed on."""
+        """Record the state of the local instances. The state must have been read after `orders` were passed on to
+        them.
+        """
         self._observed, self._instances = orders.version, instances
         self._passed_on_s = max((order.until_s for order in orders.items), default=0.0)
 
@@ -142,7 +148,9 @@ class Participant:
         self._extend_lease()
 
     def override(self, record: records.Record, voter: names.ServerName, now: float) -> None:
-        """Begin a new era without a majority. In that era `voter` decides alone until the coordinator adds other voters."""
+        """Override the voters without a majority, which begins a new `Record.era`. `voter` then decides alone
+        until the coordinator adds other voters.
+        """
         settings = replace(record.settings, voters=(voter,))
         self._learn(
             replace(record, era=(record.era[0] + 1, self.me), settings=settings, terms=record.terms + 1), now
@@ -189,7 +197,7 @@ class Participant:
         return (self.me, *(server for server, heard in self._heard.items() if now - heard.at < FRESH_S))
 
     def has_majority(self, now: float) -> bool:
-        """Whether this participant reaches a majority of the voters."""
+        """Return whether this participant reaches a majority of the voters."""
         return self._is_majority(self.reachable(now))
 
     def heard(self, server: names.ServerName, now: float) -> records.Report | None:
@@ -224,7 +232,9 @@ class Participant:
     # --- agreeing on the next record --------------------------------------------------------------------------------
 
     def _merge(self, theirs: records.Vote, now: float) -> None:
-        """Act as the acceptor. A report stands for the prepare and accept messages that its sender has seen."""
+        """Act as the Paxos acceptor. A report takes the place of the prepare and accept messages that its sender
+        has seen.
+        """
         vote = self.vote
         if theirs.accepted > vote.accepted and theirs.accepted >= vote.promised:
             vote = records.Vote(vote.record, theirs.accepted, theirs.accepted, theirs.proposal)
@@ -234,7 +244,9 @@ class Participant:
             self.vote, self._round_at = vote, now
 
     def _lead(self, now: float, intent: succession.Intent) -> None:
-        """Act as the proposer. A round that was begun is always completed, so that no old proposal can surface later."""
+        """Act as the Paxos proposer. A round that has begun is always completed, so that no old proposal can
+        surface later.
+        """
         view, vote = self.view(now), self.vote
         if vote.promised == records.NO_BALLOT:
             starts = succession.decide(vote.record, view, intent) is not vote.record
@@ -260,7 +272,11 @@ class Participant:
             self._count(now)
 
     def _may_lead(self) -> bool:
-        """A server without an instance only votes. If the coordinator is the only voter, no server leads."""
+        """Return whether this participant may start a Paxos round.
+
+        A server without an instance only votes. If the coordinator is the only voter, no server may start a
+        round.
+        """
         return self.me == records.COORDINATOR or (self.record.is_site_run and bool(self.local_instances()))
 
     def _rank(self) -> float:
@@ -269,7 +285,7 @@ class Participant:
         return 1.0 + servers.index(self.me) if self.me in servers else 0.0
 
     def _count(self, now: float) -> None:
-        """Act as the learner."""
+        """Act as the Paxos learner: adopt a proposal when a majority has accepted it."""
         vote = self.vote
         if vote.proposal is not None:
             accepting = [server for server, theirs in self._votes() if theirs.accepted == vote.accepted]
@@ -308,7 +324,7 @@ class Participant:
     # --- the lease --------------------------------------------------------------------------------------------------
 
     def _back(self, server: names.ServerName, stamp: records.Stamp, now: float) -> None:
-        """Grant the lease from `stamp` on, if `server` is that of the holder."""
+        """Grant the lease from the time `stamp` on, if the holder runs on `server`."""
         vote, record = self.vote, self.record
         if record.holder is None or record.holder.server != server:
             return
@@ -322,7 +338,9 @@ class Participant:
         self._backs, self._bound_s = stamp, self._longest_end(now)
 
     def _extend_lease(self) -> None:
-        """As the holder, count the lease from the latest moment from which a majority has granted it."""
+        """Extend the lease if the holder runs on this server. The lease counts from the latest start time that a
+        majority has granted.
+        """
         record = self.record
         if record.holder is None or record.holder.server != self.me:
             return
@@ -352,7 +370,10 @@ class Participant:
     def _behind(
         self, seen: dict[standby.Instance, succession.Seen], now: float
     ) -> frozenset[standby.Instance]:
-        """Time counts only while the holder is known to be active, because a standby cannot be synced with a dead holder."""
+        """Return the standbys that have been unsynced for longer than `succession.BEHIND_S`.
+
+        Time counts only while the holder is known to be active, because a standby cannot sync with a dead holder.
+        """
         holder = self.record.holder
         if holder is None or holder not in seen or seen[holder].told.mode != activity.ACTIVE:
             self._active_since = math.inf
@@ -380,7 +401,11 @@ class Participant:
         return frozenset(one for one, at in self._troubled_at.items() if now - at < succession.STEADY_S)
 
     def _is_cut_off(self, now: float) -> bool:
-        """During a handover, only a report that the holder sent after it had stopped proves the connection."""
+        """Return whether this participant has lost its connection to the holder's server.
+
+        During a handover, the connection counts as working only if a report has arrived that was sent after the
+        holder stopped.
+        """
         record = self.record
         heard = None if record.holder is None else self._heard.get(record.holder.server)
         if heard is None or record.holder is None:

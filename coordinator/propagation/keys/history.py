@@ -1,4 +1,6 @@
-"""The recent snapshots of a site, from which a relay serves etcd clients that page or resume a watch."""
+"""Keeps the recent snapshots of a site, so that a relay can serve etcd clients that paginate or that resume a
+watch.
+"""
 
 import collections
 
@@ -18,7 +20,7 @@ class History:
         self._replaced_bytes = 0
 
     def add(self, new: snapshot.Snapshot | None) -> None:
-        """Add the next snapshot. None forgets all snapshots."""
+        """Add the next snapshot. If `new` is None, forget all snapshots."""
         last = self._recent[-1][0] if self._recent else None
         if new is None or last is None or new.generation != last.generation:
             self._recent, self._replaced_bytes = collections.deque([] if new is None else [(new, 0)]), 0
@@ -39,5 +41,5 @@ class History:
 
     @property
     def oldest(self) -> int:
-        """The first revision from which a watch can start."""
+        """Return the first revision from which a watch can start."""
         return self._recent[0][0].revision + 1 if self._recent else 1

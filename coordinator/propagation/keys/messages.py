@@ -17,13 +17,13 @@ KIND = "keys"
 MARK_BYTES = 8  # of a bucket's digest; the signed digest of the whole tree detects a collision
 
 Position = tuple[int, int, int, int]
-"""The generation, store revision, term and sequence number of a head, which order the heads."""
+"""The generation, store revision, term and sequence number of a `Head`. Heads are ordered by this tuple."""
 NOWHERE: Position = (0, 0, 0, 0)
 Stored = tuple[int, int]
 """The generation and store revision that a server has on disk."""
 Bucket = Annotated[int, msgspec.Meta(ge=0, lt=hash_tree.BUCKETS)]
 Summary = Mapping[bytes, Mapping[Bucket, bytes]]
-"""For each prefix, the start of the digest of every bucket that has keys."""
+"""For each prefix, the truncated digest of every non-empty bucket."""
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True):
@@ -53,7 +53,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Update(msgspec.Struct, frozen=True, array_like=True):
-    """A part of a change. The last part has the signed head, and an empty update keeps the connection alive."""
+    """One part of a change. The last part carries the signed `Head`. An empty update serves as a keepalive."""
 
     patches: tuple[Patch, ...] = ()
     head: bytes = b""
@@ -66,7 +66,7 @@ class Update(msgspec.Struct, frozen=True, array_like=True):
 class Ack(msgspec.Struct, frozen=True, array_like=True):
     stored: Stored
     servers: Mapping[names.ServerName, Stored] = {}
-    """What the servers of a relay have stored, if the update asked for it."""
+    """The revision that each of a relay's servers has stored. It is sent only if the update asked for it."""
 
 
 HEAD = msgspec.msgpack.Decoder(Head)

@@ -30,7 +30,9 @@ class Origin:
         self._trees = dict.fromkeys(self._readers, hash_tree.EMPTY)
         self._snapshots: dict[names.SiteName, snapshot.Snapshot] = {}
         self.revisions = dict.fromkeys(sites, revision)
-        """The revision of each site's snapshot. It stays the same while only other keys change."""
+        """The revision of each site's snapshot. A change to keys that are not published to the site does not
+        advance it.
+        """
         self.apply(((entry.key, entry) for entry in entries), revision)
 
     def apply(self, changes: Iterable[snapshot.Change], revision: int) -> set[names.SiteName]:
@@ -53,7 +55,7 @@ class Origin:
             self._snapshots.pop(site, None)
 
     def confirm(self) -> None:
-        """Make the next snapshots newly signed ones, which tell the sites that their keys are still current."""
+        """Have the next snapshots signed again, which tells the sites that their keys are still current."""
         self._snapshots.clear()
 
     def snapshot(self, site: names.SiteName, signer: "Signer", now: float) -> snapshot.Snapshot | None:

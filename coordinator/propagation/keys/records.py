@@ -1,7 +1,9 @@
-"""The format of the file that holds a copy of the published keys: a sequence of records, each with one snapshot's changes.
+"""Defines the format of the file that holds a copy of the published keys. The file is a sequence of records, each
+with one snapshot's changes.
 
-Invariants: a record that a power cut left incomplete is ignored, which yields the last snapshot that any reader saw.
-Damage to an earlier record is an error, because an older snapshot would take readers backwards.
+Invariants: if a power cut leaves the last record incomplete, that record is ignored, and the result is the last
+snapshot that any reader saw. Damage to an earlier record is an error, because falling back to an older snapshot
+would take readers back in time.
 """
 
 import struct

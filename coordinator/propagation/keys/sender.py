@@ -14,21 +14,23 @@ _Step = hash_tree.Entry | bytes | int
 
 
 class Shared:
-    """The updates to one snapshot that fit into one part, so that children with the same keys share the work."""
+    """A cache of the single-part updates that lead to one snapshot. Children that have the same keys reuse the
+    same update.
+    """
 
     def __init__(self) -> None:
         self._target: snapshot.Snapshot | None = None
         self._updates: dict[messages.Position, messages.Update] = {}
 
     def towards(self, target: snapshot.Snapshot) -> dict[messages.Position, messages.Update]:
-        """Return the known updates by the position from which they start."""
+        """Return the cached updates that lead to `target`, keyed by the position from which each starts."""
         if target is not self._target:
             self._target, self._updates = target, {}
         return self._updates
 
 
 class Sender:
-    """What one child has."""
+    """Tracks which keys one child has, and builds the child's updates."""
 
     def __init__(self, hello: messages.Hello) -> None:
         self._position = hello.position
@@ -44,7 +46,9 @@ class Sender:
         part_bytes: int = limits.PUBLISHED_PART_BYTES,
         shared: Shared | None = None,
     ) -> Iterator[messages.Update]:
-        """Yield the parts of the change to `target`. The caller adds the age to the last one, which has the head."""
+        """Yield the updates that bring the child to `target`. The last update carries the signed head, and the
+        caller adds the age to that update.
+        """
         # A child that has just connected may have a draft, so its position does not determine its keys.
         known = shared.towards(target) if shared is not None and self._trees else {}
         start = self._position

@@ -47,7 +47,7 @@ def size_bytes(trees: Trees) -> int:
 
 
 def matching(trees: Trees, head: messages.Head) -> Trees | None:
-    """Return the trees that a head lists, or None unless they have the head's digests."""
+    """Return the trees that a signed head lists, or None if their digests differ from those in the head."""
     listed = {prefix: trees.get(prefix, hash_tree.EMPTY) for prefix in head.digests}
     return listed if all(tree.digest == head.digests[prefix] for prefix, tree in listed.items()) else None
 

@@ -33,14 +33,14 @@ class Table:
         self.seq = 0
         self._changed: dict[names.ServerId, _Entry] = {}
         self.deadline: float | None = None
-        """When `flush` is due at the latest."""
+        """The latest time by which `flush` must be called."""
         self._full = True
         self._remark = ""
         """A problem of the relay itself, reported with each of its servers."""
 
     @property
     def rows(self) -> dict[names.ServerId, messages.Row]:
-        """A copy of all rows."""
+        """Return a copy of all rows."""
         return {server: _whole(server, entry) for server, entry in self._entries.items()}
 
     def _row(self, server: names.ServerId) -> messages.Row | None:
@@ -82,8 +82,8 @@ class Table:
     ) -> None:
         """Record newer acks and schedule a flush. `since` is when the first of them arrived.
 
-        If many servers are still `awaited`, acks that only report progress are batched for longer. Problems never
-        are.
+        If many servers are still `awaited`, acks that only report progress are batched for longer. Acks that
+        report a problem never get this extra delay.
         """
         rows, changed, row, any_changed = self._entries, self._changed, messages.Row, False
         progress_only = awaited >= limits.ROLLUP_MANY
@@ -110,8 +110,8 @@ class Table:
         since: float,
         awaited: int = 0,
     ) -> None:
-        """Like `take_acks`, for healthy acks that have the same shared part. The caller has checked that each is
-        newer.
+        """Record healthy acks that have the same shared part, as `take_acks` does. The caller has checked that
+        each ack is newer.
         """
         progress_only = awaited >= limits.ROLLUP_MANY and (
             shared.level >= _READY or all(_is_progress(self._entries.get(server), shared) for server in acks)
@@ -157,7 +157,7 @@ class Table:
         return self.deadline is not None and (answered or now >= self.deadline)
 
     def flush(self, now: float, *, answered: bool) -> tuple[messages.Rollup, ...]:
-        """The roll-ups that are due."""
+        """Return the roll-ups that are due."""
         if not self.is_due(now, answered=answered):
             return ()
         entries = self._entries if self._full else self._changed
@@ -218,8 +218,9 @@ def _size(ack: messages.AckState) -> int:
 
 
 def _grouped(entries: Iterable[tuple[names.ServerId, _Entry]]) -> _Piece:
-    """Return the rows and groups of a roll-up. Ready servers come last, so that the coordinator learns about
-    regressions before it can conclude that the rollout is complete.
+    """Return the content of a roll-up: individual rows, and groups of acks that have the same shared part. Ready
+    servers come last, so that the coordinator learns about regressions before it can conclude that the rollout is
+    complete.
     """
     rows: list[messages.Row] = []
     groups: dict[messages.AckState, dict[names.ServerId, bytes]] = {}

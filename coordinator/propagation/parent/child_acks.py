@@ -10,7 +10,9 @@ from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import ack_bounds, messages, permissions, split_acks
 
 Parts = Sequence[tuple[names.LinkId, bytes, float]]
-"""The per-server parts of split acks that have the same shared part, each with its connection and arrival time."""
+"""The per-server parts of split acks (see `split_acks`) whose shared part is identical. Each comes with its
+connection and arrival time.
+"""
 Counted = dict[names.ServerId, messages.SplitAck]
 # Members of enumerations under names of their own: every ack needs them, and Python 3.11 looks up a member by a call.
 _ACCEPTED, _REFUSED = messages.Level.ACCEPTED, messages.Outcome.REFUSED

@@ -1,4 +1,6 @@
-"""Draining before a stop: the parent keeps serving until its children have accepted what it has."""
+"""Drains a parent before it stops: the parent keeps serving until its children have accepted its newest
+configuration.
+"""
 
 from collections.abc import Iterable
 
@@ -19,7 +21,7 @@ class Drain:
             self.deadline = now + limits.DRAIN_S
 
     def over(self, children: Iterable[publisher.Child], version: names.Version, now: float) -> bool:
-        """Return whether the parent may stop now. This returns True only once per drain."""
+        """Return whether the parent may stop now. At most one call per drain returns True."""
         if self.deadline is None:
             return False
         if now < self.deadline and not all(_taken(child, version) for child in children):

@@ -47,7 +47,7 @@ class Lack(msgspec.Struct, frozen=True):
     base: str
     after: names.Serial
     local: bool = False
-    """The body is for children on this machine."""
+    """Whether the body is for children on this machine."""
 
 
 def grouped(
@@ -145,7 +145,7 @@ def announced(
 
 
 def lacking(content: mirror.Content, child: children.Child, wanted: objects.Numbers) -> tuple[bytes, ...]:
-    """The missing objects, in the order in which the child must accept them."""
+    """Return the objects that the child lacks, in the order in which the child must accept them."""
     raws: list[bytes] = []
     if wanted.trust > child.sent.trust and content.trust.raw:
         raws.append(content.trust.raw)
@@ -181,7 +181,7 @@ def frames(
 
 
 def furthest(numbers: objects.Numbers, other: objects.Numbers) -> objects.Numbers:
-    """The greater number of each kind."""
+    """Return the higher of the two serial numbers for each kind of object."""
     return objects.Numbers(
         max(numbers.target, other.target),
         max(numbers.trust, other.trust),

@@ -90,7 +90,9 @@ class Publisher:
         self._body_cache = shelf
         self._authorize = authorize
         self._epochs: dict[names.ServerId, names.Epoch] = {}
-        """The highest known epoch of each server. Later acks on an open connection are added when it closes."""
+        """The highest known epoch of each server. Acks that arrive on an open connection are reflected here only
+        after that connection closes.
+        """
         self._waiting: dict[names.LinkId, float] = {}
         self._peers: dict[names.LinkId, events.Arrived] = {}
         self._bodies = chunks.Pieces(shelf)
@@ -151,8 +153,8 @@ class Publisher:
         self.fresh = raw
 
     def refer(self, addresses: tuple[objects.ParentAddress, ...]) -> tuple[Output, ...]:
-        """Set the referrals to send in each welcome. If they have changed, unassigned children are disconnected
-        with a `Bye` that carries them, because an offer cannot.
+        """Set the referrals to send in each welcome. If the referrals have changed, unassigned children are
+        disconnected with a `Bye` that carries the new ones, because an offer cannot carry referrals.
         """
         if addresses == self._referrals:
             return ()
@@ -184,7 +186,7 @@ class Publisher:
     # --- inputs ----------------------------------------------------------------------------------------------------
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
-        """Handle an input; those that do not concern children are ignored."""
+        """Handle an input. Inputs that do not concern children are ignored."""
         match event:
             case events.Heard():
                 child = self.children.get(event.link)
@@ -203,8 +205,8 @@ class Publisher:
                 return ()
 
     def may_ask(self, link: names.LinkId, verb: str) -> bool:
-        """Return whether the child may send this request. A child with an expired certificate may only renew it.
-        The caller checks any further permissions.
+        """Return whether the child may send this request. A child with an expired certificate may only request a
+        certificate renewal. The caller checks any further permissions.
         """
         child = self.children.get(link)
         return child is not None and (not child.admit.expired or verb in requests.OF_EXPIRED)

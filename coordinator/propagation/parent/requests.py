@@ -31,8 +31,8 @@ reports why it cannot store the body, which all its servers depend on.
 """
 
 LOG = "log"
-"""Asks a server agent for a page of a role's output. It fails with `NO_LOG`, `NO_RUN` or `BAD_CURSOR` if there is
-none.
+"""Asks a server agent for a page of a role's output. If there is no such page, the request fails with `NO_LOG`,
+`NO_RUN` or `BAD_CURSOR`.
 """
 NO_LOG, NO_RUN, BAD_CURSOR = "no_log", "no_run", "bad_cursor"
 EXITS = "exits"
@@ -65,11 +65,13 @@ to the coordinator.
 OF_EXPIRED = frozenset({RENEW})
 """The operations that are allowed on a connection whose certificate has expired."""
 SECRET = "servers.secret"  # noqa: S105 the name of an operation
-"""Requests a piece of a secret. The server agent signs the request, and the coordinator encrypts the response to it."""
+"""Requests a chunk of a secret. The server agent signs the request, and the coordinator encrypts the response to
+that server's key.
+"""
 
 UPWARD_VERBS = frozenset({"servers.enroll", join_messages.JOIN, join_messages.LEAVE, RENEW, SECRET})
-"""The operations that a relay forwards from a child to the coordinator, which authorizes them by their content.
-The relay denies all others.
+"""The operations that a relay forwards from a child to the coordinator. The coordinator authorizes these requests
+by their content. The relay denies all other operations.
 """
 UNREACHABLE = "unreachable"
 LOST = "lost"
@@ -222,8 +224,8 @@ class Asks:
         return (Asked(link, frame.id, incoming.verb, incoming.server, bytes(incoming.data)),)
 
     def answered(self, link: names.LinkId, frame: messages.Answer) -> tuple[Output, ...]:
-        """Handle part of a response. It is ignored unless it arrives on the connection on which the request was
-        sent.
+        """Handle part of a response. The part is ignored unless it arrives on the connection on which the request
+        was sent.
         """
         pending = self._pending.get(frame.id)
         if pending is None or pending.link != link:

@@ -17,7 +17,9 @@ ARTIFACT_CHARACTERS = limits.ARTIFACT_NAME_CHARACTERS + len("@sha256:") + DIGEST
 PINS = 8  # of one role's secrets; a role that has more lists first those that differ from the wanted ones
 PIN_CHARACTERS = 43  # the longest match of `role.SECRET_PIN`
 REFERENCE_BYTES = limits.ARTIFACTS_PER_ROLE * (ARTIFACT_CHARACTERS + 2) + PINS * (PIN_CHARACTERS + 2)
-"""The encoded size of the artifacts and pins of one role. Each text has a header of two bytes."""
+"""The maximum encoded size of one role's artifact references and secret versions. Each string has a two-byte
+header.
+"""
 LARGEST = 2**63 - 1  # the largest number that every machine can increment and encode
 
 

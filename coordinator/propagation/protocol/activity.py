@@ -1,8 +1,10 @@
-"""The coordinator's signed message to one server about active instances, and the server's response. Pure.
+"""Defines the coordinator's signed message that tells one server which instances are active, and the server's
+response. This module does no I/O.
 
-A message is valid for one run of a server agent, and is accepted once and in the order of its number. It carries both the
-reports of `failover.voting` and, for agents of release 0.2.0, plain decisions. The lease in such a decision counts from a
-moment that the server itself has named, so a delayed message shortens the lease and never extends it.
+A message is valid for one run of a server agent. The agent accepts each message at most once, and only in
+ascending order of number. A message carries both the reports of `failover.voting` and, for agents of release
+0.2.0, plain decisions. The lease in such a decision counts from a time that the server itself has reported, so a
+delayed message shortens the lease and never extends it.
 """
 
 import msgspec
@@ -16,7 +18,7 @@ KIND = "activity"
 """The kind that is signed with the message. It differs from every `objects.Kind`."""
 ACTIVE, STANDBY, STOPPED = "active", "standby", "stopped"
 UNKNOWN = "unknown"
-"""The state of an instance that may be active."""
+"""The state of an instance whose mode is not known, so that it may be active."""
 
 
 class Decision(msgspec.Struct, frozen=True, array_like=True):
@@ -28,11 +30,13 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
     active: str = ""
     """Address of the active instance, for a standby."""
     lease_s: float = 0.0
-    """The length of the lease, counted from `Decisions.heard_s`. 0 means until the next decision."""
+    """The length of the lease, counted from `Decisions.heard_s`. If it is 0, the lease lasts until the next
+    decision.
+    """
 
 
 class Active(msgspec.Struct, frozen=True, array_like=True):
-    """The active instance of a set to which programs of the server refer."""
+    """The active instance of a failover set that the server's programs refer to."""
 
     set: str
     server: names.ServerName
@@ -48,7 +52,7 @@ class Decisions(msgspec.Struct, frozen=True, array_like=True):
     """The boot counter of the server agent, as the coordinator knows it."""
     number: orders.Number
     heard_s: float
-    """`Answer.at_s` of the last answer; 0 before the first."""
+    """The `Answer.at_s` of the server's last response, or 0 if the server has not responded yet."""
     roles: tuple[Decision, ...]
     followed: tuple[Active, ...] | None = None
     """The active instance of every set that the server's programs refer to. None leaves them unchanged."""
@@ -57,7 +61,7 @@ class Decisions(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Told(msgspec.Struct, frozen=True, array_like=True):
-    """What one instance does."""
+    """The reported state of one instance."""
 
     role: names.RoleName
     mode: str
@@ -70,18 +74,22 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     stop_problem: str = ""
     """What was wrong with the last stop of an active instance."""
     position: int | None = None
-    """The output of the `position` command during a handover: negative if unknown, None without such a command."""
+    """The output of the `position` command during a handover. The value is negative if the position is unknown,
+    and None if the role has no such command.
+    """
     was_active: bool = False
     """Whether the program's data was last used by an active instance."""
     follows: str = ""
-    """The address that a standby follows, if its release reports that."""
+    """The address that a standby follows, if its server's Tiercast release reports the address."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
-    """The state of the roles in `Decisions`, after they were written down."""
+    """The server's response: the state of the roles in `Decisions`, read after the server has stored the
+    decisions.
+    """
 
     at_s: float
-    """The time by the server's own clock, before it read the states."""
+    """The time on the server's own clock just before the server read the states."""
     roles: tuple[Told, ...]
     follows: bool = False
     """Whether the server has stored `Decisions.followed`."""

@@ -33,7 +33,7 @@ class Began(msgspec.Struct, frozen=True, array_like=True):
     machine: str
     """The kernel's `boot_id`, which identifies the boot during which `at` was measured."""
     at: float
-    """Second on the monotonic clock."""
+    """The time of acceptance, in seconds on the monotonic clock."""
 
 
 def running(
@@ -50,7 +50,7 @@ def running(
 
 
 def is_early(target: objects.Target, server: names.ServerId, site: names.SiteName) -> bool:
-    """Whether the target lets this server run its prepared revision already."""
+    """Return whether the target lets this server run the prepared revision before its activation."""
     early = target.early
     if early is None or target.prepared is None:
         return False

@@ -39,7 +39,7 @@ class Proof(msgspec.Struct, frozen=True):
     expired: bool = False
     """Whether the peer's certificate had expired. If so, the peer may only receive objects, ack them and renew."""
     local: bool = False
-    """Both ends are on this machine, so sending costs less than compressing."""
+    """Whether both ends are on this machine, in which case sending costs less than compressing."""
 
 
 NO_PROOF = Proof()
@@ -84,8 +84,8 @@ class Gone(msgspec.Struct, frozen=True):
 
 
 class Stored(msgspec.Struct, frozen=True):
-    """The result of `Store`: the batch is durable. If `problem` is set, which requires `Store.spare`, none of it
-    was stored.
+    """The result of `Store`. Normally the batch is now durable. If `problem` is set, which is possible only with
+    `Store.spare`, nothing was stored.
     """
 
     ticket: int

@@ -42,7 +42,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     line: str
     """The id of the join token."""
     csr: bytes
-    """PKCS #10, DER."""
+    """The certificate signing request (PKCS #10, DER)."""
     wall: float
     """The joining machine's wall-clock time, or 0 to skip the clock check."""
     proof: bytes

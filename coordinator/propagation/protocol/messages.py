@@ -25,8 +25,8 @@ values above 2.
 
 
 class Level(enum.IntEnum):
-    """How far a server, worker or role has come with one revision. The level is lowered as soon as it stops being
-    true.
+    """How far a server, worker or role has come with one revision. The level is lowered as soon as its condition
+    no longer holds.
     """
 
     NONE = 0
@@ -47,8 +47,8 @@ class Level(enum.IntEnum):
 
 
 class Outcome(enum.StrEnum):
-    """The result of applying a revision. `refused` means that it was not accepted; `failed` means that it was
-    accepted but did not run.
+    """The result of applying a revision. `refused` means that the revision was not accepted; `failed` means that
+    it was accepted but did not run.
     """
 
     OK = "ok"
@@ -62,8 +62,8 @@ class Outcome(enum.StrEnum):
 
 
 STALE = "stale"
-"""The ack code of a connected server that has gone too long without a freshness object, or without the objects
-announced in one.
+"""The ack code of a connected server that has waited too long for a freshness object, or for the objects that a
+freshness object announced.
 """
 REFUSES = "objects_refused"
 """The ack code of a server whose parent sends objects that fail verification. The server keeps running the last
@@ -118,9 +118,11 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     health: str = ""
     """The role's health (`role.Health`). It is empty unless the role runs with the desired parameters."""
     artifacts: tuple[str, ...] = ()
-    """The pinned artifacts of the parameters that are really running."""
+    """The exact artifact versions in the parameters with which the role is actually running."""
     secrets: tuple[str, ...] = ()
-    """The pins of the secrets that the role really runs with, if `health` is empty. See `ack_bounds.PINS`."""
+    """The version and digest (pin) of each secret with which the role is actually running. They are reported only
+    if `health` is empty; see `ack_bounds.PINS`.
+    """
 
 
 class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -220,7 +222,7 @@ class Welcome(Frame, frozen=True, tag=2):
     program: str = ""
     referrals: tuple[objects.ParentAddress, ...] = ()
     """The addresses of the coordinators and of the site's relays. A server agent sends them because it has no
-    membership records but its own.
+    membership records other than its own.
     """
 
 
@@ -234,12 +236,12 @@ class Chunk(Frame, frozen=True, tag=3):
     offset: int
     total: int
     size: int
-    """Size of the decoded body in bytes; checked against the signed record before memory is allocated."""
+    """The size of the decoded body in bytes. It is checked against the signed record before memory is allocated."""
     data: bytes
 
 
 class Offer(Frame, frozen=True, tag=4):
-    """Signed objects newer than the peer's numbers; a small body may be included."""
+    """Signed objects that are newer than the peer's serial numbers. A small body may be included."""
 
     objects: tuple[bytes, ...]
     body: Chunk | None
@@ -254,7 +256,9 @@ class Offer(Frame, frozen=True, tag=4):
 
 
 class Pull(Frame, frozen=True, tag=5):
-    """Request the chunk of `digest` at `offset`, as a delta against `base` if the parent can."""
+    """Requests the chunk of the body `digest` at `offset`, as a delta against `base` if the parent can provide
+    one.
+    """
 
     digest: names.Digest
     base: str

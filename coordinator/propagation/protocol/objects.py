@@ -16,7 +16,7 @@ from coordinator import names
 
 
 class Kind(enum.StrEnum):
-    """The kinds of signed objects; the signature covers the value."""
+    """The kinds of signed objects. An object's signature also covers its kind."""
 
     TARGET = "target"
     RECORD = "record"
@@ -39,7 +39,7 @@ class Early(msgspec.Struct, frozen=True, array_like=True):
 
     sites: tuple[names.SiteName, ...] = ()
     servers: tuple[names.ServerId, ...] = ()
-    """At most `limits.EARLY_SERVERS`."""
+    """The explicitly selected servers, at most `limits.EARLY_SERVERS` of them."""
     below: int = 0
     """Servers whose `effective.position` is below this threshold are selected too."""
 
@@ -69,9 +69,11 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     early: Early | None = None
     unconfirmed: Unconfirmed | None = None
     record: bytes = b""
-    """sha256 of the signed record of the active revision; `signed_revision` sets and reads it."""
+    """The sha256 of the active revision's signed record. `signed_revision` sets and reads this field."""
     compatible: bool = False
-    """Whether the system is in the compatibility mode (`host.compatibility`). Every next target inherits the value."""
+    """Whether the system is in the compatibility mode (`host.compatibility`). Each new target inherits the value
+    from the previous one.
+    """
 
     @property
     def serial(self) -> names.Serial:
@@ -79,7 +81,9 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def published_mode(self) -> bool | None:
-        """Return `compatible`, or None for a target of release 0.1.0, the only one that leaves `record` empty."""
+        """Return `compatible`, or None if release 0.1.0 issued the target. Only that release leaves `record`
+        empty.
+        """
         return self.compatible if self.record else None
 
     @property
@@ -87,8 +91,8 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
         return names.Version(self.generation, self.active.revision)
 
     def follows(self, other: "Target") -> bool:
-        """Return whether both the serial and the revision are newer than in `other`, within one generation. If
-        not, the caller must compare `serial` and `version` separately.
+        """Return whether this target has the same generation as `other`, and both a higher serial and a higher
+        revision. If not, the caller must compare `serial` and `version` separately.
         """
         return (
             self.generation == other.generation
@@ -103,7 +107,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     generation: int
     revision: int
     parent: str
-    """Digest of the body that it replaced; empty for the first."""
+    """The digest of the body that this revision replaced. It is empty for the first revision."""
     digest: names.Digest
     size_bytes: int
     author: str
@@ -116,7 +120,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         return names.Serial(self.generation, self.revision)
 
     def is_of(self, target: Target) -> bool:
-        """Whether it describes the active revision of `target`."""
+        """Return whether this record describes the active revision of `target`."""
         return self.revision == target.active.revision and self.generation == target.generation
 
 
@@ -150,7 +154,9 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     seq: int
     server_id: names.ServerId
     key_digest: str
-    """The hexadecimal sha256 of the public key in the server's certificate. It is empty if only the id is pinned."""
+    """The hexadecimal sha256 of the public key in the server's certificate. It is empty if the record identifies
+    the server by its id alone.
+    """
     state: AdmissionState
     name: names.ServerName
     site: names.SiteName
@@ -160,7 +166,9 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     """Digest of the former key, which stays valid until the server reports that it uses the new one."""
 
     def names_key(self, digest: str) -> bool:
-        """Return whether a peer with this key counts as this server. If no key is pinned, the id is enough."""
+        """Return whether a peer with this key counts as this server. If the record specifies no key, the server
+        id is enough.
+        """
         return not self.key_digest or digest in {self.key_digest, self.former or self.key_digest}
 
     @property
@@ -208,7 +216,7 @@ class Numbers(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def encode(content: msgspec.Struct) -> bytes:
-    """The payload to sign."""
+    """Return the payload to sign."""
     return msgspec.msgpack.encode(content)
 
 
@@ -219,18 +227,18 @@ _FRESH = msgspec.msgpack.Decoder(Fresh)
 
 
 decode_target: Callable[[bytes], Target] = _TARGET.decode
-"""Raises `msgspec.ValidationError` or `DecodeError`."""
+"""Decode a target. Raises `msgspec.ValidationError` or `DecodeError`."""
 decode_record: Callable[[bytes], Record] = _RECORD.decode
-"""Raises the same exceptions as `decode_target`. Neither has a wrapper, because every child calls both for every
-revision.
+"""Decode a revision record. Raises the same exceptions as `decode_target`. Neither decoder has a wrapper
+function, because every child calls both for every revision.
 """
 
 
 def decode_admission(payload: bytes) -> Admission:
-    """Raises `msgspec.ValidationError` or `DecodeError`."""
+    """Decode a membership record. Raises `msgspec.ValidationError` or `DecodeError`."""
     return _ADMISSION.decode(payload)
 
 
 def decode_fresh(payload: bytes) -> Fresh:
-    """Raises `msgspec.ValidationError` or `DecodeError`."""
+    """Decode a freshness object. Raises `msgspec.ValidationError` or `DecodeError`."""
     return _FRESH.decode(payload)

@@ -52,7 +52,7 @@ def epoch_of(own: bytes) -> names.Epoch:
 
 
 def rows(groups: Iterable[messages.Group]) -> list[messages.Row]:
-    """A row for each server of these groups."""
+    """Expand groups of split acks into one row per server."""
     row = messages.Row
     return [
         row(server, True, ack)

@@ -101,7 +101,7 @@ def stated(state: messages.AckState, protocol: int) -> messages.AckState:
 
 
 def restates(protocol: int) -> bool:
-    """Whether `stated` changes any ack for this protocol."""
+    """Return whether `stated` changes any ack for this protocol."""
     return protocol < messages.PROTOCOL and _NEWER[protocol].words
 
 

@@ -121,7 +121,9 @@ def shared_of(start: bytes) -> messages.AckState | None:
 
 
 def decode(payload: bytes | memoryview) -> messages.AnyFrame:
-    """One frame from the bytes after its length. Raises `errors.ProtocolError`, `UnknownFrameError`."""
+    """Decode a frame from the bytes after its length prefix. Raises `errors.ProtocolError` or
+    `UnknownFrameError`.
+    """
     try:
         return _DECODER.decode(payload)
     except (msgspec.DecodeError, ValueError, RecursionError) as problem:
@@ -152,8 +154,8 @@ def _newer(payload: bytes, wrong: errors.ProtocolError) -> messages.AnyFrame:
 
 
 def _unreadable(group: msgspec.Raw, most: int) -> list[messages.Row]:
-    """Return placeholder rows for a group whose acks are unreadable, or no rows if its server ids are unreadable
-    too.
+    """Return placeholder rows for a group of servers whose acks are unreadable. Return no rows if the server ids
+    are unreadable too.
     """
     try:
         first, *_ = _PARTS.decode(group)

@@ -1,1 +1,1 @@
-"""Transfer of revision bodies: compressed, as deltas, in chunks."""
+"""Transfers the bodies of revisions in chunks, compressed and as deltas."""

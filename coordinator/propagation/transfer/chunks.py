@@ -68,7 +68,7 @@ class Pieces:
         return self.serve(now)
 
     def serve(self, now: float) -> tuple[events.Send, ...]:
-        """The chunks that may be sent now."""
+        """Return the chunks that may be sent now."""
         outputs: list[events.Send] = []
         early: list[tuple[names.LinkId, _Pull]] = []
         while self._queue and len(self._sending) < limits.SENDS_UNDER_WAY:
@@ -85,7 +85,7 @@ class Pieces:
         return tuple(outputs)
 
     def _encode(self, pull: _Pull) -> tuple[messages.Chunk, bytes] | None:
-        """The chunk and its frame; None if there is no such body or chunk."""
+        """Return the requested chunk and its encoded frame, or None if there is no such body or chunk."""
         chunk = self._shelf.chunk(pull.digest, pull.base, pull.offset, local=pull.local)
         if chunk is None:
             return None

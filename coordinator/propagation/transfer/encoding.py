@@ -35,7 +35,7 @@ _WINDOW_LOG_MAX = 27  # 128 MiB covers prefix and body at the bound of a documen
 
 
 def digest_of(body: bytes) -> names.Digest:
-    """sha256 of exactly these bytes."""
+    """Return the sha256 of exactly these bytes."""
     return names.Digest(hashlib.sha256(body).hexdigest())
 
 
@@ -44,7 +44,9 @@ def _window_log(size_bytes: int) -> int:
 
 
 def encode(body: bytes, base: bytes | None) -> bytes:
-    """The body as one zstd frame, with `base` as prefix if given; or the body itself."""
+    """Encode the body as one zstd frame, with `base` as the prefix if given. Without a base, a tiny or
+    incompressible body is returned as it is.
+    """
     if base is None and len(body) <= _PLAIN_BYTES:
         return body or zstd.compress(body)
     parameter = zstd.CompressionParameter
@@ -91,8 +93,8 @@ class BodyCache:
         self._bodies: dict[str, bytes] = {}
         self._encodings: OrderedDict[tuple[str, str], bytes] = OrderedDict()
         self._chosen: dict[tuple[names.Digest, names.Digest], str] = {}
-        """For each pair of body and available base, the base that is used. It is empty if a delta is not
-        worthwhile.
+        """Maps each pair of body and available base to the base that is actually used. The value is empty if a
+        delta is not worthwhile.
         """
         self._trails: dict[str, prefix_digest.Trail] = {}
         """The hash states of large received bodies, which are kept because the next body is usually similar."""
@@ -102,7 +104,7 @@ class BodyCache:
 
     @property
     def digests(self) -> tuple[names.Digest, ...]:
-        """The digests of all bodies."""
+        """Return the digests of all cached bodies."""
         return cast("tuple[names.Digest, ...]", tuple(self._bodies))
 
     def get(self, digest: str) -> bytes | None:
@@ -112,7 +114,7 @@ class BodyCache:
         self._bodies[digest] = body
 
     def keep(self, digests: frozenset[names.Digest]) -> None:
-        """Remove every other body."""
+        """Remove all bodies except those with these digests."""
         for digest in self._bodies.keys() - digests:
             del self._bodies[digest]
         if self._encodings:
@@ -211,7 +213,9 @@ class Assembly:
 
     @property
     def frame(self) -> bytes:
-        """The body as one zstd frame, if it came as one; else empty."""
+        """Return the zstd frame in which the body arrived, or empty bytes if the body did not arrive as one
+        frame.
+        """
         return b"" if self.base or len(self.encoding) == self._size else self.encoding
 
     @property
