@@ -16,7 +16,7 @@ from tiercast import leases, transactions, transport
 
 
 class Changes(msgspec.Struct, frozen=True):
-    """The changes of whole transactions, up to `revision`."""
+    """The changes made by one or more complete transactions, up to `revision`."""
 
     revision: int
     events: tuple[kv.Event, ...]
@@ -93,7 +93,7 @@ class Client:
                     yield changes
 
     def poll(self, key: str, *, prefix: bool = False, revision: int = 0) -> Changes | None:
-        """Make one request of `watch`. Returns None after a pause if no coordinator responds."""
+        """Make a single long-poll request for `watch`. If no coordinator responds, pause and return None."""
         try:
             batch = key_requests.poll(self._api.once(), key, revision, prefix=prefix) if revision else None
             if batch is not None and not batch.reset:
@@ -109,7 +109,9 @@ class Client:
         )
 
     def wait_published(self, key: str, revision: int, *, timeout: float = 60.0) -> kv.Delivery:
-        """Wait until every reachable server has stored a change of a published key, or for `timeout` seconds."""
+        """Wait until every reachable server has stored a change of a published key, but for at most `timeout`
+        seconds.
+        """
         return key_requests.delivery(self._api, key, revision, timeout, time.monotonic)
 
     # --- leases, locks and elections ----------------------------------------------------------------------------------
@@ -148,7 +150,9 @@ class Client:
         return self._api.post(f"{api_client.CFG}/apply", request).as_(base.Applied)
 
     def wait(self, applied: base.Applied, *, timeout: float = 300.0) -> base.RolloutView:
-        """Wait until a rollout has ended, or for `timeout` seconds. Its `state` is then still `running`."""
+        """Wait until a rollout has ended, but for at most `timeout` seconds. After a timeout, the returned
+        `state` is still `running`.
+        """
         if not applied.rollout:
             raise errors.UsageError(
                 "the revision is rolled out in stages and is not active yet",

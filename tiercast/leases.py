@@ -54,7 +54,7 @@ class Lease:
         return not self.alive
 
     def guard(self, key: str, revision: int) -> None:
-        """Treat the lease as lost once the key that was created at `revision` has been deleted."""
+        """Treat the lease as lost if the key that was created at `revision` is deleted."""
         self._guarded = key, revision
 
     def revoke(self) -> None:
@@ -113,12 +113,14 @@ class Lock:
 
     @property
     def held(self) -> bool:
-        """Whether this process holds the lock. A deletion of its key is noticed at the next renewal."""
+        """Whether this process holds the lock. If the lock's key is deleted, that is noticed at the next lease
+        renewal.
+        """
         return self._is_first and self._lease is not None and self._lease.alive
 
     @property
     def condition(self) -> transactions.Compare:
-        """A condition that makes a transaction succeed only while the lock is held."""
+        """Return a condition that makes a transaction succeed only while the lock is held."""
         return transactions.Compare(self.key, "create", "=", self.revision)
 
     def wait_lost(self, timeout: float | None = None) -> bool:
@@ -142,7 +144,9 @@ class Lock:
         self._is_first = True
 
     def _advance(self, deadline: float) -> bool:
-        """Join the queue if necessary, and return whether this key is the oldest. Otherwise wait for a while."""
+        """Join the lock's queue if necessary, and return whether this client's key is the oldest. If it is not,
+        wait briefly before returning.
+        """
         try:
             if self._lease is None or not self._lease.alive:
                 self._join()

@@ -10,7 +10,9 @@ from coordinator.cli.http import key_requests
 
 
 class Compare(msgspec.Struct, frozen=True):
-    """A condition, such as `Compare("app/x", "version", "=", 0)`. A missing key has the number 0 for every target."""
+    """A condition, such as `Compare("app/x", "version", "=", 0)`. For a missing key, every numeric target
+    compares as 0.
+    """
 
     key: str
     target: Literal["version", "create", "mod", "lease", "value"]

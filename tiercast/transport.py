@@ -44,7 +44,9 @@ def _typed(error: errors.TiercastError) -> errors.TiercastError:
 
 
 def _current(answer: api_client.Answer) -> api_client.Answer:
-    """Reject a response from the web role's cache, because a program would take it for the current state."""
+    """Reject a response that comes from the web role's cache, because a program would mistake it for the current
+    state.
+    """
     if answer.as_of:
         raise errors.NoCoordinatorError("no coordinator is responding", hint="try again shortly")
     return answer
@@ -69,7 +71,10 @@ class Transport:
         return Transport(self._client, 0.0, response_s)
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
-        """Send a request. Raises `TiercastError`; after an attempt with an unknown outcome, always that error."""
+        """Send a request, and retry temporary failures. Raises `TiercastError`.
+
+        If the request fails and any attempt had an unknown outcome, the error is always `UnknownOutcomeError`.
+        """
         ask = msgspec.structs.replace(ask, patient=False, timeout_s=self._response_s)
         deadline = time.monotonic() + self._retry_s
         doubt: errors.TiercastError | None = None
