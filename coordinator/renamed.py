@@ -412,14 +412,16 @@ ATTRIBUTES: dict[str, str] = {
     "nodeagent.supervision.launcher:end_now": "coordinator.host.process_tree:end_now",
     "nodeagent.supervision.launcher:send": "coordinator.host.process_tree:send",
 }
-"""Classes and functions that were renamed or moved to another module: former `module:name` to current `module:name`."""
+"""Maps the former `module:name` of each renamed or moved class or function to its current `module:name`."""
 
 PACKAGES = {name.rpartition(".")[0] for name in MODULES}
 """The packages that used to contain the moved modules. If a package's folder is gone, it is created on import."""
 
 
 class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
-    """Finds modules by their former names. It is the last finder, so it sees only names without a file."""
+    """Finds modules by their former names. As the last finder in the import system, it sees only names that have
+    no file.
+    """
 
     def find_spec(
         self,
