@@ -112,7 +112,7 @@ COMMANDS: dict[str, Listed] = {
         "undo", f"{_COMMANDS}.switchover:switchover", "Make a standby the active instance of its group"
     ),
     "server": Listed("server", "", "Set up, run, join and remove servers"),
-    "bundle": Listed("server", f"{_COMMANDS}.bundle:bundle", "Serve a site without a line by file"),
+    "bundle": Listed("server", f"{_COMMANDS}.bundle:bundle", "Update an offline site by file"),
     "token": Listed("server", f"{_COMMANDS}.join_tokens:token", "Create, list and revoke join tokens"),
     "store": Listed("server", "", "Check, back up and recover the coordinator's store"),
     "compat": Listed(

@@ -19,7 +19,7 @@ PATH = f"{api_client.CFG}/bundles"
 
 @click.group(cls=command_group.Group)
 def bundle() -> None:
-    """Carry revisions to a site without a line, and its acks back, in files."""
+    """Use files to deliver revisions to a site without a network connection, and to collect its acknowledgements."""
 
 
 @bundle.command(epilog=options.examples("tiercast bundle create --site b004 -o /media/usb/b004.bundle"))

@@ -85,7 +85,7 @@ class SiteTemplate(_Struct, frozen=True):
     bandwidth: Annotated[
         str | None,
         described(
-            "The most that artifacts may use of the line to the site, such as `256kbit` or `2Mbit`. The default is no limit."
+            "The maximum bandwidth for artifact transfers to the site, such as `256kbit` or `2Mbit`. The default is no limit."
         ),
     ] = None
     network: Annotated[

@@ -156,7 +156,7 @@ def _check_in_time(ctx: context.RequestContext, record: Record) -> None:
     if record.awaits_confirmation:
         result = f"the servers are returning to revision {record.base.revision}"
     raise errors.ConflictError(
-        f"too late: revision {revision} was reverted without a confirmation, and {result}",
+        f"too late: revision {revision} was reverted because it was not confirmed in time, and {result}",
         hint=f"to apply it again, run `tiercast apply {revision}`",
     )
 
