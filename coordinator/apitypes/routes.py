@@ -530,7 +530,7 @@ OPEN = {
     "/": "The web UI for browsers, or a short guide for other clients.",
     "/livez": "Check whether this process is running.",
     "/readyz": "Check whether this web role is connected to a coordinator.",
-    "/metrics": "Get Prometheus metrics for this web server and, with a token, for the whole system.",
+    "/metrics": "Get Prometheus metrics for this web server and, with a token, the system.",
     "/api/openapi.json": "The OpenAPI document.",
 }
 """The paths that the web server handles itself. They need no token and reveal nothing about the system."""

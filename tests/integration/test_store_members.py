@@ -320,7 +320,7 @@ def test_a_lost_majority_leaves_a_store_of_one_member_and_everything_acknowledge
         lambda: trio.mics().get("c1") == "active" and towns.mic_answers(trio.world),
     )
     found = trio.operator.said["store recover"]
-    assert "silent    c2, c3" in found
+    assert "offline   c2, c3" in found
     assert "as g2.r4" in found
     towns.until(
         lambda: towns.mic_says(trio.world, "1/3 servers ready, 2 offline"),

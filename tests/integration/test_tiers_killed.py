@@ -246,7 +246,7 @@ def test_a_change_that_cuts_off_its_own_sites_is_taken_back_there_without_a_pare
     file.write_text(document.replace("type: mic,", f"type: mic, params: {{port: {WRONG_PORT}}},"))
     with socket.create_server((towns.MIC[0], WRONG_PORT)):
         told = town.run("apply", str(file), "--yes", "--confirm", "5s", "--wait", "none")
-        assert "tiercast confirm" in told.talk
+        assert "tiercast rollout confirm" in told.talk
         town.revision = held + 2
         town.settled()
     assert acked(town, "n1")[before:] == [f"r{held + 1}", f"r{held}", f"r{held + 2}"]

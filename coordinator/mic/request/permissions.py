@@ -60,7 +60,7 @@ def proven(verb: str, over: str | None) -> Proven | None:
     known = Proven(verb)
     if over not in PROVEN[known]:
         raise errors.NotAllowedError(
-            f"this operation is not accepted from a connection of kind {over or 'none'}"
+            f"this operation is not allowed over a connection of type {over or 'unknown'}"
         )
     return known
 

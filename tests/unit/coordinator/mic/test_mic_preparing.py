@@ -321,4 +321,4 @@ async def test_store_check_looks_at_what_is_prepared_and_at_what_was_withdrawn()
     assert consistency_check.inspect(after, mic_world.CLUSTER).findings == ()
     without = [item for item in held if item.key != keys.record(2)]
     (found,) = consistency_check.inspect(without, mic_world.CLUSTER).findings
-    assert "prepares revision 2, which has no record" in found
+    assert "prepared revision 2, but no record" in found
