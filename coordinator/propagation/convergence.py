@@ -188,7 +188,9 @@ class Convergence:
         self._evaluate(server, facts, now)
 
     def rows(self, link: names.LinkId, full: bool, rows: Iterable[messages.Row], now: float) -> None:
-        """Record the rows of a roll-up. A full roll-up replaces everything that this relay reported as connected."""
+        """Record the server states in a relay's report. A full report replaces the list of servers that the relay
+        had reported as connected.
+        """
         listed = tuple(rows)
         if full:
             kept = {row.server for row in listed}

@@ -64,7 +64,9 @@ def of_command(place: Place, words: Sequence[str], directory: str) -> Iterator[r
 
 
 def of_environment(environment: Mapping[str, str]) -> Iterator[role.Doubt]:
-    """Yield warnings for secrets, unless the value is a file path, and for typographic quotes around a value."""
+    """Yield a warning for each variable that appears to contain a secret (file paths are exempt), and for each
+    value in typographic quotes.
+    """
     for name, value in environment.items():
         yield from _quoted(("environment", name), value)
         if value and value[0] not in "/{" and "{secret" not in value and redaction.names_secret(name):

@@ -48,7 +48,9 @@ def root() -> pathlib.Path | None:
 
 
 def _own_group() -> pathlib.Path | None:
-    """Return the delegated cgroup of this process's unit, or without systemd the cgroup of this process."""
+    """Return the delegated cgroup of this process's systemd unit. Without systemd, return the process's own
+    cgroup.
+    """
     try:
         own = next(
             line[3:]

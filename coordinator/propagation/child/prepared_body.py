@@ -66,7 +66,9 @@ class Stage(enum.Enum):
 
 
 class Holding:
-    """The prepared body of one server or relay."""
+    """Tracks the document of the prepared revision, which a server or relay downloads before that revision is
+    activated.
+    """
 
     def __init__(self) -> None:
         self.pointer: objects.Pointer | None = None

@@ -102,7 +102,7 @@ class Child:
 
 
 class ChildUp(msgspec.Struct, frozen=True):
-    """Output: a child has connected; its hello may contain an ack."""
+    """Reports that a child has connected. The child's hello message may include its current acknowledgement."""
 
     link: names.LinkId
 

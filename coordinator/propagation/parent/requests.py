@@ -128,7 +128,7 @@ class _Incoming(msgspec.Struct):
 
 
 class _UnderWay:
-    """The pending requests of each connection in one direction, and which of them are large."""
+    """Tracks each connection's pending requests for one direction, and records which of those requests are large."""
 
     def __init__(self) -> None:
         self._of: dict[names.LinkId, dict[int, bool]] = {}
