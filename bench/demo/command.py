@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 if TYPE_CHECKING:
-    from bench.demo import release
-from bench.demo import cluster, engine, output
+    from bench.demo import cluster, engine, output
 
 FAILED = 1
 INTERRUPTED = 130
@@ -61,7 +60,7 @@ def demo(keep: bool, web: bool, store: str) -> int:
 
 def _closing_line(world: "cluster.World", shown: "output.Show", kind: "engine.Kind", *, keep: bool) -> str:
     """The closing line; empty where a check failed."""
-    from bench.demo import documents, engine, figures, observe, steps, story, tree  # noqa: PLC0415 as above
+    from bench.demo import documents, engine, figures, observe, release, steps, story, tree  # noqa: PLC0415 as above
     from coordinator.support import redaction  # noqa: PLC0415
 
     shown.say(
