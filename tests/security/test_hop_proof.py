@@ -307,4 +307,25 @@ def test_whoever_was_let_in_with_few_rights_dials_again_with_a_certificate_that_
     assert [each.link for each in outputs if isinstance(each, events.Close)] == [link]
     (dial,) = [each for each in outputs if isinstance(each, events.Dial)]
     assert dial.delay_s == 0.0
-    assert one.redial(3.0) == ()  # once
+
+
+@pytest.mark.parametrize("child", ["ic", "shell"])
+@pytest.mark.parametrize("greeting", [False, True], ids=["during the handshake", "before the welcome"])
+def test_a_connection_that_was_being_opened_during_a_renewal_is_never_used(
+    made: cluster.Cluster, child: str, greeting: bool
+) -> None:
+    one = made.ic() if child == "ic" else made.shell()
+    outputs = one.handle(events.Gone(cluster.linked_upwards(one, made), "the line dropped"), 2.0)
+    (old,) = [each for each in outputs if isinstance(each, events.Dial)]
+    link = names.LinkId(901)
+    opened = events.Opened(old.dial, link, cluster.sid("c1"), cluster.proof("c1"))
+    if greeting:
+        one.handle(opened, 2.5)
+
+    outputs = one.redial(3.0)
+    if not greeting:
+        outputs += one.handle(opened, 3.5)
+
+    assert [each.link for each in outputs if isinstance(each, events.Close)] == [link]
+    (new,) = [each for each in outputs if isinstance(each, events.Dial)]
+    assert (new.dial, new.delay_s) == (old.dial + 1, 0.0)

@@ -98,6 +98,10 @@ class Search:
         intervals.
         """
         self.parents, self._referrers = parents, referrers
+        self.start_over(now)
+
+    def start_over(self, now: float) -> None:
+        """Reset the back-off, so that the best parent is dialled next and without delay."""
         self._next, self._round, self._not_before, self._tried = 0, 0, now, 0
         self._strays, self._stale_links = 0, 0
         self._candidate_at = now

@@ -141,17 +141,22 @@ class Subscriber:
     def redial(self, now: float) -> tuple[Output, ...]:
         """Reconnect after a certificate renewal, because a connection opened with an expired certificate stays
         restricted.
+
+        Attempts that are still in progress are abandoned too, since their handshake may have presented the old
+        certificate already.
         """
-        main = self._search.linked
-        if main is None:
-            return ()
-        self._search.hurry = True
         bye = messages.Bye("reconnecting with a renewed certificate", 0.0)
-        return (
-            events.Send((main.link,), bye),
-            *self._drop(main, "another certificate", now),
-            *self._seek(now),
-        )
+        outputs: list[Output] = []
+        for attempt in self._search.attempts:
+            if attempt.phase is _Phase.DIALLING:
+                self._search.forget(attempt, now)
+            else:
+                outputs += [
+                    events.Send((attempt.link,), bye),
+                    *self._drop(attempt, "another certificate", now),
+                ]
+        self._search.start_over(now)
+        return (*outputs, *self._seek(now))
 
     def send(self, frame: messages.AnyFrame) -> tuple[Output, ...]:
         """Send a frame to the parent. The frame is dropped if there is no connection."""
