@@ -18,6 +18,7 @@ import pytest
 
 from bench import ports
 from coordinator import names
+from coordinator.mic.request import program_output
 from nodeagent.roles import probe_params, process_params, process_type
 from nodeagent.roles.programs import finished, notify_socket, probes
 from nodeagent.supervision import control_group, exits, ready_marks
@@ -84,7 +85,8 @@ async def test_a_notification_from_before_the_run_does_not_count(tmp_path):
     script = SEND + 'channel.send(b"STATUS=loading"); time.sleep(1000)'
     async with nodes.Node(tmp_path).life() as node:
         node.take(plain(script, ready={"notify": True}, pre_start=early))
-        await processes.eventually(lambda: node.acks and node.acks[-1].roles[0].detail == "loading")
+        await processes.eventually(lambda: node.acks and node.acks[-1].roles[0].detail.endswith(": loading"))
+        assert "loading" not in program_output.without_output(node.acks[-1].roles[0].detail, "detail")
         assert "ready" not in levels(node)
 
 

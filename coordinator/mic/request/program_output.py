@@ -15,7 +15,8 @@ from coordinator.apitypes import base, routes
 from coordinator.mic.request import context, permissions
 
 _INTRODUCTION = (
-    r"; its log ends with: |((?:with status \d+|by signal \w+|not ours to read\)|within [\d.]+ s)): "
+    r"; its log ends with: |; it reports: "
+    r"|((?:with status \d+|by signal \w+|not ours to read\)|within [\d.]+ s)): "
 )
 _OUTPUT = re.compile(rf"(?:{_INTRODUCTION}).*", re.DOTALL)
 _ANY_OUTPUT = re.compile(rf'{_INTRODUCTION}|"said":\["'.encode())

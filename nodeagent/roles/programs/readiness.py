@@ -16,6 +16,7 @@ from nodeagent.roles import durations, process_params
 
 STARTING = role.Report(role.Health.PROGRESSING, "starting")
 HEALTHY = role.Report(role.Health.HEALTHY)
+NOT_NOTIFIED = "the program has not sent READY=1 yet"
 DONE = role.Report(role.Health.HEALTHY, "done", "exited with status 0")
 
 
@@ -167,7 +168,8 @@ class Machine:
             case Notified(ready, status) if self.phase is Phase.WAITING and self.params.ready.notify:
                 if ready:
                     return self._enter(Phase.READY, HEALTHY, now)
-                self._report = _not_ready(status) if status else self._report
+                if status:
+                    self._report = _not_ready(f"{NOT_NOTIFIED}; it reports: {status}")
             case Tick() if self.deadline is not None and now >= self.deadline:
                 return self._due(now)
             case _:
@@ -221,7 +223,7 @@ class Machine:
 
     def _first_report(self) -> role.Report:
         if self.params.ready.notify:
-            return _not_ready("the program has not sent READY=1 yet")
+            return _not_ready(NOT_NOTIFIED)
         if self.params.ready.done:
             return _not_ready("the program is still running; it is ready once it has exited with status 0")
         return self._report if self._report.code == "restarting" else STARTING
