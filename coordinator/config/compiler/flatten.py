@@ -190,7 +190,7 @@ class _Flattener:
         )
 
     def _context(self, role: layout.Role, shape: _Shape) -> values.Context:
-        return values.Context(self._shared, role, shape.params, quiet=not shape.enabled)
+        return values.Context(self._shared, role, shape.params, shape.kind, quiet=not shape.enabled)
 
     def _leaf(self, context: values.Context, shape: _Shape, leaf: parameters.Leaf) -> Any:  # noqa: ANN401 plain data
         context.path = functools.partial(self._origins.of_role, context.role, ("params", *leaf.keys))

@@ -99,12 +99,19 @@ class Context:
     """Evaluates texts for one role."""
 
     def __init__(
-        self, shared: Shared, role: layout.Role, params: parameters.Params, *, quiet: bool = False
+        self,
+        shared: Shared,
+        role: layout.Role,
+        params: parameters.Params,
+        kind: str = "",
+        *,
+        quiet: bool = False,
     ) -> None:
         self.shared = shared
         self.role = role
         self.params = params
         """The merged parameters, before they are filled in."""
+        self._kind = kind
         self.path: Callable[[], Path] = tuple
         """Returns the place in the source of the value that is being evaluated."""
         self.used: dict[str, Path] = {}
@@ -241,6 +248,11 @@ class Context:
         return self._unknown(slot, slot.kind)
 
     def _only_on_server(self, slot: placeholders.Slot) -> str:
+        if self._kind and self._kind not in parameters.PROGRAM_TYPES:
+            types = " or ".join(sorted(parameters.PROGRAM_TYPES))
+            message = f"{slot.word} needs a role of type {types}, but this role has the type {self._kind!r}"
+            hint = findings.near(self._kind, parameters.PROGRAM_TYPES, _ESCAPE.format(slot.word[1:-1]))
+            return self.error(slot.word, message, hint)
         message = f"{slot.word} can be used only in the commands, environment and files of a program"
         return self.error(slot.word, message, _ESCAPE.format(slot.word[1:-1]))
 

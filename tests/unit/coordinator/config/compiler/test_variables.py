@@ -170,3 +170,10 @@ def test_explain_gives_the_line_of_every_value():
         "tax": ("7", 17),
         "address:b002-pg": ("10.1.2.12", 17),
     }
+
+
+@pytest.mark.parametrize("mistyped", ["PROCESS", "proces"])
+def test_a_mistyped_role_type_is_named_as_the_cause_of_a_rejected_placeholder(mistyped):
+    finding = only_finding({"templates": {"pg": {"type": mistyped}}})
+    assert repr(mistyped) in finding.message
+    assert "'process'" in finding.hint
