@@ -54,6 +54,7 @@ HEARTBEAT_S = 2.0
 SILENT_S = 5.0
 HELLO_S = 5.0  # a peer that has not sent its hello by then is disconnected
 DIAL_TIMEOUT_S = 3.0
+HANDSHAKE_S = 15.0  # the longest TLS handshake of a child, on a slow line or in an overloaded process
 CONNECT_PATIENCE_S = 5.0  # for commands: the web role restarts in one second, or in several under load
 CONNECT_AGAIN_S = (
     0.15  # a refused connection is cheap, and a user waits at most this much longer than necessary
@@ -61,6 +62,9 @@ CONNECT_AGAIN_S = (
 BACKOFF_MIN_S = 0.2
 BACKOFF_CLAMP_MIN_S = 2.0
 BACKOFF_CLAMP_MAX_S = 30.0
+BACKOFF_BUSY_S = (
+    8.0  # for an overloaded parent, which then rejects about 200 handshakes a second of 1,000 children
+)
 BACKOFF_PEOPLE_S = (
     0.5  # instead of 2 s for web roles and domain centres, which are few and keep users waiting
 )

@@ -1,4 +1,5 @@
-"""Makes one attempt to connect to a parent. The attempt succeeds or fails within `DIAL_TIMEOUT_S`.
+"""Makes one attempt to connect to a parent. The TCP connection must be open within `DIAL_TIMEOUT_S`. The
+parent then has the same time to respond to the TLS handshake, and more on a slow line.
 
 The subscriber decides when to try and which parent to dial. Like an incoming connection, the new one accepts only
 small frames until its owner calls `authenticated`.
@@ -11,6 +12,12 @@ import ssl
 from coordinator import errors, limits
 from coordinator.hop import link, tls_transport
 from coordinator.support import redaction, tcp
+
+ROUND_TRIPS = 4  # added to the time for a response, which allows for two lost packets on a slow line
+
+
+class BusyError(errors.UnreachableError):
+    """The parent is running, but it has too many handshakes to compute."""
 
 
 async def dial(
@@ -27,19 +34,22 @@ async def dial(
     `IdentityError` if the peer does not belong to this cluster.
     """
     made = link.Link(events, own.peer)
-    client = own.client
+    client, timeout_s = own.client, limits.DIAL_TIMEOUT_S
     try:
-        async with asyncio.timeout(limits.DIAL_TIMEOUT_S):
+        async with asyncio.timeout(timeout_s):
             connected = await tcp.connect(address, port, local_address)
-            await tls_transport.start(connected, client, made, server_side=False)
+        longest_s = max(timeout_s, limits.HANDSHAKE_S)
+        timeout_s = min(longest_s, timeout_s + ROUND_TRIPS * tcp.round_trip_s(connected))
+        async with asyncio.timeout(longest_s):
+            await tls_transport.start(connected, client, made, server_side=False, response_s=timeout_s)
+    except tls_transport.BusyError as wrong:
+        raise BusyError(f"{address}:{port} is busy with other connections") from wrong
     except ssl.SSLCertVerificationError as wrong:
         raise errors.IdentityError(
             f"{address}:{port} does not belong to this cluster: {wrong.verify_message}"
         ) from wrong
     except TimeoutError as wrong:
-        raise errors.UnreachableError(
-            f"{address}:{port} did not respond within {limits.DIAL_TIMEOUT_S} s"
-        ) from wrong
+        raise errors.UnreachableError(f"{address}:{port} did not respond within {timeout_s:.1f} s") from wrong
     except OSError as wrong:
         raise errors.UnreachableError(
             f"{address}:{port} cannot be reached: {redaction.reason(wrong)}"

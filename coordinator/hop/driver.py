@@ -404,7 +404,7 @@ class Driver:
                 local = self._ground.local_address
                 await dial.dial(parent.address, parent.port, self._ground.own, side, local_address=local)
         except errors.TiercastError as problem:
-            self.feed(events.DialFailed(output.dial, problem.message))
+            self.feed(events.DialFailed(output.dial, problem.message, isinstance(problem, dial.BusyError)))
         except Exception as problem:  # noqa: BLE001 whatever it is: an attempt without an answer would be the last one
             _LOG.error(
                 "unexpected error while connecting to a parent",

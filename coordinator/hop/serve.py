@@ -2,8 +2,8 @@
 
 This replaces asyncio's server, so that connections count against the limits during their handshake too.
 
-When children connect faster than the process can serve them, it closes the connections that have already waited
-for half the dial timeout. Otherwise it would spend all its time on handshakes that the children abandon.
+When children connect faster than the process can serve them, `handshake_queue` decides which handshakes are
+computed.
 
 Invariants: there are at most `limits.LINKS` authenticated connections and `limits.UNKNOWN` unauthenticated ones.
 An unauthenticated connection lasts no longer than a handshake plus `HELLO_S`, and no number of them can lock out
@@ -21,7 +21,7 @@ from typing import Protocol
 from coordinator import errors, limits
 from coordinator.hop import link, tls_transport
 from coordinator.host import logs, unix_socket
-from coordinator.support import redaction, tcp
+from coordinator.support import redaction
 from coordinator.trust import connection_limit
 
 ACCEPT_RETRY_S = 0.1
@@ -86,8 +86,6 @@ class Server:
         self._unknown = connection_limit.Crowd(min(limits.UNKNOWN, links_max))
         self._full = False
         self._crowded = False
-        self._behind = False
-        """Whether the last `_accept` call left connections waiting in the backlog."""
         self._closing: str | None = None
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(listener.fileno(), self._accept)
@@ -153,7 +151,6 @@ class Server:
 
     def _accept(self) -> None:
         """Accept a limited batch of connections, so that a flood of new ones cannot starve the open ones."""
-        self._behind = False
         for _ in range(ACCEPT_BATCH):
             try:
                 connected, address = self._listener.accept()
@@ -165,7 +162,6 @@ class Server:
                 self._loop.call_later(ACCEPT_RETRY_S, self._accept_again)
                 return
             self._place(connected, str(address[0]) if isinstance(address, tuple) else "")
-        self._behind = True
 
     def _accept_again(self) -> None:
         if self._closing is None:
@@ -260,8 +256,6 @@ class Server:
             connection = link.Link(self._events, lambda _: peer)
             await self._loop.connect_accepted_socket(lambda: connection, connected)
             return connection
-        if self._behind and tcp.waited_s(connected) > limits.DIAL_TIMEOUT_S / 2:
-            raise TimeoutError("too many clients are connecting at the same time")
         connection = link.Link(self._events, self.own.peer)
         async with asyncio.timeout_at(until):
             await tls_transport.start(connected, self.own.server, connection, server_side=True)

@@ -1,6 +1,7 @@
 """Adds TLS to a connection by placing a `tls_session` between the event loop's TCP transport and a protocol.
 
-The event loop still handles sockets, queues and flow control.
+The event loop still handles sockets, queues and flow control. The handshakes of one event loop are computed in the
+order that `handshake_queue` decides, and in short slices, so that the open connections are served in between.
 
 Invariants: if the handshake fails, the protocol is never called. Otherwise it receives `connection_made`, its
 data in order, and exactly one `connection_lost`.
@@ -9,21 +10,42 @@ data in order, and exactly one `connection_lost`.
 import asyncio
 import socket
 import ssl
+import time
 import typing
+import weakref
 
-from coordinator.hop import tls_session
+from coordinator.hop import handshake_queue, tls_session
+from coordinator.support import tcp
+from coordinator.trust import connection_limit
+
+SLICE_S = 0.01  # how long handshakes are computed before the event loop serves the other connections
+LAST_POLL_S = 0.05
+QUEUED_BYTES = 32 * 1024  # if a waiting connection has received more than this, it is no longer read
+BUSY_ALERT = b"\x15\x03\x03\x00\x02\x02\x50"
+"""The fatal TLS alert `internal_error` (RFC 8446, section 6), with which an overloaded server rejects a handshake."""
+
+
+class BusyError(ConnectionError):
+    """The server of this handshake is overloaded and has rejected it."""
 
 
 async def start(
-    connected: socket.socket, context: ssl.SSLContext, protocol: asyncio.Protocol, *, server_side: bool
+    connected: socket.socket,
+    context: ssl.SSLContext,
+    protocol: asyncio.Protocol,
+    *,
+    server_side: bool,
+    response_s: float | None = None,
 ) -> None:
-    """Take over a TCP connection, and return after its handshake; the caller limits the time. Raises `OSError`, such as
-    `ssl.SSLError`.
+    """Take over a TCP connection, and return after its handshake. The caller limits the total time.
+
+    `response_s` limits each wait for the peer. It excludes the time for which the handshake waits in this process.
+    Raises `OSError`, such as `ssl.SSLError`, `BusyError` or `TimeoutError`.
     """
     loop = asyncio.get_running_loop()
     # asyncio leaves this out for a socket that was created without the number of its protocol
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    made = _Transport(tls_session.Session(context, server_side=server_side), protocol)
+    made = _Transport(tls_session.Session(context, server_side=server_side), protocol, connected, response_s)
     try:
         await loop.connect_accepted_socket(lambda: made, connected)
     except BaseException:
@@ -38,15 +60,60 @@ async def start(
         raise problem
 
 
+class _Turns:
+    """Computes the queued handshakes of one event loop."""
+
+    def __init__(self) -> None:
+        self.queue = handshake_queue.HandshakeQueue["_Transport"]()
+        self._is_scheduled = False
+
+    def wake(self) -> None:
+        """Compute the next slice in the next iteration of the event loop, if any handshake is waiting."""
+        if self.queue and not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._compute_slice)
+
+    def _compute_slice(self) -> None:
+        until = time.monotonic() + SLICE_S
+        try:
+            while self.queue:
+                transport, verdict = self.queue.take(time.monotonic())
+                transport.take_turn(verdict)
+                if time.monotonic() >= until:
+                    break
+        finally:
+            self._is_scheduled = False
+            self.wake()
+
+
+_TURNS = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Turns]()
+
+
 class _Transport(asyncio.Transport, asyncio.Protocol):
     """The TLS layer. It acts as a protocol towards the TCP transport, and as a transport towards the protocol
     above.
     """
 
-    __slots__ = ("_above", "_below", "_closing", "_made", "_problem", "_session", "handshake")
+    __slots__ = (
+        "_above", "_below", "_closing", "_has_sent", "_made", "_problem", "_queued", "_response_s", "_session", "_socket",
+        "_timer", "_turns", "handshake",
+    )  # fmt: skip
 
-    def __init__(self, session: tls_session.Session, above: asyncio.Protocol) -> None:
+    def __init__(
+        self,
+        session: tls_session.Session,
+        above: asyncio.Protocol,
+        connected: socket.socket,
+        response_s: float | None,
+    ) -> None:
         self._session = session
+        self._socket = connected
+        self._response_s = response_s
+        self._timer: asyncio.TimerHandle | None = None
+        self._turns = _TURNS.setdefault(asyncio.get_running_loop(), _Turns())
+        self._queued: bytes | None = None
+        """The received bytes that wait for this handshake's turn, or None if the handshake is not in the queue."""
+        self._has_sent = False
         self._above = above
         self._below: asyncio.Transport
         self._made = self._closing = False
@@ -58,9 +125,18 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._below = typing.cast("asyncio.Transport", transport)
-        self.data_received(b"")
+        if not self._session.tls.server_side:
+            self._queue(b"")
 
     def data_received(self, data: bytes) -> None:
+        if self._made:
+            self._receive(data)
+        elif data == BUSY_ALERT:
+            self._fail(BusyError("the server is overloaded"))
+        else:
+            self._queue(data)
+
+    def _receive(self, data: bytes) -> None:
         session = self._session
         try:
             plain = session.receive(data)
@@ -81,11 +157,15 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
             self.abort()  # the peer takes nothing more, so that a queue would never empty
 
     def eof_received(self) -> None:
+        if self._queued is not None and self._has_sent:  # the peer's last messages may follow its handshake
+            self.take_turn(handshake_queue.Verdict.COMPUTE)
         self.abort()  # as above
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Report the closed connection to the protocol above. A second call has no effect."""
         self._closing = True
+        self._stop_timer()
+        self._turns.queue.remove(self)
         problem, self._problem = self._problem or exc, None
         above, self._above = self._above, asyncio.Protocol()  # a cycle would keep the session in memory
         if self._made:
@@ -104,6 +184,62 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
     def _fail(self, problem: Exception) -> None:
         self._problem = problem
         self.abort()
+
+    # The handshake.
+
+    def _queue(self, data: bytes) -> None:
+        """Keep the received bytes until it is this handshake's turn."""
+        self._stop_timer()
+        if self._queued is None:
+            try:
+                self._enter_queue()
+            except OSError as error:  # the peer has already reset the connection
+                self._fail(error)
+                return
+        self._queued = (self._queued or b"") + data
+        if len(self._queued) > QUEUED_BYTES:
+            self._below.pause_reading()
+        self._turns.wake()
+
+    def _enter_queue(self) -> None:
+        queue = self._turns.queue
+        if self._has_sent:
+            queue.add_started(self)
+        elif self._session.tls.server_side:
+            source = connection_limit.of_one(self._socket.getpeername()[0])
+            queue.add_new(self, source, time.monotonic() - tcp.waited_s(self._socket))
+        else:
+            queue.add_new(self, "")
+
+    def take_turn(self, verdict: handshake_queue.Verdict) -> None:
+        """Compute the next step of the handshake, or reject the handshake."""
+        data, self._queued = self._queued or b"", None
+        if self.is_closing():
+            return
+        if verdict is handshake_queue.Verdict.REJECT:
+            self._below.write(BUSY_ALERT)
+            self._fail(BusyError("too many clients are connecting at the same time"))
+            return
+        if len(data) > QUEUED_BYTES:
+            self._below.resume_reading()
+        try:
+            self._receive(data)
+        except Exception as problem:
+            self._fail(problem)  # as the event loop does if a protocol raises an exception
+            raise
+        self._has_sent = self._has_sent or bool(self._session.unsent)
+        if self._response_s is not None and not (self._made or self._closing):
+            self._timer = asyncio.get_running_loop().call_later(self._response_s, self._expire)
+
+    def _expire(self) -> None:
+        """Give up after one more poll. If this process has had no CPU time, the response may be waiting unread."""
+        problem = TimeoutError("the peer did not respond to the TLS handshake")
+        self._timer = asyncio.get_running_loop().call_later(LAST_POLL_S, self._fail, problem)
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
 
     # Called by the protocol above.
 

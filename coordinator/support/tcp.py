@@ -14,6 +14,7 @@ from typing import Any, Final
 FIRST_S: Final = 1.0
 RETRY_S: Final = 0.1  # out of descriptors or memory, until a connection is closed
 _LAST_DATA_RECV: Final = struct.Struct("52xI")  # milliseconds, in `struct tcp_info` of Linux
+_ROUND_TRIP: Final = struct.Struct("68xI")  # microseconds, in the same structure
 
 
 async def connect(host: str, port: int, local_address: str | None = None) -> socket.socket:
@@ -71,6 +72,12 @@ def waited_s(connected: socket.socket) -> float:
     """
     known = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECV.size)
     return int(_LAST_DATA_RECV.unpack(known)[0]) / 1000
+
+
+def round_trip_s(connected: socket.socket) -> float:
+    """Return the kernel's estimate of a connection's round-trip time. Raises `OSError` on failure."""
+    known = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _ROUND_TRIP.size)
+    return int(_ROUND_TRIP.unpack(known)[0]) / 1e6
 
 
 class Accepting:

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from coordinator import limits, names
-from coordinator.hop import credentials, serve, tls_session
+from coordinator.hop import credentials, dial, handshake_queue, serve, tls_session
 from coordinator.host import clock
 from coordinator.support import tcp
 from coordinator.trust import authority
@@ -16,14 +16,18 @@ from tests.security import cluster, test_crowds
 
 ADDRESS = "127.0.0.1"
 WAITED_S = 0.2
-MANY = 2 * serve.ACCEPT_BATCH + 3
+MANY = serve.ACCEPT_BATCH
+
+
+def new_credentials():
+    held = authority.create_authority(cluster.CLUSTER, test_crowds.WALL)
+    identity = authority.enrolled(held, names.ServerId("one"), test_crowds.WALL)
+    return credentials.Credentials(identity, clock.SystemClock())
 
 
 async def answered(children):
     """How many of these children get an answer to their handshake, after all have waited for a busy listener."""
-    held = authority.create_authority(cluster.CLUSTER, test_crowds.WALL)
-    identity = authority.enrolled(held, names.ServerId("one"), test_crowds.WALL)
-    own = credentials.Credentials(identity, clock.SystemClock())
+    own = new_credentials()
     server = await serve.serve(ADDRESS, 0, own, test_crowds.Links())
     session = tls_session.Session(own.client, server_side=False)
     session.receive(b"")
@@ -45,12 +49,32 @@ async def answered(children):
 
 @pytest.mark.parametrize(
     ("children", "dial_s", "served"),
-    [(MANY, WAITED_S, 3), (MANY, 60.0, MANY), (3, WAITED_S, 3)],
+    [(MANY, WAITED_S, 0), (MANY, 60.0, MANY), (3, WAITED_S, 3)],
     ids=["many that are about to give up", "many with time left", "few, however late"],
 )
 def test_only_an_overloaded_listener_closes_late_connections(monkeypatch, children, dial_s, served):
     monkeypatch.setattr(limits, "DIAL_TIMEOUT_S", dial_s)
     assert asyncio.run(answered(children)) == served
+
+
+@pytest.mark.usefixtures("patient_dials")
+def test_a_rejected_child_learns_that_the_parent_is_busy(monkeypatch):
+    take = handshake_queue.HandshakeQueue.take
+
+    def reject_incoming(queue, now):
+        transport, verdict = take(queue, now)
+        is_incoming = transport.get_extra_info("ssl_object").server_side
+        return transport, handshake_queue.Verdict.REJECT if is_incoming else verdict
+
+    async def main():
+        own = new_credentials()
+        server = await serve.serve(ADDRESS, 0, own, test_crowds.Links())
+        with pytest.raises(dial.BusyError):
+            await dial.dial(ADDRESS, server.port, own, test_crowds.Links())
+        await server.close("the test ends")
+
+    monkeypatch.setattr(handshake_queue.HandshakeQueue, "take", reject_incoming)
+    asyncio.run(main())
 
 
 def test_the_kernel_reports_how_long_data_has_waited_before_the_accept():

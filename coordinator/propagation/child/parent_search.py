@@ -5,7 +5,7 @@ There are at most two attempts at a time: the *main* attempt, which becomes the 
 replace it.
 
 Invariants: attempts never stop and never delay other work. While all parents fail, the back-off grows up to its
-limit.
+limit. The limit is higher for a parent that has reported overload, because every attempt adds to its load.
 """
 
 import enum
@@ -16,8 +16,8 @@ from coordinator import limits, names
 from coordinator.propagation.protocol import events, messages
 from coordinator.support import backoff
 
-DIALLING_S = limits.BACKOFF_CLAMP_MIN_S + limits.DIAL_TIMEOUT_S + limits.SILENT_S
-"""The longest back-off plus the dial timeout and a margin. An attempt that has no result by then is abandoned."""
+DIALLING_S = limits.BACKOFF_BUSY_S + limits.DIAL_TIMEOUT_S + limits.HANDSHAKE_S + limits.SILENT_S
+"""The longest back-off plus the timeouts of a dial and a margin. An attempt that has no result by then is abandoned."""
 _ROUNDS = 8  # after so many doublings the wait has reached its bound
 _ROUNDS_BEFORE_REFERRERS = 3  # a parent that only restarts is often back by then
 
@@ -79,6 +79,8 @@ class Search:
         self._referrers: tuple[events.Parent, ...] = ()
         self._referrer_at = 0.0
         self._referrers_asked = 0
+        self._rejections: dict[events.Parent, int] = {}
+        """The number of consecutive handshakes that each overloaded parent has rejected."""
 
     @property
     def attempts(self) -> tuple[Attempt, ...]:
@@ -191,6 +193,8 @@ class Search:
 
     def _dial(self, attempt: Attempt) -> events.Dial:
         delay = backoff.delay_s(self._round, limits.BACKOFF_MIN_S, self._longest_s)
+        if rejections := self._rejections.get(attempt.parent):
+            delay = backoff.delay_s(rejections - 1, self._longest_s, limits.BACKOFF_BUSY_S)
         if self.hurry:
             self.hurry, delay = False, 0.0
         return events.Dial(attempt.dial, attempt.parent, delay)
@@ -209,6 +213,13 @@ class Search:
             return main
         return candidate if candidate is not None and candidate.link == link else None
 
+    def failed(self, attempt: Attempt, now: float, *, busy: bool) -> None:
+        """Remove an attempt whose dial has failed. `busy` means that the parent has reported overload."""
+        rejections = self._rejections.pop(attempt.parent, 0)
+        if busy:
+            self._rejections[attempt.parent] = rejections + 1
+        self.forget(attempt, now)
+
     def turned_away(self, attempt: Attempt, retry_after_s: float, now: float) -> None:
         """Record that the parent denied the connection. Its retry delay is honoured only if there is no other
         parent.
@@ -224,6 +235,7 @@ class Search:
             self.main, self.candidate = attempt, None
         attempt.phase, attempt.since = Phase.LINKED, now
         self._stale_links += 1
+        self._rejections.clear()
         self._round, self._tried = 0, 0
         self._candidate_at = now + limits.PREFERRED_PARENT_RETRY_S
         return old

@@ -264,7 +264,7 @@ class Subscriber:
         attempt = self._search.by_dial(event.dial)
         if attempt is None:
             return ()
-        self._search.forget(attempt, now)
+        self._search.failed(attempt, now, busy=event.busy)
         return self._seek(now)
 
     def _drop(self, attempt: _Attempt, reason: str, now: float) -> tuple[Output, ...]:

@@ -59,6 +59,8 @@ class DialFailed(msgspec.Struct, frozen=True):
 
     dial: int
     reason: str
+    busy: bool = False
+    """Whether the parent is running but has rejected the handshake because it is overloaded."""
 
 
 class Arrived(msgspec.Struct, frozen=True):
