@@ -6,7 +6,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.api.responses import statuses
-from coordinator.apitypes import base
+from coordinator.apitypes import base, unsupported
 
 MEDIA_TYPE = "application/problem+json"
 TYPE_PREFIX = "urn:tiercast:problem:"
@@ -48,28 +48,36 @@ def of_error(error: errors.TiercastError) -> base.Problem:
 def answered(code: str, data: bytes) -> base.Problem:
     """Decode an error response. The coordinator sends a `Problem` as JSON, while a relay sends only the code."""
     try:
-        return _by_older(msgspec.json.decode(data, type=base.Problem))
+        return _explain_unsupported(msgspec.json.decode(data, type=base.Problem))
     except (msgspec.DecodeError, UnicodeDecodeError):
         return base.Problem(
-            code, *_TOLD.get(code, (f"the coordinator returned the error code {code!r} without details", ""))
+            code,
+            *_EXPLANATIONS.get(
+                code, (f"the coordinator returned the error code {code!r} without details", "")
+            ),
         )
 
 
-def _by_older(problem: base.Problem) -> base.Problem:
+def _explain_unsupported(problem: base.Problem) -> base.Problem:
     """Explain the error of an older coordinator that does not know an operation or a field.
 
     The web role has already validated the request, so only an older coordinator can fail in this way.
     """
-    if problem.detail.startswith("no such verb"):
-        told = "the coordinator runs an older version that does not support this operation"
-        return msgspec.structs.replace(problem, detail=told, hint="upgrade the servers that run the mic role")
-    if "unknown field `" in problem.detail and not problem.hint:
+    cause = unsupported.recognise(problem.detail)
+    if cause is None:
+        return problem
+    if cause.code is unsupported.Code.OPERATION:
+        detail = "the coordinator runs an older version that does not support this operation"
+        return msgspec.structs.replace(
+            problem, detail=detail, hint="upgrade the servers that run the mic role"
+        )
+    if cause.code is unsupported.Code.FIELD and not problem.hint:
         hint = "the coordinator runs an older version: omit that option, or upgrade the servers that run the mic role"
         return msgspec.structs.replace(problem, hint=hint)
     return problem
 
 
-_TOLD = {
+_EXPLANATIONS = {
     "no_coordinator": ("no coordinator is reachable", "running programs are not affected; try again shortly"),
     "unreachable": ("no coordinator is reachable", "running programs are not affected; try again shortly"),
     "lost": ("the connection to the coordinator was lost before it responded", "try again shortly"),

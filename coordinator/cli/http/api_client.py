@@ -6,7 +6,7 @@ from typing import Protocol, TypeVar
 import msgspec
 
 from coordinator import errors
-from coordinator.apitypes import base
+from coordinator.apitypes import base, unsupported
 from coordinator.support import redaction
 
 ANSWER_S = 60.0  # validating the largest document takes half of it
@@ -44,6 +44,12 @@ class ProblemError(errors.TiercastError):
 def code_of(error: errors.TiercastError) -> str:
     """Return the error's code, which determines the exit code."""
     return error.problem.code if isinstance(error, ProblemError) else error.code
+
+
+def unknown_field(error: errors.TiercastError) -> str | None:
+    """Return the request field that an older coordinator rejected as unknown, or None for any other error."""
+    cause = unsupported.recognise(error.message) if isinstance(error, ProblemError) else None
+    return cause.name if cause is not None and cause.code is unsupported.Code.FIELD else None
 
 
 class Ask(msgspec.Struct, frozen=True, kw_only=True):
@@ -115,17 +121,17 @@ def answered(status: int, body: bytes, as_of: str = "") -> Answer:
     except (msgspec.DecodeError, UnicodeDecodeError):
         text = f"the server responded with HTTP status {status} and no explanation; check that the address belongs to Tiercast's API"
         problem = Problem(code="protocol", detail=text)
-    raise ProblemError(_of_path(problem))
+    raise ProblemError(_explain_unknown_path(problem))
 
 
-def _of_path(problem: Problem) -> Problem:
+def _explain_unknown_path(problem: Problem) -> Problem:
     """Explain an unknown API path: either a name in the path is empty, or the system is older than this command
     line.
     """
-    nowhere, _, path = problem.detail.partition("/api/")
-    if problem.code != errors.NotFoundError.code or nowhere != "there is nothing at ":
+    cause = unsupported.recognise(problem.detail)
+    if problem.code != errors.NotFoundError.code or cause is None or cause.code is not unsupported.Code.PATH:
         return problem
-    if "//" in path or path.endswith("/"):
+    if "//" in cause.name or cause.name.endswith("/"):
         return msgspec.structs.replace(
             problem, code=errors.UsageError.code, detail="a name must not be empty", hint=""
         )

@@ -264,7 +264,7 @@ def planned_by(
     try:
         return plan.requested(client, named, rollout or {}).as_(base.Planned)
     except errors.TiercastError as error:
-        if not rollout or not _is_unknown_field(error):
+        if not rollout or api_client.unknown_field(error) is None:
             raise
     return plan.requested(client, named, {}).as_(base.Planned)
 
@@ -299,17 +299,10 @@ def agrees(
     return True
 
 
-def _is_unknown_field(error: errors.TiercastError, field: str = "") -> bool:
-    """Return whether an older coordinator rejected a field as unknown. Released versions report this only in the
-    text of the error.
-    """
-    return isinstance(error, api_client.ProblemError) and f"unknown field `{field}" in error.message
-
-
 def _for_an_older_system(ask: api_client.Ask, refused: errors.TiercastError) -> api_client.Ask | None:
     """Return the request without the optional field that an older coordinator rejected, or None if there is none."""
-    field = next((name for name in _UNSAID if _is_unknown_field(refused, f"{name}`")), "")
-    if not field:
+    field = api_client.unknown_field(refused)
+    if field is None or field not in _UNSAID:
         return None
     request = msgspec.json.decode(ask.body)
     if request.pop(field, None) not in _UNSAID[field]:
@@ -497,7 +490,7 @@ class Change:
                     continue
                 lost = error if code == "unknown_outcome" else lost
                 if lost is None or code not in _AGAIN:
-                    if _is_unknown_field(error):
+                    if api_client.unknown_field(error) is not None:
                         error.hint = (
                             f"the coordinator runs an older version; omit that option, or {api_client.OLDER}"
                         )

@@ -1,0 +1,42 @@
+"""Recognises the errors with which an older web role or coordinator rejects a request that it does not support.
+
+Releases 0.1.0 and 0.2.0 have no error codes for these cases, so only the text of the error identifies them. This
+module is the only place that reads such a text. It converts the text to a `Code`, and all callers branch on that
+code. Later versions must keep sending the same words, because the web role and the command line may be of any version.
+"""
+
+import enum
+import re
+
+import msgspec
+
+
+class Code(enum.StrEnum):
+    """The part of a request that the receiver does not know."""
+
+    PATH = "unknown_path"
+    OPERATION = "unknown_operation"
+    FIELD = "unknown_field"
+
+
+class Unsupported(msgspec.Struct, frozen=True):
+    """The reason for which a request was rejected as unsupported."""
+
+    code: Code
+    name: str = ""
+    """The unknown URL path or the name of the unknown field. It is empty for an unknown operation."""
+
+
+_TEXTS = {
+    Code.PATH: re.compile(r"\Athere is nothing at (/api/.*)", re.DOTALL),
+    Code.OPERATION: re.compile(r"\Ano such verb()"),
+    Code.FIELD: re.compile(r"unknown field `([^`]*)"),
+}
+
+
+def recognise(detail: str) -> Unsupported | None:
+    """Return what the receiver did not support, given the `detail` of its error, or None for any other error."""
+    for code, text in _TEXTS.items():
+        if match := text.search(detail):
+            return Unsupported(code, match[1])
+    return None
