@@ -12,6 +12,7 @@ import shlex
 from collections.abc import Iterator
 
 import click
+import pytest
 
 from coordinator.cli import main
 from tests.tidy import tree
@@ -22,9 +23,12 @@ BENCH = "bench"
 """Told in a page of its own, by name."""
 SHARED = {"--server", "--context", "--output", "--help"}
 """Told once, at the top of the page, where they mean the same everywhere."""
-FENCE = re.compile(r"^```\w*\n(.*?)^```", re.MULTILINE | re.DOTALL)
+FENCE = re.compile(r"^ *```\w*\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 INLINE = re.compile(r"`([^`\n]+)`")
 CALL = re.compile(r"(?:^\s*|\$ |\$\(|; ?|\.venv/bin/)tiercast ([a-z][^#|;&)`]*)")
+WHOLE_CALL = re.compile(r"""(?:^\s*|\$ |\$\(|[;|] ?|\.venv/bin/)tiercast ((?:[^#|;&)'"]|'[^']*'|"[^"]*")+)""")
+PLACEHOLDER = re.compile(r"<\w[\w ]*>|\$[A-Z_]+")
+REDIRECTION = re.compile(r" \d?[<>]+ ?\S+$")
 
 
 @functools.cache
@@ -129,6 +133,37 @@ def wrong_with(call: str, known: dict[tuple[str, ...], click.Command]) -> str:
     return f"{' '.join(path)} has no {', '.join(sorted(unknown))}: {call}" if unknown else ""
 
 
+def typed_lines(page: pathlib.Path) -> Iterator[list[str]]:
+    """Yield the arguments of each complete `tiercast` command line in a code block, without redirections."""
+    for block in FENCE.findall(page.read_text(encoding="utf-8").replace("\\\n", " ")):
+        if "──►" in block:  # a diagram
+            continue
+        for line in block.splitlines():
+            for call in WHOLE_CALL.findall(line.partition("  #")[0]):
+                filled_in = PLACEHOLDER.sub("1", call.strip())
+                yield shlex.split(REDIRECTION.sub("", filled_in))
+
+
+def parse_error(words: list[str]) -> str:
+    """Return the error with which the CLI rejects these arguments before it runs the command, or an empty string."""
+    command: click.Command = main.root
+    context = click.Context(command, info_name="tiercast", help_option_names=["-h", "--help"])
+    while words and isinstance(command, click.Group) and (below := command.get_command(context, words[0])):
+        command, words = below, words[1:]
+    if {"-h", "--help"} & set(words):
+        return ""
+    try:
+        command.make_context(command.name, words, parent=context).close()
+    except click.UsageError as error:
+        about_a_file = isinstance(
+            getattr(getattr(error, "param", None), "type", None), click.Path | click.File
+        )
+        return (
+            "" if about_a_file and not isinstance(error, click.MissingParameter) else error.format_message()
+        )
+    return ""
+
+
 def test_the_page_of_commands_is_what_the_commands_say() -> None:
     head, mark, written = PAGE.read_text(encoding="utf-8").partition(MARK)
     assert mark
@@ -165,6 +200,17 @@ def test_no_page_names_a_command_or_an_option_that_does_not_exist() -> None:
         if (told := wrong_with(call, known))
     ]
     assert wrong == []
+
+
+def test_the_cli_parses_every_command_line_in_a_code_block() -> None:
+    lines = [(page, words) for page in pages() for words in typed_lines(page)]
+    assert len(lines) > 300
+    assert [(tree.place(page), words, error) for page, words in lines if (error := parse_error(words))] == []
+
+
+@pytest.mark.parametrize("line", ["describe", "status -o yml", "apply x.yaml --timeout soon", "whoami ada"])
+def test_a_wrong_argument_in_a_page_would_be_found(line) -> None:
+    assert parse_error(line.split())
 
 
 def test_what_stands_in_a_block_can_be_typed_as_it_is() -> None:
