@@ -29,6 +29,7 @@ templates:
   web:
     type: process
     params:
+      user: www-data
       command: [/usr/sbin/nginx, -e, stderr, -c, "{files}/nginx.conf", -g, daemon off;]
       check: [/usr/sbin/nginx, -e, stderr, -t, -q, -c, "{files}/nginx.conf"]
       files:
@@ -37,6 +38,8 @@ templates:
           events {}
           http {
             access_log off;
+            client_body_temp_path {state}/body; proxy_temp_path {state}/proxy;
+            fastcgi_temp_path {state}/fastcgi; uwsgi_temp_path {state}/uwsgi; scgi_temp_path {state}/scgi;
             upstream shops { include {files}/shops.conf; }
             server { listen {address}:8080; location / { proxy_pass http://shops; } }
           }
@@ -214,8 +217,18 @@ roles:
   repo:                                  # serves the releases of the shop
     type: process
     params:
+      user: www-data
       command: [/usr/sbin/nginx, -e, stderr, -c, "{files}/nginx.conf", -g, daemon off;]
-      files: {nginx.conf: "pid {state}/pid; events {} http { access_log /dev/stdout; server { listen {address}:8090; root /srv/repo; } }"}
+      files:
+        nginx.conf: |
+          pid {state}/nginx.pid;
+          events {}
+          http {
+            access_log off;
+            client_body_temp_path {state}/body; proxy_temp_path {state}/proxy;
+            fastcgi_temp_path {state}/fastcgi; uwsgi_temp_path {state}/uwsgi; scgi_temp_path {state}/scgi;
+            server { listen {address}:8090; root /srv/repo; }
+          }
       reload: SIGHUP
       ready: {tcp: 8090}
 structure:
