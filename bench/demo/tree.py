@@ -27,24 +27,24 @@ def show(position: story.Story, revision: int) -> None:
     """Print the tree. Raises `UnseenError` where a level never reported the revision."""
     issued = _issued(position, revision)
     with position.show.step(f"show when each tier received revision {revision}"):
-        position.show.seen(f"MIC {addresses.FIRST.name:<34} r{revision} issued   {_clock(issued)}")
+        position.show.seen(f"coordinator {addresses.FIRST.name:<26} r{revision} issued   {_clock(issued)}")
         for site in dict.fromkeys(server.site for server in addresses.PLACES.values()):
             position.show.seen(*_site(position.world, site, revision, issued))
 
 
 def _site(world: cluster.World, site: str, revision: int, issued: float) -> Iterator[str]:
     servers = addresses.of_site(site)
-    yield _row(f"  IC {site}", revision, "accepted", _ic(world, servers, revision) - issued)
+    yield _row(f"  site relay {site}", revision, "accepted", _ic(world, servers, revision) - issued)
     for server in servers:
         own = _moments([world.log(server.name)], revision)
         accepted = _first(own, "server acks", "accepted") - issued
         ready = _first(own, "server acks", "ready") - issued
-        name = f"    ServerShell {server.name}@{server.address}"
+        name = f"    server agent {server.name}@{server.address}"
         yield _row(name, revision, "accepted", accepted) + f", ready {_span(ready)}"
         for node in sorted(path.name for path in (world.directory(server.name) / "nodes").iterdir()):
             log = world.directory(server.name) / "logs" / f"{node}.log"
             ready = _first(_moments([log], revision), "node acks", "ready") - issued
-            yield _row(f"      {node.partition('@')[0]}", revision, "ready", ready)
+            yield _row(f"      worker {node.partition('@')[0]}", revision, "ready", ready)
 
 
 def _ic(world: cluster.World, servers: tuple[addresses.Place, ...], revision: int) -> float:

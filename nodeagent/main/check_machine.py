@@ -23,11 +23,11 @@ from nodeagent.main import join_client
 
 OK, WARN, FAIL = "ok", "warn", "fail"
 PORTS = {
-    limits.PORT_SHELL: "ServerShell",
-    limits.PORT_MIC: "mic",
-    limits.PORT_IC: "ic",
+    limits.PORT_SHELL: "the server agent",
+    limits.PORT_MIC: "the coordinator",
+    limits.PORT_IC: "the site relay",
     limits.PORT_RAFT: "the store",
-    limits.PORT_WS: "ws",
+    limits.PORT_WS: "the web role",
 }
 SANE_S = 1_750_000_000.0  # an earlier clock is wrong: this program was released later
 SKEW_WARN_S, SKEW_FAIL_S = 5.0, 300.0  # MIC refuses a join above the second value

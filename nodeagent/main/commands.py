@@ -227,7 +227,7 @@ def _show(result: dict[str, Any]) -> None:
         click.echo(f"reason    {result['detail']}")
     if result.get("program"):
         click.echo(f"program   {result['program']}")
-    click.echo(f"parent    {result['parent'] or 'none now'}")
+    click.echo(f"parent    {result['parent'] or 'not connected'}")
     if result["turned_away"]:
         click.echo(
             f"          {''.join(item if item.isprintable() else '?' for item in result['turned_away'])}"
@@ -240,7 +240,7 @@ def _show(result: dict[str, Any]) -> None:
         click.echo(f"identity  {word} {until}")
     for node in result["nodes"]:
         click.echo(
-            f"node      {node['node']}  {node['state']}  pid {node['pid']}  restarts {node['restarts']}"
+            f"worker    {node['node']}  {node['state']}  pid {node['pid']}  restarts {node['restarts']}"
             + (f"  program {node['program'] or 'before 0.2.0'}" if node.get("outdated") else "")
         )
         for role in node["roles"]:

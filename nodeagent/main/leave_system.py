@@ -109,7 +109,7 @@ def _go(layout: settings.Layout, report: Callable[[str], None]) -> None:
     report("stopping the worker processes")
     _local(layout, "rest")
     _wait_for_rest(layout)
-    report("telling MIC")
+    report("notifying the coordinator")
     try:
         left = _ask_mic(layout, rehearse=False)
     except errors.TiercastError as problem:

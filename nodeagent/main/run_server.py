@@ -16,7 +16,7 @@ from coordinator import effects, errors, names
 from coordinator.hop import credentials, driver
 from coordinator.host import clock, disk, event_loop, lock, logs, settings
 from coordinator.propagation.protocol import events as hop
-from coordinator.support import redaction
+from coordinator.support import redaction, wording
 from coordinator.trust import authority, certificates, signing
 from nodeagent.main import disk_space, join_client, leave_system, mend_identity, service_manager
 from nodeagent.servershell import shell, status
@@ -223,5 +223,6 @@ def _status_line(result: status.Status) -> str:
     """Return the server's state as one line."""
     name = result.server or "this server has no name yet"
     place = f"site {result.site}" if result.site else result.state
-    good = f"{name} ({place}): revision {result.accepted.removeprefix('r')} {result.level}, {len(result.nodes)} nodes"
-    return f"{good}; {result.detail}" if result.detail else good
+    workers = wording.count(len(result.nodes), "worker process", "worker processes")
+    line = f"{name} ({place}): revision {result.accepted.removeprefix('r')} {result.level}, {workers}"
+    return f"{line}; {result.detail}" if result.detail else line

@@ -213,7 +213,7 @@ def test_who_is_expelled_loses_its_link_at_once_and_gets_nothing(field: Field) -
     field.run("server", "expel", "n2", "--yes")
     shell = field.world.shells["n2"]
     towns.until(
-        lambda: "none now" in field.run("server", "status", "--dir", str(field.world.directory("n2"))),
+        lambda: "not connected" in field.run("server", "status", "--dir", str(field.world.directory("n2"))),
         "n2 has no parent",
     )
     field.apply("without", "n1")

@@ -256,7 +256,7 @@ def test_its_service_manager_hears_how_it_is_and_a_restart_keeps_the_nodes(
             server.start(NOTIFY_SOCKET=str(tmp_path / "notify"), WATCHDOG_USEC="300000")
             until(hears("READY=1"), "it says that it serves")
             assert server.pids() == before
-        until(hears("STATUS=c1 (site central): revision 1 ready, 2 nodes"), "it says how it is")
+        until(hears("STATUS=c1 (site central): revision 1 ready, 2 worker processes"), "it says how it is")
         for _ in range(5):
             until(hears("WATCHDOG=1"), "it says that it lives")
 

@@ -35,7 +35,7 @@ TRIAL = stages.Trial(names.Version(1, 43), names.Version(1, 42), 1_700_000_300.0
 
 GOOD: dict[str, Any] = {
     base.Verb.STAGES: STAGED,
-    base.Verb.STEER: msgspec.structs.replace(STAGED, state="paused", reason="pause by ann"),
+    base.Verb.STEER: msgspec.structs.replace(STAGED, state="paused", reason="paused by ann"),
     base.Verb.CONFIRM: msgspec.structs.replace(TRIAL, state="confirmed", by="bob"),
     base.Verb.HOLDS: HELD,
     base.Verb.MAINTAIN: HELD,

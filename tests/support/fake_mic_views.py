@@ -100,7 +100,7 @@ GOOD: dict[str, Any] = {
     ),
     base.Verb.DIFF: views.Differs(
         "revision 41", "revision 42", "b" * 64, "d" * 64, False,
-        "start   web2 on n2 (north)\n1 to start, 0 to stop, 0 hot, 0 restart, 0 move, unchanged 13",
+        "start   web2 on n2 (north)\n1 to start, 0 to stop, 0 to reload, 0 to restart, 0 to move, 13 unchanged",
         msgspec.Raw(b'{"roles":[{"role":"web2","action":"start"}]}'),
     ),
     base.Verb.EVENTS: views.EventsView("3.14", False, EVENTS),

@@ -13,6 +13,7 @@ from coordinator.cli.commands import status
 from coordinator.cli.http import api_client
 from coordinator.cli.output import artifact_text, printing
 from coordinator.config import selection
+from coordinator.support import wording
 
 _STRUCTURED = frozenset({"json", "yaml"})
 
@@ -94,7 +95,8 @@ def nodes(selector: selection.Selector, form: str) -> int:
     ]
     _print(console, form, whole, (("NODE", "STATE", "SITE", "SERVER", "ROLES"), rows))
     if form in {"table", "wide"}:
-        console.message(f"{printing.count(view.total, 'node')}: {counted(view.counts)}")
+        total = wording.count(view.total, "worker process", "worker processes")
+        console.message(f"{total}: {counted(view.counts)}")
     if not rows:
         empty_list.explain(console, console.client(), selector)
     return exits.Exit.OK

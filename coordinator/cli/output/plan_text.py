@@ -6,8 +6,15 @@ from coordinator.cli import session
 
 _RED, _GREEN, _YELLOW, _CYAN = "31", "32", "33", "36"
 _OF_LINES = {"    +": _GREEN, "    -": _RED, "    @": _CYAN}
-_OF_ACTIONS = {"start": _GREEN, "stop": _RED, "restart": _YELLOW, "move": _YELLOW, "hot": _CYAN}
-_ACTION = re.compile(r"(?: {4})?(start   |stop    |restart |move    |hot     )\S")
+_OF_ACTIONS = {
+    "start": _GREEN,
+    "stop": _RED,
+    "restart": _YELLOW,
+    "move": _YELLOW,
+    "reload": _CYAN,
+    "hot": _CYAN,
+}
+_ACTION = re.compile(r"(?: {4})?(start   |stop    |restart |move    |reload  |hot     )\S")
 """Matches an action in a plan. The indent is optional, because the plan of a migration indents the lines of each
 step.
 """

@@ -186,9 +186,15 @@ def summary(plan: transition.Plan) -> str:
 def _counts(difference: diff.Difference) -> str:
     count = difference.count
     return (
-        f"{count(diff.Action.START)} to start, {count(diff.Action.STOP)} to stop, {count(diff.Action.HOT)} hot, "
-        f"{count(diff.Action.RESTART)} restart, {count(diff.Action.MOVE)} move, unchanged {difference.unchanged}"
+        f"{count(diff.Action.START)} to start, {count(diff.Action.STOP)} to stop, "
+        f"{count(diff.Action.HOT)} to reload, {count(diff.Action.RESTART)} to restart, "
+        f"{count(diff.Action.MOVE)} to move, {difference.unchanged} unchanged"
     )
+
+
+def _verb(action: diff.Action) -> str:
+    """Return the word with which a line of the plan starts."""
+    return "reload" if action is diff.Action.HOT else action
 
 
 def _refusals(plan: transition.Plan, page: _Page) -> Iterator[str]:
@@ -228,7 +234,7 @@ def _roles(group: groups.Group) -> str:
     first = group.changes[0]
     if len(group.changes) == 1:
         return _role(first)
-    line = f"{first.action:<8}{group.name}: {wording.count(len(group.changes), 'role')} on {wording.count(group.sites, 'site')}"
+    line = f"{_verb(first.action):<8}{group.name}: {wording.count(len(group.changes), 'role')} on {wording.count(group.sites, 'site')}"
     if first.action in {diff.Action.STOP, diff.Action.MOVE}:
         line += f" ({wording.listing((change.role for change in group.changes), 3)})"
     site = groups.spot(first).site
@@ -252,7 +258,7 @@ def _role(change: diff.RoleChange) -> str:
     where = f"{spot.server} ({spot.site})"
     if change.action is diff.Action.MOVE and change.old is not None:
         where = f"{change.old.server} -> {where}"
-    return f"{change.action:<8}{change.role} on {where}{_why(_shown_changes(change))}{_kept(change)}"
+    return f"{_verb(change.action):<8}{change.role} on {where}{_why(_shown_changes(change))}{_kept(change)}"
 
 
 def _kept(change: diff.RoleChange) -> str:

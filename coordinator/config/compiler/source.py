@@ -77,7 +77,10 @@ class SiteTemplate(_Struct, frozen=True):
         model.SiteType | None, described("The type of the site. It is required unless it is inherited.")
     ] = None
     domains: Annotated[tuple[str, ...] | None, described("The domains that the site serves.")] = None
-    description: Annotated[str | None, described("Free text for readers.")] = None
+    description: Annotated[
+        str | None,
+        described("A description for people who read the document. Tiercast does not interpret it."),
+    ] = None
     labels: Annotated[Labels, described("Labels, which are merged over the inherited ones.")] = {}
     timezone: Annotated[
         str | None, described("The IANA time zone of the site, such as `Europe/Berlin`. The default is UTC.")

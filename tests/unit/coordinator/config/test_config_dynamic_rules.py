@@ -413,7 +413,10 @@ def test_a_plan_is_rendered_with_refusals_absent_servers_reasons_and_a_summary()
     assert "absent n2: will catch up" in text
     assert "move    g1 on n2 -> n1 (north)" in text
     assert "restart ws1 on c1 (central): params.admin none -> true" in text
-    assert text.splitlines()[-1] == "refused: 0 to start, 0 to stop, 0 hot, 4 restart, 1 move, unchanged 3"
+    assert (
+        text.splitlines()[-1]
+        == "refused: 0 to start, 0 to stop, 0 to reload, 4 to restart, 1 to move, 3 unchanged"
+    )
 
 
 def test_a_large_plan_is_rendered_short_unless_all_is_asked_for() -> None:

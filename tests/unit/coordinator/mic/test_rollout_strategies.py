@@ -265,10 +265,10 @@ async def test_a_coordinator_of_0_2_0_sees_the_rollout_and_can_end_it(chain, opt
     assert (staged.state, staged.reason) == summary
     await chain.fail_over()
     assert chain.record.state == "running"
-    paused = msgspec.structs.replace(staged, state="paused", reason="pause by bob")
+    paused = msgspec.structs.replace(staged, state="paused", reason="paused by bob")
     await chain.world.store.commit(commands.Txn((), (commands.put(keys.STAGED, records.encode(paused)),), ()))
     await chain.fail_over()
-    assert (chain.record.state, chain.record.reason) == ("paused", "pause by bob")
+    assert (chain.record.state, chain.record.reason) == ("paused", "paused by bob")
     await chain.steer("resume")
     await chain.run(90)
     assert chain.versions() == NEW
