@@ -77,7 +77,9 @@ class Bounds(msgspec.Struct, frozen=True):
 
 
 class Command(msgspec.Struct, frozen=True):
-    """One program to start; it inherits nothing beyond these fields."""
+    """The description of a program to start. The program inherits nothing from its parent except what these
+    fields specify.
+    """
 
     argv: tuple[str, ...]
     environment: Mapping[str, str]
@@ -96,7 +98,9 @@ class ProcessId(msgspec.Struct, frozen=True):
 
 
 class Exit(msgspec.Struct, frozen=True):
-    """How a process ended; `status` is None for an adopted process, whose status cannot be read."""
+    """The way in which a process exited. `status` is None for an adopted process, because only a parent can read
+    an exit status.
+    """
 
     process: ProcessId
     status: int | None

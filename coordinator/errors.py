@@ -22,7 +22,7 @@ class TiercastError(Exception):
 
 
 class UsageError(TiercastError):
-    """Invalid arguments or parameters."""
+    """An argument or parameter is invalid."""
 
     code = "usage"
 

@@ -18,9 +18,9 @@ RoleName = NewType("RoleName", str)
 NodeName = NewType("NodeName", str)
 RoleTypeName = NewType("RoleTypeName", str)
 Digest = NewType("Digest", str)
-"""The SHA-256 of the canonical bytes, as 64 lower-case hexadecimal digits."""
+"""The SHA-256 digest of a document's canonical bytes, as 64 lower-case hexadecimal digits."""
 KeyId = NewType("KeyId", str)
-"""First 16 hexadecimal digits of the sha256 of a raw Ed25519 public key."""
+"""The id of a signing key: the first 16 hexadecimal digits of the SHA-256 digest of the raw Ed25519 public key."""
 RolloutId = NewType("RolloutId", str)
 DraftId = NewType("DraftId", str)
 LinkId = NewType("LinkId", int)
@@ -38,7 +38,7 @@ class Version(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False
 
 
 class Serial(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
-    """Orders signed objects of one kind."""
+    """The sequence number that determines which of two signed objects of the same kind is newer."""
 
     generation: int
     seq: int

@@ -20,7 +20,7 @@ class Fault(NamedTuple):
 
 
 class ParamsError(msgspec.ValidationError):
-    """Parameters that do not match the model."""
+    """The parameters of a role do not match the pydantic model of its role type."""
 
     def __init__(self, faults: tuple[Fault, ...]) -> None:
         super().__init__("; ".join(f"{fault.message} - at `{_dotted(fault.path)}`" for fault in faults))
@@ -33,7 +33,9 @@ def is_model(params: object) -> bool:
 
 
 def read(model: Any, plain: Mapping[str, Any]) -> Any:  # noqa: ANN401 a class of pydantic, and a value of it
-    """Convert plain data to the model. Unknown keys are refused unless the model allows them. Raises `ParamsError`."""
+    """Convert plain data to an instance of the model. Raises `ParamsError` if the data does not match the model.
+    Unknown keys are errors unless the model allows them.
+    """
     unknown = {} if "extra" in model.model_config else {"extra": "forbid"}
     try:
         return model.model_validate_json(msgspec.json.encode(plain), **unknown)

@@ -71,7 +71,8 @@ class Transport:
         return Transport(self._client, 0.0, response_s)
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
-        """Send a request, and retry temporary failures. Raises `TiercastError`.
+        """Send a request, and retry temporary failures. Raises `TiercastError` if the request is rejected or the
+        retries run out.
 
         If the request fails and any attempt had an unknown outcome, the error is always `UnknownOutcomeError`.
         """

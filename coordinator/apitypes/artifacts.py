@@ -1,23 +1,26 @@
-"""Requests and responses for artifacts. docs/design/artifacts.md describes the pack format and the upload."""
+"""Defines the requests and responses for artifacts. An artifact is transferred as a single compressed file,
+called a pack. docs/design/artifacts.md describes the pack format and the upload.
+"""
 
 from collections.abc import Mapping
 
 import msgspec
 
 CHUNK_BYTES = 1024 * 1024
-"""The largest part of a pack in one request or response."""
+"""The maximum number of bytes of a packed artifact that one request or response can carry."""
 MISSING, VERIFYING, REPLICATING, STORED = "missing", "verifying", "replicating", "stored"
 RUNNING, OFFLINE, FELL_BACK, FAILED, UPDATING = "running", "offline", "fell_back", "failed", "updating"
 DOWNLOADING, PREPARED = "downloading", "prepared"
 
 Versions = Mapping[str, Mapping[str, int]]
-"""By artifact, the number of roles that run it, by state: `running`, `offline` (as last reported), `fell_back` (it
-runs in place of a version that has failed), `failed` or `updating` (it runs until another version is ready).
+"""For each artifact, the number of roles in each state. The states are `running`, `offline` (as last reported),
+`fell_back` (the artifact runs in place of a version that has failed), `failed` and `updating` (the artifact runs
+until another version is ready).
 """
 
 
 class Artifact(msgspec.Struct, frozen=True):
-    """One stored artifact."""
+    """An artifact that the coordinator stores."""
 
     name: str
     digest: str
@@ -25,25 +28,25 @@ class Artifact(msgspec.Struct, frozen=True):
     size_bytes: int
     author: str
     created: float
-    """Seconds since 1970."""
+    """When the artifact was stored, as Unix time."""
     roles: int = 0
-    """The number of roles that run it."""
+    """The number of roles that run the artifact."""
     available: bool = True
     """Whether the active coordinator has an intact copy."""
 
 
 class ListArtifacts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Lists all artifacts."""
+    """Requests the list of all artifacts."""
 
 
 class Artifacts(msgspec.Struct, frozen=True):
-    """All artifacts, the oldest first."""
+    """The list of all artifacts, starting with the oldest."""
 
     artifacts: tuple[Artifact, ...]
 
 
 class Named(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Names one artifact."""
+    """A request that refers to one artifact by its name."""
 
     name: str = ""
 
@@ -53,22 +56,26 @@ class SiteUse(msgspec.Struct, frozen=True):
 
     site: str
     counts: Mapping[str, int]
-    """Roles that run it, by state."""
+    """The number of roles that run the artifact, by state."""
     waiting: Mapping[str, int]
-    """Roles that should run it and do not, by state: `downloading`, `prepared`, `offline`, `failed` or `updating`."""
+    """The number of roles that should run the artifact but do not run it yet, by state: `downloading`,
+    `prepared`, `offline`, `failed` or `updating`.
+    """
     detail: str = ""
-    """The progress of a download, or the first problem."""
+    """The progress of the site's download, or the first problem that one of its roles reports."""
 
 
 class ArtifactStatus(msgspec.Struct, frozen=True):
-    """Where an artifact runs, and where it is still on its way."""
+    """The sites at which an artifact runs, and the sites that are still waiting for it."""
 
     artifact: Artifact
     sites: tuple[SiteUse, ...]
 
 
 class UploadPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A part of a pack. It is ignored unless `offset` is the number of bytes that the coordinator has."""
+    """Uploads one chunk of a packed artifact. The coordinator ignores the chunk unless `offset` equals the number
+    of bytes that it has already received.
+    """
 
     pack: str
     """The pack's id, which is its last 32 bytes in hexadecimal."""
@@ -78,22 +85,28 @@ class UploadPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
 
 class Received(msgspec.Struct, frozen=True):
-    """The offset at which the upload continues."""
+    """The response to an uploaded chunk, which tells the client at which offset to continue."""
 
     received: int
 
 
 class Put(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Gives a name to uploaded content. Repeat the request until the state is `stored`."""
+    """Stores uploaded content as an artifact with the given name. Repeat the request until the state in the
+    response is `stored`.
+    """
 
     name: str
     digest: str
     pack: str = ""
-    """The id of the uploaded pack. Without it, the state is `missing` unless the coordinator has the content."""
+    """The id of the uploaded pack. If the id is empty and the coordinator does not already have the content, the
+    response has the state `missing`.
+    """
 
 
 class Stored(msgspec.Struct, frozen=True):
-    """`state` is `missing` (upload the pack), `verifying`, `replicating` or `stored`."""
+    """The progress of storing an artifact. `state` is `missing` (the client must upload the pack), `verifying`,
+    `replicating` or `stored`.
+    """
 
     state: str
     artifact: Artifact | None = None
@@ -103,7 +116,7 @@ class Stored(msgspec.Struct, frozen=True):
 
 
 class Download(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Requests a part of an artifact's pack."""
+    """Requests one chunk of a packed artifact."""
 
     name: str = ""
     offset: int = 0
@@ -111,7 +124,7 @@ class Download(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
 
 class Content(msgspec.Struct, frozen=True):
-    """A part of a pack. While the coordinator is still making the pack, `pack` is empty."""
+    """One chunk of a packed artifact. While the coordinator is still packing the artifact, `pack` is empty."""
 
     digest: str
     pack: str = ""

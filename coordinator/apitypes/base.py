@@ -40,28 +40,28 @@ class Fault(faults.Finding, frozen=True):
     text: str = ""
     """The source line, shortened, or an empty string if there is none."""
     caret: int = 0
-    """The finding's column in `text`, from 1."""
+    """The column in `text` at which the error or warning starts, counted from 1."""
 
 
 class Problem(msgspec.Struct, frozen=True):
     """A rejected or failed request. The HTTP API returns it as an RFC 9457 problem document."""
 
     code: str
-    """A code of `coordinator.errors`, or `invalid` with findings."""
+    """The error code from `coordinator.errors`. For a document with validation errors, the code is `invalid`."""
     detail: str
     hint: str = ""
     findings: tuple[Fault, ...] = ()
 
 
 class File(msgspec.Struct, frozen=True):
-    """One uploaded file, as text."""
+    """The name and text of one uploaded file of a document."""
 
     name: str
     text: str
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
-    """The source of a document. Exactly one field is set."""
+    """Specifies the document that a request refers to. Exactly one field is set."""
 
     files: tuple[File, ...] = ()
     draft: str = ""
@@ -93,7 +93,9 @@ class Validated(msgspec.Struct, frozen=True):
 
 
 class Plan(apitypes_stages.Options, frozen=True, forbid_unknown_fields=True):
-    """Takes the rollout options of `Apply`."""
+    """Requests a plan, which describes what applying a document would change. The rollout options are the same as
+    in `Apply`.
+    """
 
     source: Source
     full: bool = False
@@ -125,11 +127,13 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     if_revision: int = 0
     """Apply only if this is the active revision. 0 means the revision that the plan was based on."""
     if_generation: int = 0
-    """The generation of that revision, or 0 for any."""
+    """The generation that `if_revision` must belong to, or 0 to accept any generation."""
     if_digest: str = ""
     """The document's expected digest, from a plan. If empty, any document is accepted."""
     if_base_digest: str = ""
-    """Expected digest of the active document: distinguishes two systems with the same revision number."""
+    """The digest that the active document must have. It distinguishes two systems that have the same revision
+    number.
+    """
     message: str = ""
     dry_run: bool = False
     allow_removals: int = -1
@@ -149,11 +153,15 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     keep: int = 1
     """How many replicas of each template stay up during a staged rollout."""
     stages_default: bool = False
-    """The stages are a default: those that add no server are dropped, and a change that cannot be staged is not."""
+    """Whether `stages` is only a default. If so, stages that add no server are dropped, and a change that cannot
+    be staged is applied without stages.
+    """
     at_once: bool = False
     """Ignore the stages and the maintenance window of the document."""
     confirm_s: float = 0.0
-    """Every server reverts the change on its own unless it is confirmed within this time."""
+    """If this is not 0, every server reverts the change automatically unless the change is confirmed within this
+    many seconds.
+    """
     by: apitypes_stages.By = ""
     """With `site`, stages consist of whole sites. The default comes from the document."""
     keep_per: apitypes_stages.KeepPer = ""
@@ -177,13 +185,13 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     message: str = ""
     dry_run: bool = False
     allow_removals: int = -1
-    """As in `Apply`."""
+    """The field has the same meaning as in `Apply`."""
     steps: int = 0
-    """As in `Apply`."""
+    """The field has the same meaning as in `Apply`."""
     strand: tuple[str, ...] = ()
-    """As in `Apply`."""
+    """The field has the same meaning as in `Apply`."""
     replace: bool = False
-    """As in `Apply`."""
+    """The field has the same meaning as in `Apply`."""
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -205,9 +213,11 @@ class Applied(msgspec.Struct, frozen=True):
     step.
     """
     staged: bool = False
-    """The revision is rolled out in stages or in a maintenance window. `rollout` is empty until it is active."""
+    """Whether the revision is rolled out in stages or in a maintenance window. If so, `rollout` is empty until
+    the revision is active.
+    """
     auto_revert: bool = False
-    """The coordinator watches the servers, and reverts the change if one of them fails."""
+    """Whether the coordinator watches the servers and reverts the change if one of them fails."""
 
 
 class WaitRollout(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -311,7 +321,7 @@ class ServerView(msgspec.Struct, frozen=True):
     since_s: float | None
     roles: tuple[str, ...] = ()
     id: str = ""
-    """Set for parked and expelled servers."""
+    """The server's id. It is set only for unassigned (`parked`) and revoked (`expelled`) servers."""
     program: str = ""
     """The version of the server agent, or an empty string for release 0.1.0, which does not report it."""
     parent: str = ""
@@ -328,7 +338,7 @@ class SiteView(msgspec.Struct, frozen=True):
     counts: Mapping[str, int]
     servers: tuple[ServerView, ...]
     download: str = ""
-    """The progress of the artifacts that its servers are waiting for."""
+    """The download progress of the artifacts that the site's servers are waiting for."""
 
 
 class StatusView(msgspec.Struct, frozen=True):
@@ -340,7 +350,7 @@ class StatusView(msgspec.Struct, frozen=True):
     sites: tuple[SiteView, ...]
     parked: tuple[ServerView, ...]
     coordinator: str
-    """`active` or `needs recovery`."""
+    """The state of the coordinator: `active` or `needs recovery`."""
     index: int = 0
     left_out: int = 0
     """The number of servers that this response omits. `cfg.servers` lists all servers in pages."""
@@ -355,7 +365,7 @@ class StatusView(msgspec.Struct, frozen=True):
     a version.
     """
     trial: apitypes_stages.Trial | None = None
-    """A revision that needs a confirmation."""
+    """The revision that will be reverted unless a user confirms it, if there is one."""
     holds: tuple[apitypes_holds.Hold, ...] = ()
     """The current maintenance periods and freezes, sorted by their end. At most 50 are listed."""
     migration: str = ""
@@ -363,11 +373,13 @@ class StatusView(msgspec.Struct, frozen=True):
     staged: int = 0
     """The revision of the staged rollout in progress, or 0."""
     next_revision: NextRevision | None = None
-    """The progress of that revision."""
+    """The progress of the revision that is being rolled out in stages."""
     compatibility: str = ""
-    """`0.1` while the compatibility mode is on."""
+    """The release whose behaviour the system keeps. The value is `0.1` while the compatibility mode is on."""
     dependent_groups: Mapping[str, str] = {}
-    """The groups whose active instance stops if it loses the coordinator, each with the reason."""
+    """The standby groups whose active instance stops if it loses its connection to the coordinator, each with the
+    reason.
+    """
     failed_jobs: tuple[str, ...] = ()
     """The first 50 jobs whose last run did not succeed."""
     failed_jobs_count: int = 0
@@ -395,9 +407,9 @@ class RoleView(msgspec.Struct, frozen=True):
     code: str
     detail: str
     program: ProgramView | None = None
-    """Set if the role runs a program or has run one."""
+    """The restart history of the role's program. It is set only if the role runs a program or has run one."""
     refused: bool = False
-    """The server has rejected the role's parameters. `health` reports that as `failed`."""
+    """Whether the server has rejected the role's parameters. If so, `health` is `failed`."""
 
 
 class NodeView(msgspec.Struct, frozen=True):
@@ -428,7 +440,7 @@ class History(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     before: int = 0
     limit: int = 50
     server: str = ""
-    """Only revisions that changed something on this server."""
+    """If set, list only the revisions that changed something on this server."""
     index: int = 0
     """Wait until the response's index is greater than this value, but at most `wait_s` seconds."""
     wait_s: float = 0.0
@@ -442,7 +454,7 @@ class RevisionView(msgspec.Struct, frozen=True):
     author: str
     message: str
     issued: float
-    """Seconds since 1970."""
+    """The time is given in seconds since 1970 (Unix time)."""
     outcome: str = ""
     """The result of the revision's rollout, or its state when it was superseded. For a revision that is not
     active on all servers, this is the state of its staged rollout. Empty if unknown.
@@ -470,7 +482,7 @@ class Show(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
 
 class DraftView(msgspec.Struct, frozen=True):
-    """A draft without its text."""
+    """The description of a saved draft, without the text of the document."""
 
     draft: str
     valid: bool
@@ -479,7 +491,7 @@ class DraftView(msgspec.Struct, frozen=True):
     author: str
     message: str
     saved: float
-    """Seconds since 1970."""
+    """The time is given in seconds since 1970 (Unix time)."""
 
 
 class Shown(msgspec.Struct, frozen=True):
@@ -500,7 +512,7 @@ class SchemaView(msgspec.Struct, frozen=True):
 class Enroll(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     name: str
     request_pem: str
-    """Certificate signing request; the private key is never sent."""
+    """The certificate signing request of the new server, in PEM format. The private key is never sent."""
 
 
 class Enrolled(msgspec.Struct, frozen=True):
@@ -525,6 +537,6 @@ class Who(msgspec.Struct, frozen=True):
     expires: float = 0.0
     """When the token expires, as Unix time, or 0 if it never expires."""
     first: bool = False
-    """The one-time secret of `server init`, which belongs to no account."""
+    """Whether the caller used the one-time secret from `server init`, which belongs to no account."""
     site_limit: str = ""
     """A description of the sites to which the account is limited, or empty if it has no limit."""

@@ -1,4 +1,6 @@
-"""The requests and responses about bundles. The rules of `coordinator.apitypes.base` apply."""
+"""Defines the requests and responses for bundles, which are files that carry a revision to a site without a
+network connection. The conventions of `coordinator.apitypes.base` apply.
+"""
 
 import msgspec
 
@@ -10,7 +12,7 @@ class CreateBundle(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class BundleView(msgspec.Struct, frozen=True):
-    """The signed part of a bundle, and what else the bundle's file must contain."""
+    """The signed part of a bundle, together with a list of the other content that the bundle file must include."""
 
     site: str
     version: names.Version
@@ -26,12 +28,14 @@ class SubmitReceipt(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Acknowledged(msgspec.Struct, frozen=True):
-    """What a receipt says about one server."""
+    """The acknowledgement of one server, as recorded in the receipt of a bundle."""
 
     server: str
     revision: int
     state: str
-    """`ready`, `failed`, `refused`, or the level that the server had reached."""
+    """The server's result: `ready`, `failed`, `refused`, or the acknowledgement level that the server had
+    reached.
+    """
     detail: str = ""
     outdated: bool = False
     """Whether the coordinator already had a newer ack, which it keeps."""

@@ -1,43 +1,45 @@
-"""Requests and responses for maintenance and freezes."""
+"""Defines the requests and responses for holds. A hold is a maintenance period or a change freeze."""
 
 import msgspec
 
 
 class Hold(msgspec.Struct, frozen=True):
-    """A maintenance or a freeze that is in force."""
+    """A maintenance period or a change freeze that is currently in force."""
 
     kind: str
-    """`maintenance` or `freeze`."""
+    """The kind of hold: `maintenance` or `freeze`."""
     server: str
     site: str
-    """For a freeze of the whole system, both `server` and `site` are empty."""
+    """The site to which the hold applies. For a freeze of the whole system, both `server` and `site` are empty."""
     until: float
-    """Seconds since 1970."""
+    """When the hold ends, as Unix time."""
     since: float
     author: str
     message: str
 
 
 class ListHolds(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request without parameters."""
+    """Requests the list of current maintenance periods and freezes."""
 
 
 class Holds(msgspec.Struct, frozen=True):
-    """All holds in force, ordered by their end."""
+    """All current maintenance periods and freezes, sorted by the time at which they end."""
 
     holds: tuple[Hold, ...]
 
 
 class _Lasting(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     until: float = 0.0
-    """The end, in seconds since 1970. Set either this or `seconds`."""
+    """When the hold ends, as Unix time. Set either this field or `seconds`."""
     seconds: float = 0.0
     """The duration, counted from when the coordinator receives the request."""
     message: str = ""
 
 
 class Maintain(_Lasting, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Puts servers and sites into maintenance. If both have the same name, write `server:NAME` or `site:NAME`."""
+    """Puts servers and sites into maintenance. If a server and a site have the same name, write `server:NAME` or
+    `site:NAME`.
+    """
 
     names: tuple[str, ...]
 
@@ -47,7 +49,7 @@ class EndMaintenance(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Freeze(_Lasting, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Freezes one site, or the whole system."""
+    """Freezes one site or the whole system, so that changes to it are rejected."""
 
     site: str = ""
 

@@ -1,4 +1,4 @@
-"""The requests and responses about jobs. The rules of `coordinator.apitypes.base` apply."""
+"""Defines the requests and responses for jobs. The conventions of `coordinator.apitypes.base` apply."""
 
 from collections.abc import Mapping
 from typing import Annotated
@@ -13,7 +13,7 @@ QUEUED, OFFLINE, REJECTED, UNKNOWN = "queued", "offline", "rejected", "unknown"
 
 
 class ListJobs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Requests a page of jobs. The selectors are those of the list of roles."""
+    """Requests one page of the list of jobs. The request accepts the same selectors as the list of roles."""
 
     site: str = ""
     server: str = ""
@@ -40,7 +40,7 @@ class JobRow(msgspec.Struct, frozen=True):
     skipped: float = 0.0
     """When a scheduled run was last skipped, because the machine was off or the previous run had not finished."""
     queued_until: float = 0.0
-    """Until when a requested run waits for the server to return."""
+    """The time until which a requested run stays queued for the offline server."""
 
 
 class JobsView(msgspec.Struct, frozen=True):
@@ -53,28 +53,28 @@ class StartRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
 
     roles: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=BATCH)]
     when_back_s: Annotated[float, msgspec.Meta(ge=0, le=WHEN_BACK_MAX_S)] = 0.0
-    """How long the request waits for servers that are offline."""
+    """How many seconds a run stays queued if its server is offline."""
 
 
 class ReadRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Requests the state of runs, and waits up to `wait_s` for them to finish."""
 
     runs: Annotated[Mapping[str, job_messages.RunId], msgspec.Meta(max_length=BATCH)]
-    """The id of a run, by role."""
+    """The id of the run to read for each job, keyed by the job's role name."""
     wait_s: float = 0.0
 
 
 class RunView(msgspec.Struct, frozen=True):
-    """A requested run."""
+    """The state of a job run that a user has requested."""
 
     role: str
     server: str
     site: str
     id: str
     state: str
-    """`waiting` for an earlier run, `running`, or a result: `succeeded`, `failed`, `timed-out` or `interrupted`. A run that
-    has not started is `queued` until its server returns, `offline` or `rejected`. `unknown` means that the server did not
-    respond, so the run may have started.
+    """The state of the run: `waiting` for an earlier run, `running`, or one of the results `succeeded`, `failed`,
+    `timed-out` and `interrupted`. A run that has not started is `queued` (until its server reconnects), `offline`
+    or `rejected`. `unknown` means that the server did not respond, so the run may have started.
     """
     detail: str = ""
     exit_code: int | None = None
@@ -82,7 +82,7 @@ class RunView(msgspec.Struct, frozen=True):
     output: str = ""
     """The end of the standard output and standard error of a finished run."""
     output_bytes: int = 0
-    """The size of the whole output."""
+    """The size of the run's complete output in bytes."""
     truncated: bool = False
 
 

@@ -47,12 +47,12 @@ class Item(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def data(self) -> bytes:
-        """The value's bytes."""
+        """Return the value as bytes."""
         return base64.b64decode(self.value) if self.encoding == "base64" else self.value.encode()
 
     @property
     def text(self) -> str:
-        """The value as text. Raises `UnicodeDecodeError` if it is not UTF-8."""
+        """Return the value as text. Raises `UnicodeDecodeError` if the value is not UTF-8."""
         return self.data.decode()
 
     @property
@@ -66,7 +66,9 @@ class Item(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Ranged(msgspec.Struct, frozen=True, kw_only=True):
-    """The keys at `revision`, in order. If `more` is set, repeat the request with `after` and the same revision."""
+    """The keys that a range request found at `revision`, in sorted order. If `more` is set, repeat the request
+    with `after` and the same revision to get the next page.
+    """
 
     revision: int
     items: tuple[Item, ...]
@@ -90,7 +92,7 @@ class Delete(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 class Compare(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One condition; an absent key has version 0 and no value."""
+    """One condition of a transaction. A key that does not exist has version 0 and no value."""
 
     key: str
     target: Literal["version", "create", "mod", "lease", "value"] = "version"
@@ -100,7 +102,7 @@ class Compare(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
 
 class Operation(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """An operation with the fields of `Put`, `Delete` or `Range`, depending on `op`."""
+    """One operation of a transaction. Depending on `op`, it has the fields of `Put`, `Delete` or `Range`."""
 
     op: Literal["put", "delete", "get"]
     key: str
@@ -159,8 +161,9 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Watched(msgspec.Struct, frozen=True, kw_only=True):
-    """All changes up to `revision`; continue with `revision + 1`. If `reset` is set, the changes have been
-    compacted, and the client must read the keys again at `revision` or later.
+    """The response to a watch, with all changes up to `revision`. The next request should start at `revision +
+    1`. If `reset` is set, the changes have been compacted, and the client must read the keys again at `revision`
+    or later.
     """
 
     revision: int
@@ -218,7 +221,7 @@ class AwaitDelivery(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
     key: str = ""
     revision: int = 0
-    """The current revision if 0."""
+    """The store revision of the change, or 0 for the current revision."""
     wait_s: float = 0.0
 
 
@@ -235,7 +238,7 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LocalKeys(msgspec.Struct, frozen=True, kw_only=True):
-    """Published keys from a server's own copy, as of one store revision."""
+    """Published keys that were read from a server's local copy, as of one store revision."""
 
     generation: int
     revision: int

@@ -10,11 +10,13 @@ from coordinator.config.changes import excerpt
 from coordinator.config.migration import rendering, steps
 
 NAMED = 50
-"""Servers that one step lists."""
+"""The maximum number of servers that one step lists by name."""
 
 
 def listed(way: steps.Way, *, full: bool) -> tuple[apitypes_steps.Step, ...]:
-    """Return all steps. Each gets an equal share of the size limit of a response."""
+    """Convert all steps of a migration for a response. Each step gets an equal share of the response's size
+    limit.
+    """
     return tuple(_step(step, len(way.steps), full=full) for step in way.steps)
 
 

@@ -25,11 +25,13 @@ class MigrationView(msgspec.Struct, frozen=True):
 
     id: str
     state: str
-    """`running`, `paused`, `done` or `cancelled`; also `stopped` after a failure in a stage."""
+    """The state of the migration: `running`, `paused`, `done`, `cancelled`, or `stopped` after a failure in a
+    stage.
+    """
     author: str
     message: str
     begun: float
-    """Seconds since 1970."""
+    """When the migration started, as Unix time."""
     base: names.Version
     """The version before the first step, which `cancel` restores."""
     version: names.Version
@@ -40,27 +42,27 @@ class MigrationView(msgspec.Struct, frozen=True):
     total: int
     """The number of steps that are expected in total."""
     back: bool
-    """The migration was cancelled and is returning to `base`."""
+    """Whether the migration was cancelled and is now returning to `base`."""
     waits: tuple[str, ...] = ()
     """The preconditions of the next step that are not met."""
     asks: tuple[str, ...] = ()
-    """Addresses of the API. The next step waits until an administrator has sent a request to one of them."""
+    """The new addresses of the API. The next step waits until an administrator has sent a request to one of them."""
     waits_for: tuple[apitypes_base.Blocking, ...] = ()
     """The servers that the migration is waiting for, ordered by name."""
     left_out: int = 0
-    """The number of further servers that it is waiting for."""
+    """The number of servers that the migration is waiting for but that `waits_for` does not list."""
     problem: str = ""
     """Why the migration cannot continue."""
     stranded: tuple[str, ...] = ()
     """Servers that the migration does not wait for and that have not reconnected."""
     index: int = 0
     outdated: tuple[str, ...] = ()
-    """Join tokens and contexts whose address is removed, each with what to type instead."""
+    """The join tokens and CLI contexts whose address the migration removes, each with the command to use instead."""
     waiting_for: str = ""
-    """As in the view of a rollout."""
+    """A code for what the migration is waiting for. The values are those of `StagesView.waiting_for`."""
     reason: str = ""
     """What the current step is waiting for, or why the migration was paused, stopped or aborted."""
     hint: str = ""
-    """How to end that wait."""
+    """What the user can do to let the migration continue."""
     failed: bool = False
-    """The migration was reverted automatically, because a server failed or nobody confirmed it."""
+    """Whether the migration was reverted automatically, because a server failed or nobody confirmed the change."""

@@ -27,7 +27,9 @@ class Login(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class Claim(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Create this account with the one-time secret of `server init`."""
+    """Creates the first administrator's account. The request is authorised by the one-time secret from `server
+    init`.
+    """
 
     name: str = "admin"
     password: str
@@ -56,7 +58,7 @@ class Issued(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Logout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Revoke the token of the request."""
+    """Revokes the token that authenticates this request."""
 
 
 class Done(msgspec.Struct, frozen=True):
@@ -68,7 +70,7 @@ class Done(msgspec.Struct, frozen=True):
 
 class ListPeople(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     domain: str = ""
-    """Defaults to all domains that the caller may see."""
+    """The domain to list. By default, all domains that the caller may see are listed."""
 
 
 class SiteLimit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -104,10 +106,10 @@ class PeopleView(msgspec.Struct, frozen=True):
 class AddPerson(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     name: str
     domain: str = ""
-    """Defaults to the caller's own domain."""
+    """The account's domain. The default is the caller's own domain."""
     role: str = "viewer"
     password: str = ""
-    """If empty, the account can only use tokens."""
+    """The account's password. If it is empty, the account can authenticate only with tokens."""
     note: str = ""
     sites: SiteLimit | None = None
 
@@ -122,11 +124,11 @@ class RemovePerson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class SetRole(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     name: str = ""
-    """Over HTTP, the path contains name and domain."""
+    """The account's name. In an HTTP request, the name and the domain are part of the URL path."""
     domain: str = ""
     role: str
     sites: SiteLimit | None = None
-    """Null keeps the current limit."""
+    """The sites to which the account is limited. If the field is null, the current limit stays unchanged."""
 
 
 class SetPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -135,7 +137,7 @@ class SetPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     """
 
     name: str = ""
-    """Defaults to the caller's own account."""
+    """The name of the account. The default is the caller's own account."""
     domain: str = ""
     password: str
     present: str = ""
@@ -146,7 +148,7 @@ class SetPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
 class CreateToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     name: str = ""
-    """Defaults to the caller's own account."""
+    """The name of the account. The default is the caller's own account."""
     domain: str = ""
     ttl_s: float = limits.TOKEN_TTL_S
     role: str = ""
@@ -158,7 +160,7 @@ class CreateToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
 
 class RenewToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Renews the token that sends the request."""
+    """Renews the token that authenticates this request."""
 
     request_pem: str
     """A certificate signing request (PKCS #10). Only its public key is used."""
@@ -242,13 +244,15 @@ class Roster(msgspec.Struct, frozen=True):
 
     at: float
     version: names.Version
-    """The version that was active at that moment."""
+    """The configuration version that was active when this was recorded."""
     domains: tuple[DomainView, ...]
     people: tuple[PersonView, ...]
 
 
 class Attach(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Attach data of a domain to a role; attaching it to another role moves it there."""
+    """Attaches an entity (data of a domain) to a role. If the entity is attached to another role, it moves to
+    this one.
+    """
 
     name: str
     domain: str = ""
@@ -269,10 +273,12 @@ class CarriedPerson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     name: str
     role: str
     password: str = ""
-    """Hash of the password."""
+    """The hash of the account's password."""
     note: str = ""
     sites: SiteLimit | msgspec.UnsetType = msgspec.UNSET
-    """Omitted for an account without a limit, so that older versions can import the file."""
+    """The sites to which the account is limited. The field is omitted if there is no limit, so that older
+    versions can import the file.
+    """
 
     def __repr__(self) -> str:
         return f"CarriedPerson({self.name!r})"
@@ -285,7 +291,9 @@ class CarriedEntity(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Carried(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The exported accounts and entities of one domain: password hashes, no tokens; `digest` covers all other fields."""
+    """The exported accounts and entities of one domain. The export contains password hashes but no tokens, and
+    `digest` covers all other fields.
+    """
 
     format: str
     domain: str
@@ -299,9 +307,11 @@ class Carried(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 class ImportDomain(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     file: Carried
     domain: str = ""
-    """Defaults to the domain that the file specifies."""
+    """The domain to import into. The default is the domain that the file specifies."""
     replace: bool = False
-    """Replace accounts that exist and differ; otherwise they are conflicts."""
+    """Whether to replace existing accounts that differ from the file. If not, such accounts are reported as
+    conflicts.
+    """
     dry_run: bool = False
 
 
@@ -325,14 +335,14 @@ class ListAudit(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
 
     oldest_first: bool = False
     before: int = 0
-    """If 0, start with the newest entry."""
+    """Return only entries with a lower number. With 0, the list starts with the newest entry."""
     after: int = -1
     limit: int = 100
     since: float = 0.0
     who: str = ""
     verb: str = ""
     outcome: str = ""
-    """`ok`, `refused` (everything else), or a code."""
+    """Return only entries with this outcome: `ok`, `refused` (any outcome other than `ok`), or an error code."""
     wait_s: float = 0.0
     """How long to wait for a new entry. Applies only when listing oldest first."""
 
@@ -351,13 +361,13 @@ class AuditView(msgspec.Struct, frozen=True):
     digest: str
     """The SHA-256 digest of the request, or empty if the request contained a secret."""
     version: names.Version
-    """The version that was active at that moment."""
+    """The configuration version that was active when this was recorded."""
 
 
 class AuditPage(msgspec.Struct, frozen=True):
     entries: tuple[AuditView, ...]
     first: int
-    """Number of the oldest entry that is kept."""
+    """The number of the oldest entry that is still stored."""
     last: int
     """The number of the newest entry. It is less than `first` if the log is empty."""
     next: int

@@ -10,8 +10,9 @@ import msgspec
 from coordinator import names
 
 STATES: Final = ("refused", "blocked", "silent", "coming", "absent", "held")
-"""The states of a server, worst first: it cannot run the revision, its relay cannot store it, it does not
-respond, it is downloading, it is offline, or it has stored and checked the revision.
+"""The states of a server while a revision is prepared, worst first. In this order, they mean that the server
+cannot run the revision, its site relay cannot store the revision, it does not respond, it is downloading, it is
+offline, or it has stored and checked the revision.
 """
 
 
@@ -40,7 +41,7 @@ class Withdrawn(msgspec.Struct, frozen=True):
 
 
 class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request without fields."""
+    """Requests the progress of the prepared revision."""
 
 
 class Trouble(msgspec.Struct, frozen=True):
@@ -52,7 +53,7 @@ class Trouble(msgspec.Struct, frozen=True):
 
 
 class Checked(msgspec.Struct, frozen=True):
-    """One server; `state` is one of `STATES`."""
+    """The result of checking the prepared revision on one server. `state` is one of `STATES`."""
 
     server: str
     site: str

@@ -16,12 +16,12 @@ LAST_LINES = 1000
 
 
 class Exit(msgspec.Struct, frozen=True):
-    """One exit of a program. `at` is Unix time."""
+    """A record of one time that a program exited. `at` is the Unix time of the exit."""
 
     at: float
     why: str
-    """`crash`, `probe`, `change`, `request`, `stop`, `done`, or `lost` if the program ended with its worker
-    process or machine.
+    """Why the program exited: `crash`, `probe`, `change`, `request`, `stop`, `done`, or `lost` if the program
+    ended together with its worker process or machine.
     """
     status: int | None = None
     """The exit status, or null if the program was killed by a signal or the status is unknown."""
@@ -51,7 +51,9 @@ class Instance(msgspec.Struct, frozen=True):
     role: str
     server: str
     does: str
-    """`active`, `synced` (a standby that has all data), `standby`, `stopped` or `unknown`."""
+    """The state of the instance: `active`, `synced` (a standby that has all data), `standby`, `stopped` or
+    `unknown`.
+    """
 
 
 class RoleDescribed(msgspec.Struct, frozen=True):
@@ -61,13 +63,13 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     type: str
     enabled: bool
     server: str
-    """Empty if the document does not place the role."""
+    """The server that runs the role, or an empty string if the document does not place the role."""
     site: str
     node: str
     version: names.Version
     """The active version."""
     state: base.RoleView | None
-    """None if the server does not report the role's state."""
+    """The role's current state, or None if its server does not report one."""
     reason: str
     """Why the role's state is not available."""
     began: float = 0.0
@@ -84,11 +86,13 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     failure: str = ""
     """Why the last switchover or move was abandoned."""
     fence: int = 0
-    """The fencing number of the active instance."""
+    """The fencing token of the active instance."""
     voters: tuple[str, ...] = ()
     """The servers that vote on the active instance. The coordinator also votes if their number is even."""
     params: Mapping[str, Any] | msgspec.UnsetType = msgspec.UNSET
-    """Only on request: the parameters in the active revision, with the values of secret-looking names hidden."""
+    """The role's parameters in the active revision, if they were requested. Values whose names suggest a secret
+    are hidden.
+    """
 
 
 class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -152,9 +156,13 @@ class Switchover(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Make another instance of a group the active one. With `rehearse`, only report which instance that would be."""
 
     group: str = ""
-    """The group, or a role with `standby_on`. Over HTTP, it is part of the path."""
+    """The name of the standby group, or of a role with `standby_on`. In an HTTP request, the name is part of the
+    URL path.
+    """
     to: str = ""
-    """The role or the server of the instance that becomes active. Default: the first synced standby by `order`."""
+    """The role or the server of the instance that should become active. The default is the first synced standby
+    by `order`.
+    """
     rehearse: bool = False
     force: bool = False
     """Switch even if data may be lost, and treat an unreachable active instance as dead."""
@@ -170,4 +178,4 @@ class Switching(msgspec.Struct, frozen=True):
     to: str
     to_server: str
     warning: str | msgspec.UnsetType = msgspec.UNSET
-    """Only with `force`: what may be lost."""
+    """A warning about the data that may be lost. It is set only if the request had `force`."""

@@ -7,7 +7,9 @@ from coordinator.apitypes import stages as apitypes_stages
 
 
 class Put(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A new value. The fields after `dry_run` apply if the secret is in use, and mean the same as in an apply."""
+    """Sets a new value for a secret. If roles use the secret, the fields after `dry_run` control the rollout, as
+    they do in an apply.
+    """
 
     name: str
     value: bytes
@@ -30,12 +32,12 @@ class Put(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
 
 
 class Stored(msgspec.Struct, frozen=True):
-    """The version that has the value."""
+    """The result of setting a secret, with the version under which the value is stored."""
 
     name: str
     version: int
     unchanged: bool
-    """The secret already had this value."""
+    """Whether the secret already had this value."""
     applied: base.Applied | None = None
     """The revision that rolls the version out, or None if no role uses the secret."""
     previous: int = 0
@@ -55,7 +57,7 @@ class Removed(msgspec.Struct, frozen=True):
 class Reveal(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     name: str
     version: int = 0
-    """0 selects the current version."""
+    """The version of the secret to read, or 0 for the current version."""
 
 
 class Value(msgspec.Struct, frozen=True):
@@ -84,7 +86,7 @@ class Listed(msgspec.Struct, frozen=True):
     author: str = ""
     created: float = 0.0
     lost: bool = False
-    """The active revision uses a version that the store does not have, for example after a recovery."""
+    """Whether the active revision uses a version that the store does not have, for example after a recovery."""
 
 
 class Listing(msgspec.Struct, frozen=True):
@@ -92,7 +94,7 @@ class Listing(msgspec.Struct, frozen=True):
 
 
 class Use(msgspec.Struct, frozen=True):
-    """One secret of one role."""
+    """Describes which version of a secret one role uses."""
 
     name: str
     server: str
@@ -102,7 +104,9 @@ class Use(msgspec.Struct, frozen=True):
     current: int
     """The version in the active revision, or 0 if the role no longer uses the secret there."""
     state: str
-    """`current`, `outdated`, `staged` (newer than the active revision), `pending`, `failed` or `unknown`."""
+    """The state of the role's version: `current`, `outdated`, `staged` (newer than the active revision),
+    `pending`, `failed` or `unknown`.
+    """
     online: bool
     detail: str = ""
 

@@ -61,7 +61,7 @@ class RevokeLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Accept(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Name a server that joined without a name."""
+    """Gives a name to a server that joined without one."""
 
     server: str
     """The server's id, or a unique prefix of it."""
@@ -69,7 +69,7 @@ class Accept(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Naming(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The name for a server without one."""
+    """The body of an accept request, which contains the server's new name."""
 
     name: str
 
@@ -81,14 +81,14 @@ class Expel(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class Expelling(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The reason for expelling a server."""
+    """The body of an expel request, which contains the reason for revoking the server."""
 
     reason: str = ""
     """The reason, which is recorded in the audit log."""
 
 
 class Seat(msgspec.Struct, frozen=True):
-    """A server after `accept` or `expel`."""
+    """The membership state of a server after it has been accepted or expelled."""
 
     server_id: str
     server: str

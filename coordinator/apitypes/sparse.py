@@ -11,7 +11,7 @@ import msgspec
 
 
 def encode(request: msgspec.Struct) -> bytes:
-    """The request as JSON, without defaults."""
+    """Encode a request as JSON, omitting the fields that have their default value."""
     return msgspec.json.encode(_sparse(request))
 
 
@@ -36,7 +36,7 @@ def _fields(request: msgspec.Struct) -> dict[str, Any]:
 
 
 def is_default(field: msgspec.structs.FieldInfo, value: object) -> bool:
-    """Whether a reader gets the same value without the field."""
+    """Return whether a field can be omitted, because the receiver would then use the same value as its default."""
     if field.default_factory is not msgspec.NODEFAULT:
         return bool(field.default_factory() == value)
     return (

@@ -12,7 +12,7 @@ KeepPer = Literal["", "system", "site"]
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """How a change is rolled out. `base.Apply` describes each field."""
+    """The options that control how a change is rolled out. `base.Apply` describes each field."""
 
     strand: tuple[str, ...] = ()
     stages: tuple[str, ...] = ()
@@ -29,7 +29,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_given(self) -> bool:
-        """Whether the caller explicitly asked for stages, a window or a confirmation."""
+        """Return whether the caller explicitly asked for stages, a maintenance window or a confirmation."""
         return bool((self.stages and not self.stages_default) or self.by or self.window or self.confirm_s)
 
 
@@ -55,32 +55,32 @@ class Steer(Steering, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 class Stage(msgspec.Struct, frozen=True):
-    """One stage, with counts of the servers that it adds."""
+    """One stage of a rollout, with the counts of the servers that the stage adds."""
 
     stage: str
     state: str
-    """`waiting` or `done`, or the state of the rollout if this is the current stage."""
+    """The state of the stage: `waiting`, `done`, or the state of the rollout if this is the current stage."""
     servers: int
     running: int
-    """The servers that have been told to run the new revision."""
+    """The number of the stage's servers that have been told to run the new revision."""
     ready: int
     absent: int
-    """The servers that are offline or in maintenance."""
+    """The number of the stage's servers that are offline or in maintenance."""
     named: tuple[str, ...]
-    """The names of the first servers."""
+    """The names of the first few servers of the stage."""
 
 
 class Trial(msgspec.Struct, frozen=True):
-    """A change that needs a confirmation, or needed one."""
+    """A change that was applied with `--confirm`, and is reverted unless a user confirms it in time."""
 
     version: names.Version
     previous: names.Version
-    """The revision that is restored without a confirmation."""
+    """The revision that is restored if nobody confirms the change."""
     until: float
-    """The deadline, in seconds since 1970."""
+    """The deadline for the confirmation, as Unix time."""
     author: str
     state: str
-    """`waiting`, `confirmed` or `reverted`."""
+    """The state of the confirmation: `waiting`, `confirmed` or `reverted`."""
     by: str = ""
     """The user who confirmed the change."""
 
@@ -92,18 +92,18 @@ class Steps(msgspec.Struct, frozen=True):
     done: int
     total: int
     back: bool
-    """The migration was aborted and is returning to the document that it started from."""
+    """Whether the migration was aborted and is returning to the document that it started from."""
 
 
 class StagesView(msgspec.Struct, frozen=True):
-    """One rollout."""
+    """The state of one rollout and of its stages."""
 
     version: names.Version
     digest: str
     base: names.Version
     """The revision that was active before the rollout, and that an abort restores."""
     state: str
-    """`running`, `paused`, `stopped` after a failure, `aborted` or `done`."""
+    """The state of the rollout: `running`, `paused`, `stopped` after a failure, `aborted` or `done`."""
     stage: int
     """The number of the current stage, starting at 1."""
     stages: tuple[Stage, ...]
@@ -112,27 +112,30 @@ class StagesView(msgspec.Struct, frozen=True):
     author: str
     message: str
     started: float
-    """Seconds since 1970."""
+    """When the rollout started, as Unix time."""
     stage_s: float
     keep: int
     index: int
     rollout: str = ""
     """The id under which the revision's progress is available, once the revision is active."""
     outcome: str = ""
-    """Set once every step is complete: `running`, `reached`, `converged` or `failed`, as for the active revision."""
+    """The result on the servers: `running`, `reached`, `converged` or `failed`, as for the active revision. It is
+    set after the last step of the rollout is complete.
+    """
     waiting_for: str = ""
-    """`checks`, `servers`, `healthy_time`, `keep`, `reconnect`, `pilot`, `recovery`, `window`, `offline`, `freeze`,
-    `migration`, `confirmation`, `coordinator`, `capacity` or `error`. Later versions may add values.
+    """A code for what the rollout is waiting for: `checks`, `servers`, `healthy_time`, `keep`, `reconnect`,
+    `pilot`, `recovery`, `window`, `offline`, `freeze`, `migration`, `confirmation`, `coordinator`, `capacity` or
+    `error`. Later versions may add values.
     """
     hint: str = ""
-    """How to end that wait."""
+    """What the user can do to let the rollout continue."""
     by: str = "server"
     window: str = ""
     auto_revert: bool = False
     confirmation: Trial | None = None
     migration: Steps | None = None
     downloads: dict[str, str] = {}
-    """By site, the progress of the artifacts that its servers are waiting for."""
+    """For each site, the download progress of the artifacts that its servers are waiting for."""
 
 
 class Confirm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

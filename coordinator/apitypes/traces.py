@@ -11,14 +11,14 @@ class Trace(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class Step(msgspec.Struct, frozen=True):
-    """One part of a revision's path, either on one machine or between two."""
+    """One timed step in the delivery of a revision, either on one machine or between two machines."""
 
     tier: str
-    """`mic`, `ic`, `server` or `role`."""
+    """The tier at which the step happened: `mic` (coordinator), `ic` (site relay), `server` or `role`."""
     name: str
     what: str
-    """`plan`, `commit`, `link` (the network round trip), `store`, `start`, or `all` if the machine reports no
-    breakdown.
+    """The kind of step: `plan`, `commit`, `link` (the network round trip), `store`, `start`, or `all` if the
+    machine reports no breakdown.
     """
     took_ms: float
 
@@ -45,7 +45,7 @@ class TraceView(msgspec.Struct, frozen=True):
     version: names.Version
     state: str
     started: float
-    """Unix time on the coordinator's clock."""
+    """When the rollout started, as Unix time on the coordinator's clock."""
     total_ms: float
     """The time from the request to the most recent ack."""
     critical: tuple[Step, ...]
@@ -53,4 +53,4 @@ class TraceView(msgspec.Struct, frozen=True):
     """The sites, slowest first."""
     traceparent: str = ""
     caused_by: str = ""
-    """The span of the caller that asked for the change."""
+    """The tracing span of the caller that requested the change."""

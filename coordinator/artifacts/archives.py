@@ -43,7 +43,9 @@ _DAMAGE = (
 def read(
     path: pathlib.Path, scratch: pathlib.Path, progress: sources.Progress = sources.no_progress
 ) -> sources.Source:
-    """Unpack an archive into the empty folder `scratch`. Raises `UsageError`, `TooLargeError` or `OSError`."""
+    """Unpack an archive into the empty folder `scratch`. Raises `UsageError` if the archive is damaged or unsafe,
+    `TooLargeError` if it exceeds a limit, and `OSError` if a file cannot be read or written.
+    """
     if not stat.S_ISREG(path.stat().st_mode):
         raise errors.UsageError(f"{path} is not a file, so it cannot be unpacked", hint="leave out --unpack")
     with path.open("rb") as file:

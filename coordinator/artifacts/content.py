@@ -32,7 +32,9 @@ def summary(entries: manifest.Manifest) -> Summary:
 
 
 def load(artifacts: store.Store, digest: str) -> sources.Source:
-    """Return a stored artifact, without reading its files. Raises `DamagedError`."""
+    """Return a stored artifact, without reading its files. Raises `DamagedError` if its manifest is missing or
+    has been modified.
+    """
     try:
         encoded = (artifacts.folder(digest) / store.MANIFEST).read_bytes()
     except OSError as error:
@@ -46,7 +48,7 @@ def load(artifacts: store.Store, digest: str) -> sources.Source:
 
 def verify(artifacts: store.Store, digest: str) -> Summary:
     """Compare an artifact's files with its manifest, and record whether the artifact passed. Raises
-    `DamagedError`.
+    `DamagedError` if a file is missing or has been modified.
     """
     try:
         source = load(artifacts, digest)
@@ -145,7 +147,8 @@ def import_pack(artifacts: store.Store, path: pathlib.Path, digest: str, name: s
 
 
 def extract_pack(path: pathlib.Path, digest: str, scratch: pathlib.Path, folder: pathlib.Path) -> Summary:
-    """Unpack a pack that has no base into `folder`, restoring the original file modes. Raises `DamagedError`.
+    """Unpack a pack that has no base into `folder`, restoring the original file modes. Raises `DamagedError` if
+    the pack is damaged.
 
     The files are verified in `scratch`, a new folder on the same file system, before they are moved.
     """

@@ -28,7 +28,7 @@ class Kind(enum.IntEnum):
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """One file, folder or symbolic link."""
+    """One file, folder or symbolic link of an artifact."""
 
     path: bytes
     kind: Kind
@@ -43,7 +43,9 @@ Manifest = tuple[Entry, ...]
 
 
 def of(entries: Iterable[Entry]) -> Manifest:
-    """Sort the entries and add missing folders. Raises the errors of `check`."""
+    """Build a manifest by sorting the entries and adding missing parent folders. Raises the same errors as
+    `check`.
+    """
     by_path = {entry.path: entry for entry in entries}
     for path in tuple(by_path):
         parent = _parent(path)

@@ -16,7 +16,7 @@ Text = Annotated[str, msgspec.Meta(max_length=1000)]
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True):
-    """The base of all messages."""
+    """The base class of all messages on an artifact connection."""
 
 
 class Hello(Message, frozen=True, tag=1):
@@ -52,7 +52,7 @@ class Keep(Message, frozen=True, tag=4):
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):
-    """How far a download has come."""
+    """The progress of an artifact download."""
 
     done: Size = 0
     total: Size = 0
@@ -83,7 +83,7 @@ def _roughly(seconds: int) -> str:
 
 
 class Waiting(Message, frozen=True, tag=6):
-    """The server is still fetching or preparing the artifact."""
+    """A response which says that the server is still fetching or packing the artifact."""
 
     progress: Progress
 
@@ -103,7 +103,7 @@ class Refused(Message, frozen=True, tag=9):
 
 
 class Kept(Message, frozen=True, tag=10):
-    """The artifact is on this coordinator's disk."""
+    """A response which confirms that this coordinator has stored the artifact on its disk."""
 
 
 Request = Hello | Want | Read | Keep

@@ -44,7 +44,7 @@ _Record = TypeVar("_Record")
 class Header(msgspec.Struct, frozen=True, array_like=True):
     digest: str
     base: messages.Base
-    """The digest of the base, or an empty string."""
+    """The digest of the artifact that this pack is a patch against, or an empty string if the pack is complete."""
     size: Annotated[int, msgspec.Meta(ge=0, le=limits.ARTIFACT_MANIFEST_BYTES)]
     patch: bytes
 
@@ -251,7 +251,7 @@ def _damaged_base(entry: Entry) -> DamagedBaseError:
 
 
 class Reader:
-    """Reads a pack from its start. All methods raise `DamagedPackError`."""
+    """Reads a pack sequentially. Every method raises `DamagedPackError` if the pack is damaged."""
 
     def __init__(self, file: IO[bytes], digest: str) -> None:
         """Open a pack. `digest` identifies the artifact that the pack must contain."""

@@ -43,7 +43,7 @@ def unused_at_relay(held: Sequence[store.Held], pinned: Collection[str], now: fl
 
 
 class Ran(msgspec.Struct, frozen=True):
-    """The artifacts with which one role of a server has been ready."""
+    """The history of the artifacts with which one role has become ready on this server."""
 
     current: tuple[str, ...]
     previous: tuple[str, ...] = ()

@@ -13,7 +13,7 @@ from coordinator.artifacts import manifest
 from coordinator.artifacts.manifest import Entry, Kind
 
 Progress = Callable[[int, int], None]
-"""Receives the number of bytes done and the total."""
+"""A progress callback, which receives the number of bytes processed so far and the total number of bytes."""
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -24,7 +24,7 @@ class Source(msgspec.Struct, frozen=True):
 
 
 def no_progress(_done: int, _total: int) -> None:
-    """Ignore the progress."""
+    """Do nothing. This is the progress callback for callers that do not show progress."""
 
 
 def in_folder(folder: pathlib.Path, entries: manifest.Manifest) -> Source:
@@ -46,7 +46,8 @@ def special_file(path: bytes) -> errors.UsageError:
 
 
 def read(path: pathlib.Path, progress: Progress = no_progress) -> Source:
-    """Read a folder, or a single file, as an artifact. Raises `UsageError`, `TooLargeError` or `OSError`.
+    """Read a folder, or a single file, as an artifact. Raises `UsageError` for an unsafe link or a special file,
+    `TooLargeError` if a limit is exceeded, and `OSError` if a file cannot be read.
 
     The limits and the links are checked before any content is read.
     """

@@ -44,7 +44,9 @@ class Held(msgspec.Struct, frozen=True):
 
 
 class Store(msgspec.Struct, frozen=True):
-    """The paths and the cheap operations of a store. `content` has the operations that read files."""
+    """A folder of artifacts, with its paths and the operations that do not read file content. The module
+    `content` has the operations that do.
+    """
 
     root: pathlib.Path
     read_only: bool = False
@@ -188,7 +190,7 @@ def unprotect(root: pathlib.Path) -> None:
 
 
 def checked_digest(digest: str) -> str:
-    """Return a digest that is safe to use as a file name. Raises `UsageError`."""
+    """Return a digest that is safe to use as a file name. Raises `UsageError` if the digest is malformed."""
     if not DIGEST.fullmatch(digest):
         raise errors.UsageError(f"invalid digest {digest[:80]!r}", hint="a digest has 64 hexadecimal digits")
     return digest

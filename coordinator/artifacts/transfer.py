@@ -29,18 +29,18 @@ UNREACHABLE, DAMAGED_PACK, DAMAGED_BASE = "unreachable", "damaged_pack", "damage
 
 
 class Connected(msgspec.Struct, frozen=True):
-    """The result of `Dial`."""
+    """An input which reports that `Dial` has established a connection."""
 
 
 class Opened(msgspec.Struct, frozen=True):
-    """The result of `Open`."""
+    """An input which reports that `Open` has opened the partial file."""
 
     size: int
     """The number of bytes of the pack that are already on disk."""
 
 
 class Installed(msgspec.Struct, frozen=True):
-    """The result of `Install`."""
+    """An input which reports that `Install` has verified and stored the artifact."""
 
 
 class Failed(msgspec.Struct, frozen=True):
@@ -104,7 +104,7 @@ class Window:
 
 
 class Download:
-    """The download of one artifact."""
+    """The state machine that downloads one artifact."""
 
     def __init__(self, want: messages.Want, now: float) -> None:
         self.done = False

@@ -28,7 +28,7 @@ class Task(msgspec.Struct, frozen=True):
     digest: str
     base: str = ""
     pack_id: str = ""
-    """For `import`, the complete pack among the store's partial files."""
+    """For an `import` task, the id of the fully downloaded pack in the store's `partial` folder."""
     name: str = ""
 
 
@@ -51,7 +51,9 @@ def perform(artifacts: store.Store, task: Task) -> content.Summary:
 
 
 async def run(artifacts: store.Store, task: Task) -> content.Summary:
-    """Perform a task in a child process, which is killed if the caller is cancelled. Raises `TiercastError`."""
+    """Perform a task in a child process, which is killed if the caller is cancelled. Raises `TiercastError` if
+    the task fails.
+    """
     import anyio  # noqa: PLC0415 the child starts in half the time without it
 
     request = msgspec.msgpack.encode((os.fsencode(artifacts.root), artifacts.read_only, task))

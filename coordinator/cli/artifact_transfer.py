@@ -50,7 +50,7 @@ class Bar:
 
 
 class _Line:
-    """Sends requests that are safe to repeat, and chooses the size of the next part."""
+    """Sends the requests of a transfer with retries, and adapts the chunk size to the speed of the connection."""
 
     def __init__(self, console: session.Session, client: api_client.Client) -> None:
         self.part_bytes = PART_MIN_BYTES

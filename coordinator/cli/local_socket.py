@@ -28,7 +28,7 @@ class _Refusal(msgspec.Struct, frozen=True):
 
 
 def path(environment: Mapping[str, str], directory: str | None) -> str:
-    """Return the socket that this user can open. Raises `UsageError`."""
+    """Return the socket that this user can open. Raises `UsageError` if there is no such socket."""
     if directory is None and (named := settings.variable(environment, VARIABLE)):
         return named
     layout = settings.Layout(settings.read(environment, {"dir": directory}).dir)
@@ -74,7 +74,9 @@ def _lines(place: str, request: Mapping[str, object]) -> Generator[bytes]:
 
 
 def ask(place: str, request: Mapping[str, object]) -> bytes:
-    """Return the response to a request. Raises `TiercastError`."""
+    """Send a request to the server agent and return its response. Raises `TiercastError` if the agent is
+    unreachable or reports an error.
+    """
     lines = _lines(place, request)
     try:
         return next(lines)
@@ -83,7 +85,9 @@ def ask(place: str, request: Mapping[str, object]) -> bytes:
 
 
 def read(place: str, key: str, *, prefix: bool) -> kv.LocalKeys:
-    """Read published keys. Raises `TiercastError`."""
+    """Read published keys from the server agent. Raises `TiercastError` if the agent is unreachable or reports an
+    error.
+    """
     return msgspec.json.decode(ask(place, {"get": "keys", "key": key, "prefix": prefix}), type=kv.LocalKeys)
 
 

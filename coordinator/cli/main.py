@@ -271,7 +271,7 @@ def main() -> NoReturn:
 
 
 def run(arguments: Sequence[str], console: session.Session) -> int:
-    """Run one command; returns its exit code."""
+    """Run one command and return its exit code."""
     try:
         console.compatible = compatibility.requested(console.environment)
         returned = root.main(list(arguments), prog_name="tiercast", standalone_mode=False, obj=console)

@@ -21,12 +21,12 @@ CONTINUES = "the migration continues: tiercast migration show --watch"
 
 
 class Waited(msgspec.Struct, frozen=True):
-    """The result of waiting."""
+    """The result of waiting for a migration."""
 
     view: migration.MigrationView | None
     exit: exits.Exit
     body: bytes = b"null"
-    """The last view, as the API sent it."""
+    """The last state of the migration, as the JSON that the API sent."""
     rollout: rollout_wait.Waited | None = None
     """The rollout of the last step."""
 

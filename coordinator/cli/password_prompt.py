@@ -45,7 +45,9 @@ def proven(readings: Sequence[str], ask: Callable[[str], api_client.Answer]) -> 
 
 
 def chosen(console: session.Session, *, from_stdin: bool, whose: str) -> str:
-    """Read a new password. On a terminal, the user must type it twice. Raises `UsageError`."""
+    """Read a new password. On a terminal, the user must type it twice. Raises `UsageError` if the password is too
+    short or the two entries differ.
+    """
     if from_stdin:
         password = _line(console)
         if odd := secret_input.oddity(password):

@@ -65,7 +65,7 @@ def verdict(planned: apitypes_base.Planned) -> str:
 
 def write(path: str, plan: Saved) -> None:
     """Write the file so that only its owner can read it, because a document may contain confidential values.
-    Raises `UsageError`.
+    Raises `UsageError` if the file cannot be written.
     """
     place = pathlib.Path(path).absolute()
     if not place.parent.is_dir():
@@ -77,8 +77,8 @@ def write(path: str, plan: Saved) -> None:
 
 
 def read(words: Sequence[str]) -> Saved | None:
-    """Return the saved plan if the only argument is a plan file, and otherwise None. Raises `UsageError` or
-    `NewerError`.
+    """Return the saved plan if the only argument is a plan file, and otherwise None. Raises `UsageError` if the
+    file cannot be read, and `NewerError` if a newer version wrote it.
     """
     if len(words) != 1 or words[0] == "-" or not pathlib.Path(words[0]).is_file():
         return None
@@ -123,7 +123,9 @@ def _check_format(name: str, text: str) -> None:
 
 
 def check(plan: Saved, if_revision: int | None) -> None:
-    """Check that the plan can be applied. Raises `RefusedError`, `ConflictError`."""
+    """Check that a saved plan can be applied. Raises `RefusedError` if the plan was rejected when it was created,
+    and `ConflictError` if `--if-revision` contradicts the plan.
+    """
     if plan.verdict == "refused":
         raise errors.RefusedError(
             "this plan was rejected when it was created", hint="run `tiercast plan --out` again"

@@ -25,7 +25,7 @@ _ENDED = frozenset({"converged", "failed", "aborted", "superseded"})
 
 
 class Level(enum.StrEnum):
-    """Which servers to wait for."""
+    """The value of `--wait`, which selects the servers that a command waits for."""
 
     NONE = "none"
     REACHABLE = "reachable"
@@ -33,12 +33,12 @@ class Level(enum.StrEnum):
 
 
 class Waited(msgspec.Struct, frozen=True):
-    """The result of waiting."""
+    """The result of waiting for a rollout."""
 
     view: base.RolloutView | None
     exit: exits.Exit
     body: bytes = b"null"
-    """The last view, as the API sent it."""
+    """The last state of the rollout, as the JSON that the API sent."""
 
 
 class Waiter:

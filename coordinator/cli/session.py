@@ -38,7 +38,7 @@ _BRANCHES = str.maketrans({"├": "|", "└": "`", "─": "-", "│": "|"})
 
 
 class Session:
-    """One run of a command."""
+    """The streams, environment and API client that one command uses while it runs."""
 
     def __init__(  # noqa: PLR0913 the edge: everything that the world gives a command, each by name
         self,
@@ -96,7 +96,7 @@ class Session:
         return closed_pipe.exit_when_closed(self._out)
 
     def say(self, text: str, *, paint: Paint | None = None) -> None:
-        """Print data."""
+        """Print a command's result to standard output."""
         self._clear()
         self._write(self._out, text, paint)
 
@@ -189,7 +189,7 @@ class Session:
 
     def client(self, system: contexts.Context | None = None) -> api_client.Client:
         """Return a client for `system`, or for the system that the options, variables or context select. Raises
-        `UsageError`.
+        `UsageError` if no system is configured.
         """
         return _Noting(self._connect(system or self.system()), self)
 

@@ -39,8 +39,9 @@ class Named(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def named(words: Sequence[str], draft: str = "") -> Named:
-    """Read the arguments of a command. An existing file takes precedence over a draft or revision of that name.
-    Raises `UsageError`, `InvalidError`.
+    """Return the document that a command's arguments refer to. An existing file takes precedence over a draft or
+    revision of that name. Raises `UsageError` unless the arguments specify exactly one document, and
+    `InvalidError` if a file is not text.
     """
     if bool(words) == bool(draft):
         raise errors.UsageError(
@@ -68,7 +69,9 @@ def files(words: Sequence[str]) -> tuple[File, ...]:
 
 
 def read(words: Sequence[str]) -> list[reading.Source]:
-    """Return the bytes of the files, and list the skipped files of a folder on stderr. Raises `UsageError`."""
+    """Return the bytes of the files, and list the skipped files of a folder on stderr. Raises `UsageError` if no
+    file is given or a file cannot be read.
+    """
     if not words:
         raise errors.UsageError(
             "no file was specified", hint="specify one or more files, a folder, or - for standard input"

@@ -28,7 +28,9 @@ class Waiter:
     def __init__(
         self, console: session.Session, client: api_client.Client, revision: int, *, any_kind: bool
     ) -> None:
-        """With `any_kind`, also wait while the coordinator watches the active revision for failures."""
+        """Create the waiter. With `any_kind`, it also waits while the coordinator watches the active revision for
+        failures.
+        """
         self._console = console
         self._poller = polling.Poller(console, client)
         self._revision = revision

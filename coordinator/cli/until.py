@@ -17,7 +17,9 @@ _HINT = "write 2h, 18:00, 2026-12-24 or 2026-12-24T18:00"
 
 
 def fields(text: str, wall: float) -> dict[str, float]:
-    """Return the request field `seconds` or `until` for the text. Raises `UsageError`."""
+    """Return the request field `seconds` or `until` for the text. Raises `UsageError` if the text is neither a
+    time nor a positive duration.
+    """
     text = text.strip()
     if clock := _TIME_OF_DAY.fullmatch(text):
         now = dt.datetime.fromtimestamp(wall)  # noqa: DTZ006 by the clock on the wall: tomorrow may have another offset

@@ -17,7 +17,7 @@ NAMED = 3
 
 
 class Way(msgspec.Struct, frozen=True):
-    """A web server that serves the administration API."""
+    """An admin endpoint: a web role that serves the administration API."""
 
     role: names.RoleName
     server: names.ServerName
@@ -37,8 +37,8 @@ class Way(msgspec.Struct, frozen=True):
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """The reason to reject a change, and the steps that fix the problem. There are no steps if a migration fixes
-    it.
+    """The reason why a change would lock administrators out, and the steps that avoid this. The list of steps is
+    empty if a migration solves the problem.
     """
 
     message: str

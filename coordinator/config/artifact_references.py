@@ -72,7 +72,7 @@ def check(declared: Mapping[str, str]) -> None:
 
 
 def of(kind: str, params: Params) -> tuple[Reference, ...]:
-    """Return the references in the parameters of a role, sorted."""
+    """Return the sorted artifact references in the parameters of a role."""
     declared = params.get(PARAMETER) if kind in TYPES else None
     if not isinstance(declared, Mapping):
         return ()
@@ -89,7 +89,7 @@ def on_server(expanded: expansion.Expanded, server: names.ServerName) -> ByRole:
 
 
 def in_use(expanded: expansion.Expanded) -> Iterator[tuple[expansion.PlacedRole, Reference]]:
-    """Yield each reference of each enabled and placed role."""
+    """Yield every artifact reference of the roles that are enabled and placed on a server."""
     for kind in TYPES:
         for placed in expanded.by_type.get(names.RoleTypeName(kind), ()):
             yield from ((placed, reference) for reference in of(kind, placed.params))

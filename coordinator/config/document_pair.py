@@ -15,7 +15,7 @@ Places = Mapping[names.ServerName, names.SiteName]
 
 
 class Through(msgspec.Struct, frozen=True):
-    """The web server that carried a request."""
+    """The web role through which a request reached the coordinator."""
 
     server: names.ServerName
     role: names.RoleName
@@ -25,13 +25,15 @@ class Entry(msgspec.Struct, frozen=True):
     """How the request for a change reached the coordinator, for rule D12."""
 
     through: Through | None = None
-    """None if the web server is not known."""
+    """The web role that forwarded the request, or None if it is not known."""
     local: bool = False
     """Whether the request came from the coordinator's own machine, which needs no web server."""
 
 
 class Pair(msgspec.Struct, frozen=True):
-    """One live document and the target, with the state of the system."""
+    """The input of a change rule: one live document, the document that should replace it, and the state of the
+    system.
+    """
 
     old: expansion.Expanded
     new: expansion.Expanded

@@ -55,7 +55,7 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def running(self) -> bool:
-        """Whether the role is placed and enabled."""
+        """Return whether the role is enabled and placed on a server."""
         return self.enabled and self.server is not None
 
     @property

@@ -42,7 +42,7 @@ class Pointed(Finding, frozen=True):
 
 
 class Subject(msgspec.Struct, frozen=True):
-    """The site, server or role for which a finding was made."""
+    """The site, server or role that a validation error or warning is about."""
 
     site: str = ""
     server: str = ""

@@ -1,4 +1,4 @@
-"""Derive the lease of an active program from the parameters of its role. Pure."""
+"""Derives the lease duration of an active program instance from the parameters of its role. The module is pure."""
 
 from collections.abc import Mapping
 from typing import Any

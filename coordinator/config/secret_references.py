@@ -20,7 +20,7 @@ _PIN = re.compile(role.SECRET_PIN)
 
 
 class Reference(NamedTuple):
-    """One version of a secret."""
+    """A reference from a role to one version of a secret."""
 
     name: str
     pin: str

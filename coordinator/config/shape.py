@@ -42,7 +42,7 @@ ITEMS_CHARACTERS = 200  # longest text for which a list is suggested
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """One place where the data does not fit."""
+    """A place at which the data does not match the expected type."""
 
     path: findings.Path
     message: str

@@ -18,7 +18,7 @@ _LAST = 2**63
 
 
 class Instance(msgspec.Struct, frozen=True, order=True):
-    """One role on one server."""
+    """An instance of a program, identified by its role and its server."""
 
     server: names.ServerName
     role: names.RoleName
@@ -28,7 +28,7 @@ class Instance(msgspec.Struct, frozen=True, order=True):
 
 
 class Contest(msgspec.Struct, frozen=True):
-    """A set of instances of which one is active."""
+    """A standby set: several instances of a program, of which one is active."""
 
     name: str
     """The name of the role, or `group:` followed by the name of the group."""
@@ -44,7 +44,7 @@ class Contest(msgspec.Struct, frozen=True):
 
     @property
     def grouped(self) -> bool:
-        """Whether the set is a group, in which any role may be the active one."""
+        """Return whether the set is a group, in which any role may be the active one."""
         return self.name.startswith(GROUP)
 
 

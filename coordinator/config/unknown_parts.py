@@ -17,7 +17,7 @@ _KINDS = frozenset(("type", "like", "enabled"))
 
 
 class Doubt(msgspec.Struct, frozen=True):
-    """The unknown parts of one document."""
+    """The parts of one document whose content is unknown because of an earlier error."""
 
     lost: tuple[findings.Path, ...]
     """The paths at which part of the text could not be read into the document."""
@@ -29,7 +29,7 @@ class Doubt(msgspec.Struct, frozen=True):
     """For each core role type, the roles whose unknown type is probably a misspelling of that core type."""
 
     def names_of(self, section: str) -> bool:
-        """Whether names may be missing from a section."""
+        """Return whether an error may have caused names to be missing from a section."""
         return (section,) in self.lost
 
     def fields(self, section: str, field: str) -> bool:

@@ -35,7 +35,7 @@ class Rank(enum.IntEnum):
 
 
 def rank(word: str) -> Rank:
-    """Parse the name of a rank. Raises `UsageError`."""
+    """Parse the name of a rank. Raises `UsageError` if the name is unknown."""
     for rank in Rank:
         if rank.word == word:
             return rank
@@ -59,10 +59,10 @@ class Person(msgspec.Struct, frozen=True):
     """An authenticated account, identified by its token."""
 
     name: str
-    """Name within the domain."""
+    """The account's name, which is unique within its domain."""
     rank: Rank
     token: str
-    """Public id of the token."""
+    """The public id of the token with which the account authenticated."""
     domain: str = ""
     scopes: Scopes = ()
     """The token's scopes. A token without scopes has all rights of its rank."""
@@ -97,7 +97,7 @@ class PersonRecord(msgspec.Struct, frozen=True, array_like=True):
     """The password hash from `trust.passwords`, or an empty string if the account has only tokens."""
     note: str = ""
     made: float = 0.0
-    """Creation time, wall-clock seconds."""
+    """When the record was created, as Unix time."""
     by: str = ""
     request: str = ""
     """The id of the request that created the account, which is used to detect a retry."""
@@ -126,7 +126,7 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     rank: Rank
     """The rank that the token currently grants."""
     made: float
-    """Creation time, wall-clock seconds."""
+    """When the record was created, as Unix time."""
     domain: str = ""
     kind: Kind = Kind.FIRST
     expires: float = 0.0
@@ -199,7 +199,7 @@ async def authenticate(
     store: port.Store, text: str, wall: float, fallback: TokenRecord | None = None
 ) -> Person:
     """Return the account that a token belongs to. `fallback` is used only if the store contains no tokens at all.
-    Raises `UnauthenticatedError`.
+    Raises `UnauthenticatedError` if the token is missing, unknown or expired.
     """
     identifier = tokens.identifier(text)
     if identifier is None:
@@ -214,7 +214,9 @@ async def authenticate(
 
 
 async def of_certificate(store: port.Store, identifier: str, wall: float) -> Person:
-    """Return the account of the token that a client certificate represents. Raises `UnauthenticatedError`."""
+    """Return the account of the token that a client certificate represents. Raises `UnauthenticatedError` if that
+    token is unknown or expired.
+    """
     record = await _token(store, identifier, None)
     if record is None:
         raise _unknown()

@@ -30,7 +30,7 @@ KEPT_MOST = 1000  # of each kind, at most 250 bytes each, so that they fit one s
 
 
 class Kept(msgspec.Struct, frozen=True, array_like=True):
-    """The state that is passed to the next leader."""
+    """The saved state of the login rate limits, which the next leader restores."""
 
     spent: tuple[tuple[_Key, float], ...] = ()
     """The charges that have not expired yet, starting with the bucket that is closest to its limit."""
@@ -38,7 +38,7 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Tries:
-    """The buckets of all sources and accounts."""
+    """Tracks the login attempts of all source addresses and accounts in token buckets."""
 
     def __init__(self, kept: int = limits.TRIES_KEPT) -> None:
         self._kept = kept

@@ -27,7 +27,7 @@ _AREA = re.compile(r"[a-z]{1,32}", re.ASCII)
 
 
 class Scope(msgspec.Struct, frozen=True, array_like=True):
-    """One scope."""
+    """A restriction of a token to one area of the API."""
 
     area: str
     prefix: str = ""
@@ -42,7 +42,7 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
 
 
 def parse(text: str) -> Scope:
-    """Parse a scope. Raises `UsageError`."""
+    """Parse a scope. Raises `UsageError` if the text is not a valid scope."""
     area, _, rest = text.partition(":")
     prefix, _, access = rest.rpartition(":")
     if access not in {READ, WRITE, ""}:

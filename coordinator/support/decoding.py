@@ -44,8 +44,8 @@ class NotTextError(errors.UsageError):
 
 
 def document(data: bytes) -> str:
-    """Decode a file, remove its byte-order mark and convert its line endings to line feeds. Raises
-    `NotTextError`.
+    """Decode a file, remove its byte-order mark and convert its line endings to line feeds. Raises `NotTextError`
+    if the bytes are not valid text.
     """
     size, encoding = _encoding(data)
     wanted = encoding[:6].rstrip("-").upper()
@@ -64,7 +64,7 @@ def document(data: bytes) -> str:
 
 def secret(data: bytes) -> str:
     """Decode a password, passphrase or token, remove the line ending and normalise it to NFC. Raises
-    `NotTextError`.
+    `NotTextError` if the bytes are not valid text.
     """
     return composed(document(data).rstrip("\n"))
 

@@ -62,7 +62,7 @@ def is_address(text: str) -> bool:
 
 
 def is_host(text: str) -> bool:
-    """Whether the text is an IPv4 address or a valid host name."""
+    """Return whether the text is an IPv4 address or a valid host name."""
     labels = text.removesuffix(".").split(".")
     if len(labels) == _IPV4_PARTS and labels[-1].isdecimal():
         return is_address(text)

@@ -36,13 +36,15 @@ class Run(msgspec.Struct, frozen=True):
 
     id: Word
     trigger: Word
-    """`schedule`, `catch-up`, `request` (tiercast run) or `local` (tiercast server run-job)."""
+    """What started the run: `schedule`, `catch-up`, `request` (`tiercast run`) or `local` (`tiercast server
+    run-job`).
+    """
     started: Seconds
     result: Word = RUNNING
-    """`running`, `succeeded`, `failed`, `timed-out` or `interrupted`."""
+    """The result of the run: `running`, `succeeded`, `failed`, `timed-out` or `interrupted`."""
     duration_s: Seconds = 0.0
     exit_code: int | None = None
-    """Null if the program did not start, was ended by a signal, or is still running."""
+    """The program's exit code, or null if the program did not start, was killed by a signal, or is still running."""
     detail: Annotated[str, msgspec.Meta(max_length=DETAIL_CHARACTERS)] = ""
     """Why the run did not succeed."""
     output_bytes: int = 0
@@ -67,13 +69,13 @@ class Status(msgspec.Struct, frozen=True):
 
     @property
     def has_failed(self) -> bool:
-        """Whether the last finished run did not succeed."""
+        """Return whether the job's last finished run did not succeed."""
         run = self.last_finished
         return run is not None and run.result in FAILURES
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The response to `STATUS`."""
+    """The state of a server's jobs, which the server sends in response to `STATUS`."""
 
     now: Seconds
     """The server's clock, to which the other times are relative."""
@@ -81,7 +83,7 @@ class Report(msgspec.Struct, frozen=True):
 
 
 class ResultRequest(msgspec.Struct, frozen=True):
-    """Requests a run, and waits up to `wait_s` for it to finish."""
+    """Requests the result of a run, and waits up to `wait_s` seconds for the run to finish."""
 
     role: str
     run: RunId

@@ -20,7 +20,7 @@ detect an increase at the first sample of a series.
 
 
 class Sample(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One value."""
+    """One value of a metric, with its labels."""
 
     value: float
     labels: Mapping[str, str] = {}
@@ -32,7 +32,7 @@ class Family(msgspec.Struct, frozen=True):
     name: str
     """The full name, including prefix and suffix."""
     kind: str
-    """`gauge` or `counter`."""
+    """The Prometheus type of the metric: `gauge` or `counter`."""
     help: str
     samples: tuple[Sample, ...]
 

@@ -1,6 +1,6 @@
 """Imports zstd from the standard library on Python 3.14 and later, and from its backport on earlier versions.
 
-No other module may import either of them directly.
+No other module may import either module directly.
 """
 
 import sys

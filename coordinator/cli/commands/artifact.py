@@ -108,7 +108,7 @@ def list_(form: str) -> int:
 @options.system
 @printing.output("table", "json", "yaml")
 def status(name: str, form: str) -> int:
-    """Show where an artifact runs and how far its downloads have come."""
+    """Show where an artifact runs, and the progress of its downloads."""
     console = session.current()
     answer = console.client().call(
         api_client.Ask(path=f"{PATH}/status?{urllib.parse.urlencode({'name': name})}")

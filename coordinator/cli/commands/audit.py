@@ -184,7 +184,9 @@ def _opened(console: session.Session, output: pathlib.Path) -> Iterator[Callable
 def _follow(
     console: session.Session, client: api_client.Client, wanted: dict[str, str], form: str, limit: int
 ) -> int:
-    """Print the newest entries, then new ones as they appear; retries while no coordinator answers."""
+    """Print the newest entries, and then each new entry as it appears. Keep retrying while no coordinator
+    responds.
+    """
     result = _newest(client, wanted, limit)
     _each(console, result.entries[::-1], form, head=True)
     after = result.last

@@ -68,9 +68,10 @@ def create(site: str, path: pathlib.Path | None) -> int:
 @options.system
 @printing.output("table", "json")
 def receipt(file: pathlib.Path, form: str) -> int:
-    """Record the acks in a receipt that `tiercast server import` has written.
+    """Import the acknowledgements from a receipt that `tiercast server import` has written.
 
-    The exit code is 5 if a server has failed, 6 if one was not ready yet, and 7 if the receipt lacks a server.
+    The exit code is 5 if a server has failed, 6 if a server was not ready yet, and 7 if a server is missing from
+    the receipt.
     """
     console = session.current()
     with file.open("rb") as opened:

@@ -61,8 +61,8 @@ def list_domains(form: str, directory: str | None, *, local: bool) -> int:
 
 
 def _copied(console: session.Session, directory: str | None) -> api_client.Answer:
-    """Return the copy that this machine's domain centre keeps. Raises `NotFoundError`, `UsageError` or
-    `ProtocolError`.
+    """Return the copy of the domains that this machine's domain centre keeps. Raises `NotFoundError` if there is
+    no copy, and `UsageError` or `ProtocolError` if the copy cannot be read.
     """
     layout = settings.Layout(settings.read(console.environment, {"dir": directory}).dir)
     try:

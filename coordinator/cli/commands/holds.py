@@ -137,8 +137,8 @@ def _sent(console: session.Session, form: str, verb: str, request: dict[str, Any
 
 
 def _ends(current: Sequence[holds.Hold], request: Mapping[str, Any]) -> str:
-    """Return when the maintenance period or freeze that a request started ends, by the coordinator's clock, and
-    what it applies to.
+    """Return the end time of the maintenance period or freeze that a request has started, and the servers or
+    sites that it covers. The time is on the coordinator's clock.
     """
     if not {"until", "seconds"} & request.keys():
         return ""

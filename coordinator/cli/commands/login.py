@@ -70,7 +70,7 @@ def login(name: str | None, ttl: float, form: str, *, from_stdin: bool) -> int:
 
 
 def _is_first(client: api_client.Client) -> bool:
-    """Whether the context still holds the one-time secret."""
+    """Return whether the context still contains the one-time secret from `server init`."""
     try:
         return client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami")).as_(base.Who).first
     except api_client.ProblemError as problem:

@@ -53,7 +53,9 @@ def write(folder: pathlib.Path, issued: people.Issued, system: contexts.Context)
 
 
 def system(folder: pathlib.Path) -> contexts.Context:
-    """Return the context that is stored in the directory. Raises `NotFoundError` or `UsageError`."""
+    """Return the context that is stored in the directory. Raises `NotFoundError` if there is none, and
+    `UsageError` if it cannot be read.
+    """
     known = contexts.read(folder / CONTEXTS)
     if known.current not in known.contexts or not (folder / CERTIFICATE).exists():
         raise errors.NotFoundError(

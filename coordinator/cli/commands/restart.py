@@ -101,7 +101,7 @@ def _order_table(console: session.Session, targets: Sequence[fleet.Target], at_o
 
 
 class Rolling:
-    """One rolling restart."""
+    """Restarts a list of roles in batches, and waits for each batch to become ready."""
 
     def __init__(
         self, console: session.Session, client: api_client.Client, timeout_s: float, offline: fleet.Offline

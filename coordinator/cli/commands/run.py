@@ -93,7 +93,7 @@ def run(  # noqa: PLR0913 one parameter per option
 
 
 class Runs:
-    """The runs of one command."""
+    """Starts and tracks the job runs of one `tiercast run` command."""
 
     def __init__(
         self,

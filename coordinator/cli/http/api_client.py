@@ -53,7 +53,7 @@ def unknown_field(error: errors.TiercastError) -> str | None:
 
 
 class Ask(msgspec.Struct, frozen=True, kw_only=True):
-    """One request."""
+    """An HTTP request to the API."""
 
     method: str = "GET"
     path: str
@@ -85,7 +85,9 @@ class Answer(msgspec.Struct, frozen=True):
     """Whether that server is in the compatibility mode."""
 
     def as_(self, shape: type[_Shape]) -> _Shape:
-        """Decode the body. Raises `ProtocolError`."""
+        """Decode the response body as the type `shape`. Raises `ProtocolError` if the body does not match that
+        type.
+        """
         try:
             return msgspec.json.decode(self.body, type=shape)
         except (msgspec.DecodeError, UnicodeDecodeError) as cause:
@@ -96,7 +98,7 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class Client(Protocol):
-    """The API of one system."""
+    """The interface of a client that sends requests to the API of one system."""
 
     @property
     def place(self) -> str:
@@ -104,7 +106,10 @@ class Client(Protocol):
         ...
 
     def call(self, ask: Ask) -> Answer:
-        """Send a request. Raises `ProblemError`, `UnreachableError`, `UnknownOutcomeError` or `IdentityError`."""
+        """Send a request and return the response. Raises `ProblemError` if the API rejects the request,
+        `UnreachableError` if no server responds, `UnknownOutcomeError` if the response to a change is lost, and
+        `IdentityError` if the server's certificate is not trusted.
+        """
         ...
 
     def follow(self, ask: Ask) -> Iterator[bytes]:

@@ -70,7 +70,7 @@ class _Connection(http.client.HTTPSConnection):
 
 
 class HttpsClient:
-    """The API over HTTPS."""
+    """An API client that sends its requests over HTTPS."""
 
     def __init__(
         self,
@@ -216,7 +216,7 @@ def _place(connection: _Connection) -> str:
 
 
 class _Silence:
-    """The reasons why no server answered."""
+    """Collects the reason why each server failed to respond, for the error message."""
 
     def __init__(self, waiting: retry.Patience) -> None:
         self.patience = waiting
@@ -313,7 +313,7 @@ def shows(servers: Sequence[str], ca: str) -> str:
 
 
 def address(server: str) -> tuple[str, int]:
-    """Return the host and port of a system's URL. Raises `UsageError`."""
+    """Return the host and port of a system's URL. Raises `UsageError` if the URL is invalid."""
     scheme, hosts, rest = endpoints.split_url(server if "://" in server else f"https://{server}")
     endpoint = endpoints.parse(hosts, limits.PORT_WS)
     if scheme != "https" or endpoint is None or rest.strip("/"):

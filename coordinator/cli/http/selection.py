@@ -11,7 +11,8 @@ SERVER, CA, TOKEN = "TIERCAST_SERVER", "TIERCAST_CA", "TIERCAST_TOKEN"
 
 
 def system(environment: Mapping[str, str], name: str = "", server: str = "") -> contexts.Context:
-    """Return the addresses, CA and token to use. Raises `UsageError`.
+    """Return the addresses, CA and token to use. Raises `UsageError` if no system is configured, or if its
+    context or CA certificate is missing.
 
     The arguments take precedence over the environment variables, and the variables take precedence over the
     context called `name`.

@@ -16,18 +16,18 @@ _OF_ACTIONS = {
 }
 _ACTION = re.compile(r"(?: {4})?(start   |stop    |restart |move    |reload  |hot     )\S")
 """Matches an action in a plan. The indent is optional, because the plan of a migration indents the lines of each
-step.
+step. Released coordinators write `hot` instead of `reload`.
 """
 
 
 def say(console: session.Session, text: str, left_out: int = 0, whole: str = "") -> None:
-    """Print to standard output. `whole` is the command that shows everything."""
+    """Print a plan or difference to standard output. `whole` is the command that shows it in full."""
     console.say(text, paint=_painted)
     _hint(console, left_out, whole)
 
 
 def tell(console: session.Session, text: str, left_out: int = 0, whole: str = "") -> None:
-    """Print to standard error."""
+    """Print a plan or difference to standard error."""
     console.message(text, paint=_painted)
     _hint(console, left_out, whole)
 

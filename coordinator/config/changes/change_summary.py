@@ -16,11 +16,11 @@ PATHS = 3  # of one role
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True):
-    """What one revision changed."""
+    """A summary of what one revision changed, for the whole system and for each server."""
 
     line: str
     servers: tuple[tuple[str, tuple[names.ServerName, ...]], ...] = ()
-    """Each distinct line with the servers that it applies to."""
+    """Each distinct summary line, together with the servers to which it applies."""
 
     def of(self, server: str) -> str:
         """Return the line for a server, or an empty string if nothing changed there."""
@@ -28,7 +28,7 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
 
 
 def summary(difference: diff.Difference) -> Summary:
-    """Summarise a difference."""
+    """Summarise the difference between two documents."""
     lines: dict[str, list[names.ServerName]] = {}
     for server, told in sorted(_by_server(difference).items()):
         lines.setdefault(_joined(told), []).append(server)

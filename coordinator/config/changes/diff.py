@@ -31,7 +31,7 @@ _SECTIONS = tuple(name for name in model.Document.__struct_fields__ if name not 
 
 
 class Action(enum.StrEnum):
-    """What happens to a role."""
+    """The action that a change requires for a role."""
 
     START = "start"
     STOP = "stop"
@@ -49,7 +49,7 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class Spot(msgspec.Struct, frozen=True):
-    """Where a role runs."""
+    """The place at which a role runs."""
 
     site: names.SiteName
     server: names.ServerName
@@ -57,7 +57,7 @@ class Spot(msgspec.Struct, frozen=True):
 
 
 class RoleChange(msgspec.Struct, frozen=True):
-    """What happens to one role, and why."""
+    """The action that a change requires for one role, and the changed values that cause it."""
 
     role: names.RoleName
     action: Action
@@ -91,7 +91,7 @@ class ItemChange(msgspec.Struct, frozen=True):
 
 
 class Difference(msgspec.Struct, frozen=True):
-    """All differences, sorted by name."""
+    """All differences between two documents, sorted by name."""
 
     sites: tuple[ItemChange, ...] = ()
     servers: tuple[ItemChange, ...] = ()
@@ -100,7 +100,7 @@ class Difference(msgspec.Struct, frozen=True):
     settings: tuple[Change, ...] = ()
     """Changes in the other sections of the document."""
     unchanged: int = 0
-    """Number of running roles without differences."""
+    """The number of running roles that the change does not affect."""
     templates: tuple[ItemChange, ...] = ()
     idle: tuple[ItemChange, ...] = ()
     """The changes to roles that run neither before nor after the change."""

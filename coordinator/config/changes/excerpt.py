@@ -35,7 +35,7 @@ class _Short(_Difference, frozen=True, kw_only=True):
 
 
 class Told(msgspec.Struct, frozen=True):
-    """A response as text and as JSON, each within its size limit."""
+    """A plan or difference, formatted both as text and as JSON. Each form is within its size limit."""
 
     text: str
     left_out: int
@@ -91,7 +91,7 @@ def _fields(some: msgspec.Struct) -> dict[str, Any]:
 
 
 class _Cut:
-    """Distributes the available bytes over the kinds of items."""
+    """Divides the available bytes of a response among the kinds of items that it lists."""
 
     def __init__(self, room_bytes: int) -> None:
         self.left_out: dict[str, int] = {}

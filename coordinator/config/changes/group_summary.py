@@ -27,7 +27,7 @@ class Value(msgspec.Struct, frozen=True):
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """Items of one kind that change in the same way."""
+    """A summary of several roles, servers or sites that change in the same way."""
 
     kind: Kind
     name: str

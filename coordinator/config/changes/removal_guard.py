@@ -19,16 +19,16 @@ UNSAID = -1
 NO_SITE = -2
 """The default of the command line: a change is also rejected if it removes a whole site."""
 UNGUARDED = -3
-"""No change is rejected. Release 0.2.0 treats this value like `UNSAID`."""
+"""The value that allows any removal. Release 0.2.0 treats this value like `UNSAID`."""
 
 
 class Removals(msgspec.Struct, frozen=True):
-    """What one change removes."""
+    """The sites, servers and roles that one change removes."""
 
     sites: tuple[names.SiteName, ...] = ()
     servers: int = 0
     roles: int = 0
-    """The roles that stop on remaining servers."""
+    """The number of roles that stop on servers which stay in the system."""
     count: int = 0
     most: bool = False
     """Whether the change removes most of a large system."""

@@ -73,7 +73,7 @@ def render_difference(difference: diff.Difference, *, full: bool = False, room: 
 
 
 class Rendered(msgspec.Struct, frozen=True):
-    """Formatted text."""
+    """A plan or difference that has been formatted as text."""
 
     text: str
     left_out: int

@@ -1,4 +1,6 @@
-"""Warn about instances that a change makes active or turns into standbys, although their own roles may not change. Pure."""
+"""Warns about program instances that a change makes active or turns into standbys, even if their own roles do not
+change. The module is pure.
+"""
 
 from collections.abc import Iterator
 

@@ -19,7 +19,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class TextChange(msgspec.Struct, frozen=True):
-    """The lines that differ in one value."""
+    """The line differences of one changed text, such as a configuration file."""
 
     what: str
     """The heading, such as `web: 7 roles on 4 sites`, `web1 on n1 (north)`, `server n1` or `setting`."""
@@ -45,7 +45,7 @@ class Shared(msgspec.Struct):
     roles: list[diff.RoleChange] = []
 
     def told(self) -> TextChange:
-        """Compare the lines and return the result."""
+        """Compare the old and the new text line by line, and return the differences."""
         lines = difference(self.change.old, self.change.new)
         added, removed = (sum(line.startswith(sign) for line in lines) for sign in "+-")
         sites = len({groups.spot(role).site for role in self.roles})

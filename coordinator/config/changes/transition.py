@@ -30,7 +30,7 @@ class Live(msgspec.Struct, frozen=True):
     attached: Mapping[names.RoleName, tuple[str, ...]] = {}
     """The domain entities that are attached to each role of the document, for rule D7."""
     inhabited: Mapping[str, str] = {}
-    """A description of the accounts and data in each domain, for D11."""
+    """For each domain, a description of the accounts and data that it contains. Rule D11 uses it."""
 
 
 class Refusal(msgspec.Struct, frozen=True):
@@ -46,7 +46,7 @@ class Refusal(msgspec.Struct, frozen=True):
 
 
 class Warned(msgspec.Struct, frozen=True):
-    """A warning: a rule that does not forbid the change."""
+    """A warning from a change rule that does not forbid the change."""
 
     rule: str
     message: str
@@ -67,7 +67,7 @@ class AbsentServer(msgspec.Struct, frozen=True):
 
     @property
     def told(self) -> str:
-        """Return the outcome, followed by its reason if there is one."""
+        """Describe what the change means for the server, including the reason if there is one."""
         return f"{self.outcome}: {self.why}" if self.why else self.outcome
 
 

@@ -18,7 +18,9 @@ Place = tuple[str, ...]
 
 
 class Found(msgspec.Struct, frozen=True):
-    """What the new document does to one earlier change. Both fields are empty if it keeps the whole change."""
+    """The parts of one earlier change that the new document reverts or overwrites. Both fields are empty if the
+    new document keeps the whole change.
+    """
 
     undone: tuple[Place, ...]
     """The paths that the new document resets to their value from just before the change."""

@@ -28,7 +28,9 @@ Scopes = tuple[tuple[Path, source.Variables], ...]
 
 
 class Definition(msgspec.Struct, eq=False):
-    """A role as written, possibly in several layers. Many generated roles share one definition."""
+    """A role definition from the source document, which may be spread over several layers, such as a site and its
+    site template. Many generated roles share one definition.
+    """
 
     key: str
     """The name under which the role is written."""
@@ -98,7 +100,7 @@ class Server(msgspec.Struct, eq=False):
 
 
 class Role(msgspec.Struct, eq=False):
-    """One role of the flat document."""
+    """One generated role, as it will appear in the flat document."""
 
     name: str
     definition: Definition

@@ -12,7 +12,7 @@ Path = findings.Path
 
 
 class Origins:
-    """The origins of one compiled document."""
+    """Maps the values of one compiled document to the places in the source where they were written."""
 
     def __init__(self, document: source.SourceDocument, generated: layout.Layout) -> None:
         self._document = document

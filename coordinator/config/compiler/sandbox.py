@@ -64,7 +64,7 @@ class ExceededError(Exception):
 
 
 class Meter:
-    """The steps that one rendering has used."""
+    """Counts the evaluation steps that rendering one template has used."""
 
     def __init__(self) -> None:
         self.steps = 0
@@ -80,7 +80,7 @@ METER: contextvars.ContextVar[Meter] = contextvars.ContextVar("meter")
 
 
 class Value:
-    """Base of the objects that a template may read. Such an object is printed as its name."""
+    """The base class of the objects that a template may read. Such an object is printed as its name."""
 
     name: str
 
@@ -292,7 +292,9 @@ def _environment() -> _Environment:
 
 
 def compiled(text: str) -> jinja2.Template:
-    """Compile a template. Raises `jinja2.TemplateSyntaxError`, `ExceededError`."""
+    """Compile a template. Raises `jinja2.TemplateSyntaxError` for invalid syntax, and `ExceededError` if the
+    template is too complex.
+    """
     _check_size(len(text))
     environment = _environment()
     try:

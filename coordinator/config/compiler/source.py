@@ -19,7 +19,7 @@ Labels = Mapping[str, str]
 
 
 class _Struct(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Base of the structs that exist only in a source document."""
+    """The base class of the structs that exist only in a source document."""
 
 
 class Selection(_Struct, frozen=True):

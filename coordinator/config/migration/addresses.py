@@ -13,7 +13,7 @@ from coordinator.config import core_params, expansion, model, networks, topology
 from coordinator.config.migration import kinds, mic
 
 A_FEW, PARTS = 5, 10
-"""A batch has `A_FEW` servers or 1/`PARTS` of all changing servers, whichever is more."""
+"""A batch contains `A_FEW` servers or the fraction 1/`PARTS` of all servers that change, whichever is larger."""
 _Former = Mapping[str, tuple[str, ...]]
 
 

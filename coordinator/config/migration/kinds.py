@@ -122,11 +122,11 @@ class Proposal(msgspec.Struct, frozen=True):
     the server.
     """
     final: str = ""
-    """Why this step cannot be undone, or an empty string if it can."""
+    """Why this step cannot be undone, or an empty string if it can be undone."""
 
 
 class Kind(Protocol):
-    """One kind of change."""
+    """A kind of change that needs a migration, such as an address change."""
 
     def __call__(self, turn: Turn, draft: model.Document) -> Proposal: ...
 

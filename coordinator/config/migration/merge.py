@@ -18,7 +18,7 @@ SETS: Final = frozenset({"structure"})
 
 
 class Merged(msgspec.Struct, frozen=True):
-    """Both documents after the change."""
+    """The active document and the migration's goal after a change has been merged into both."""
 
     active: model.Document
     goal: model.Document
@@ -34,8 +34,8 @@ class DisagreementError(Exception):
 
 
 def merge(active: model.Document, goal: model.Document, base: model.Document, new: model.Document) -> Merged:
-    """Apply the change that `new` represents to both documents. Raises `DisagreementError` or
-    `msgspec.ValidationError`.
+    """Apply the change that `new` represents to both documents. Raises `DisagreementError` if the change
+    conflicts with the migration, and `msgspec.ValidationError` if a result does not have the shape of a document.
     """
     made, places = merged(active, goal, base, new)
     if places:

@@ -56,5 +56,5 @@ def back(way: steps.Way) -> str:
 
 
 def count(number: int) -> str:
-    """Return `1 step` or `3 steps`."""
+    """Format a number of steps, such as `1 step` or `3 steps`."""
     return wording.count(number, "step")

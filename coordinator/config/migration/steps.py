@@ -66,18 +66,18 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """The next step is not possible yet."""
+    """The outcome that the next step must wait, because some of its preconditions are not met yet."""
 
     gates: tuple[kinds.Gate, ...]
     """The preconditions that are not met."""
 
 
 class Done(msgspec.Struct, frozen=True):
-    """The goal is active."""
+    """The outcome that the migration is complete, because its goal is the active document."""
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """No further step is possible."""
+    """The outcome that the migration cannot continue, because no further step is possible."""
 
     refusals: tuple[transition.Refusal, ...]
 

@@ -26,14 +26,14 @@ _Finding = findings.Finding  # from Python 3.14 on, a field hides the module of 
 
 
 class Source(msgspec.Struct, frozen=True):
-    """One file, as read."""
+    """The name and content of one file of a document."""
 
     name: str
     data: bytes
 
 
 class Reading(msgspec.Struct, frozen=True):
-    """The result of reading. Even if `document` is set, it may violate static rules; see `valid`."""
+    """The result of reading a document. Even if `document` is set, it may violate static rules; see `valid`."""
 
     document: model.Document | None
     findings: tuple[_Finding, ...]
@@ -61,10 +61,10 @@ class Traced(msgspec.Struct, frozen=True):
     written: model.Document | None = None
     """The document before compilation."""
     compiled: flatten.Compiled | None = None
-    """None for a `tiercast/1` document."""
+    """The result of the compilation, or None for a `tiercast/1` document, which is not compiled."""
 
     def place(self, path: findings.Path) -> positions.Place:
-        """Return the position of a path of the source."""
+        """Return the file, line and column at which the value at a source path is written."""
         return _part_with(self.parts, path).place(path)
 
 

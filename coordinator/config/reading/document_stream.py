@@ -30,7 +30,7 @@ class Lost(msgspec.Struct):
 
 
 class Text:
-    """One document of a file, and the collector of its findings."""
+    """One YAML document of a file, together with the collector for its errors and warnings."""
 
     def __init__(
         self,
@@ -47,11 +47,11 @@ class Text:
         self.lines_before = lines_before
 
     def again(self) -> "Text":
-        """Return the same text with an empty collector."""
+        """Return a copy of this text with no errors or warnings recorded, for parsing it again."""
         return Text(self.file, self.text, lines_before=self.lines_before)
 
     def take(self, other: "Text") -> None:
-        """Add the findings of another reading."""
+        """Add the errors and warnings that another attempt to parse the text has recorded."""
         for finding in other.findings.result():
             self.findings.add(finding)
         self.lost.stand_ins += other.lost.stand_ins

@@ -15,7 +15,7 @@ _FIELDS = ("type", "like", "order", "group", "id", "enabled", "separate", "node"
 
 
 class Value(msgspec.Struct, frozen=True):
-    """One final value."""
+    """One value of a role after templates and variables have been applied, with the place where it was written."""
 
     name: str
     value: Any
@@ -37,7 +37,9 @@ class Explanation(msgspec.Struct, frozen=True):
 
 
 def of_role(traced: reading.Traced, name: str) -> Explanation:
-    """Explain a role of a document that was read without errors. Raises `NotFoundError`."""
+    """Explain a role of a document that was read without errors. Raises `NotFoundError` if the document has no
+    such role.
+    """
     document = traced.reading.document
     assert document is not None
     expanded = expansion.expand(document)

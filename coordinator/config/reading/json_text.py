@@ -129,7 +129,7 @@ def marked(source: document_stream.Text, begin: int) -> tuple[dict[str, Any], po
 
 
 class _Marker:
-    """Recursive-descent parser that records positions."""
+    """A recursive-descent JSON parser that records the position of each value."""
 
     def __init__(self, source: document_stream.Text) -> None:
         self._text = text = source.text

@@ -33,7 +33,7 @@ _PROBLEMS = {
     "could not find expected ':'": "a key has no colon",
     "found character that cannot start any token": "a value cannot start with this character",
 }
-"""Our wording for each problem that libyaml reports."""
+"""Maps each problem that libyaml reports to the message that Tiercast shows for it."""
 _HINTS = {
     "found unknown escape character": _ESCAPES,
     "did not find expected hexdecimal number": _ESCAPES,

@@ -324,7 +324,7 @@ def _way_in(between: document_pair.Pair) -> Iterator[Obstacle]:
 def unreadable(
     target: expansion.Expanded, catalogue: role.Catalogue, older: Mapping[names.ServerName, int]
 ) -> Iterator[Obstacle]:
-    """D13: yield the parts of the document that an older version cannot read.
+    """Yield the parts of the document that an older version cannot read (rule D13).
 
     `older` maps each connected server with an older agent or site relay to the older protocol version. Such a
     server reads all keys of the document and the parameters of its own roles.

@@ -19,7 +19,7 @@ _FLAT = limits.NESTING - 3  # brackets; with so few, no order of them can be nes
 
 
 def schema(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S01: the schema is known and allows everything that the document uses."""
+    """Check that the schema is known and allows everything that the document uses (rule S01)."""
     written = judged.document.schema
     if written == model.SCHEMA:
         for path in second_schema.features(judged.document):
@@ -32,7 +32,7 @@ def schema(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def master_domain(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S02: the master domain exists."""
+    """Check that the master domain exists (rule S02)."""
     name, domains = judged.document.general.master_domain, judged.document.domains
     if name not in domains and not judged.doubt.names_of("domains"):
         hint = collector.near(name, domains, "add it to `domains`")
@@ -40,7 +40,7 @@ def master_domain(judged: rule_input.Scope, collector: findings.Findings) -> Non
 
 
 def names_of_things(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S03: names are valid as file and host names."""
+    """Check that all names are valid as file names and host names (rule S03)."""
     for path, name in _named(judged.document):
         if not _NAME.fullmatch(name):
             collector.error(
@@ -83,7 +83,9 @@ def _named(document: model.Document) -> Iterator[tuple[findings.Path, str]]:
 
 
 def structure(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S05: the names in `structure` exist, each server is on one site, and each role is on one server."""
+    """Check that the names in `structure` exist, that each server is on one site, and that each role is on one
+    server (rule S05).
+    """
     document, doubt = judged.document, judged.doubt
     site_of: dict[str, str] = {}
     server_of: dict[str, str] = {}
@@ -122,7 +124,7 @@ def _placed(
 
 
 def unused(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S06: warn about unused items, unless a misspelt name elsewhere may have been meant for one of them."""
+    """Warn about unused items, unless a misspelt name elsewhere may have been meant for one of them (rule S06)."""
     document, misnamed = judged.document, judged.doubt.misnamed
     for name, placed in judged.expanded.roles.items():
         if placed.server is None and placed.enabled and "roles" not in misnamed:
@@ -149,7 +151,7 @@ def unused(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S13: ids are unique."""
+    """Check that no two roles have the same `id` (rule S13)."""
     owner: dict[int, str] = {}
     for name, role in judged.document.roles.items():
         if role.id is None:
@@ -164,7 +166,7 @@ def ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def bounds(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S19: sizes and counts are within the measured limits."""
+    """Check that the document's sizes and counts are within the limits (rule S19)."""
     document, size = judged.document, len(judged.body)
     if size > limits.DOCUMENT_BYTES:
         collector.error(

@@ -14,7 +14,7 @@ _NESTED = re.compile(r"\{(?<![$%{]\{)(?:address|port):[\w-]*(?:\{[\w:-]+\}[\w-]*
 
 
 def overrides(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S00: overrides name rules that exist and can be overridden, with a reason and an author."""
+    """Check that each override names a rule that can be overridden, and has a reason and an author (rule S00)."""
     for rule, override in judged.document.overrides.items():
         path = ("overrides", rule)
         if rule not in change_rules.RULES:
@@ -35,7 +35,7 @@ def overrides(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def types(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S08: templates resolve, and every role has one type."""
+    """Check that every referenced template exists and that every role has exactly one type (rule S08)."""
     templates = judged.document.templates
     for placed in rule_input.enabled(judged):
         given = judged.document.roles[placed.name]
@@ -54,7 +54,7 @@ def types(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def aliases(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S08: every `alias://` resolves on the server where it is used."""
+    """Check that every `alias://` reference resolves on the server where it is used (rule S08)."""
     if expansion.ALIAS_MARK.encode() not in judged.body:
         return
     for placed in rule_input.enabled(judged):
@@ -76,8 +76,8 @@ def aliases(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def nested_references(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S08: warn about a nested reference such as `{address:pg-{site}}`, which only the `tiercast/2` compiler
-    resolves.
+    """Warn about a nested reference such as `{address:pg-{site}}`, which only the `tiercast/2` compiler resolves
+    (rule S08).
     """
     if not references.in_body(judged.body) or not _NESTED.search(judged.body.decode()):
         return
@@ -106,7 +106,7 @@ def _left(value: object, path: findings.Path) -> Iterator[tuple[findings.Path, s
 
 
 def nothing(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S18: warn about a parameter without a value, unless it removes a value of the template."""
+    """Warn about a parameter without a value, unless it removes a value of the template (rule S18)."""
     if b"null" not in judged.body:
         return
     templates = judged.document.templates
@@ -135,7 +135,9 @@ def _warn_of_nothing(
 
 
 def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S18: parameters fit their type; S15: no two roles of a server use the same port."""
+    """Check that each role's parameters match its type (rule S18), and that no two roles of a server use the same
+    port (rule S15).
+    """
     taken: dict[tuple[str, int], str] = {
         (server, limits.PORT_SHELL): "the server agent" for server in judged.document.servers
     }

@@ -20,7 +20,7 @@ def masters(document: model.Document) -> list[names.SiteName]:
 
 
 def one_master(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S04: the document has exactly one master site."""
+    """Check that the document has exactly one master site (rule S04)."""
     have = masters(judged.document)
     if not have and not judged.doubt.fields("sites", "type"):
         collector.error(
@@ -40,7 +40,7 @@ def one_master(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S07: named interfaces exist on their server."""
+    """Check that each interface that the document refers to exists on its server (rule S07)."""
     for name, server in judged.document.servers.items():
         have = ", ".join(sorted(server.interfaces))
         if not server.interfaces:
@@ -89,7 +89,9 @@ def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S09: the coordinator runs only on the master site, with a number of instances that allows a majority."""
+    """Check that the coordinator runs only on the master site, with a number of instances that allows a majority
+    (rule S09).
+    """
     allowed = masters(judged.document)[:1]
     have = judged.expanded.by_type.get(core_params.MIC, ())
     for placed in have:
@@ -119,7 +121,7 @@ def mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def ics(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S10: every site has a site relay, unless the only site is of type `master`."""
+    """Check that every site has a site relay, unless the only site is of type `master` (rule S10)."""
     sites = judged.document.sites
     if len(sites) == 1 and all(site.type == "master" for site in sites.values()):
         return
@@ -133,7 +135,7 @@ def ics(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def dcs(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S11: the master site has a domain centre."""
+    """Check that the master site has a domain centre (rule S11)."""
     for name in masters(judged.document)[:1]:
         if name not in judged.doubt.sites and not rule_input.of_type(judged, core_params.DC, name):
             message, hint = (
@@ -164,7 +166,7 @@ def _or_misspelt(
 
 
 def orders(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S12: `order` is unique within its group."""
+    """Check that no two roles of a group have the same `order` (rule S12)."""
     owner: dict[tuple[str, str, str, int], str] = {}
     for placed in rule_input.enabled(judged):
         if placed.order is None or placed.site is None:
@@ -176,7 +178,9 @@ def orders(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def addresses(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S14: addresses are valid and belong to one server each. Either all servers or none use loopback addresses."""
+    """Check that each address is valid and belongs to only one server, and that either all servers or none use
+    loopback addresses (rule S14).
+    """
     owner: dict[tuple[str, _Address], str] = {}
     private = networks.private_servers(judged.document)
     valid = list(_addresses(judged.document, collector))
@@ -226,7 +230,9 @@ def _address(text: str, path: findings.Path, collector: findings.Findings) -> _A
 
 
 def domains(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S16: sites serve existing domains, every domain is served, and only the master site serves the master domain."""
+    """Check that sites serve only existing domains, that every domain is served, and that only the master site
+    serves the master domain (rule S16).
+    """
     document = judged.document
     known, master_sites = document.domains, masters(document)[:1]
     master = known.get(document.general.master_domain)
@@ -252,8 +258,8 @@ def domains(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def _served(known: Mapping[str, model.Domain], served: Collection[str], collector: findings.Findings) -> None:
-    """S16: every domain is served by a site, and each fqdn is unique. If `served` contains the root, all domains
-    count as served.
+    """Check that every domain is served by a site and has a unique `fqdn` (rule S16). If `served` contains the
+    root domain, all domains count as served.
     """
     owner: dict[str, str] = {}
     for name, domain in known.items():
@@ -276,7 +282,7 @@ def _upwards(fqdn: str) -> Iterator[str]:
 
 
 def requirements(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S17: communication sites have the role types that the document requires."""
+    """Check that each communication site has the role types that the document requires (rule S17)."""
     for name, site in judged.document.sites.items():
         for kind in judged.document.requirements.every_communication_site:
             if site.type == "master" or name in judged.doubt.sites:

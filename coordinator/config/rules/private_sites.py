@@ -7,7 +7,9 @@ _HINT = "move the role to a site with a routed network, or remove `network: priv
 
 
 def reachable(scope: rule_input.Scope, collector: findings.Findings) -> None:
-    """S08, S14: the coordinator, every referenced role and every standby instance can be reached."""
+    """Check that the coordinator, every referenced role and every standby instance is reachable from where it is
+    needed (rules S08 and S14).
+    """
     private = networks.private_servers(scope.document)
     if not private:
         return

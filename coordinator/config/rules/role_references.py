@@ -1,4 +1,5 @@
-"""S08 for `{address:ROLE}` and `{port:ROLE}`: warns about each reference that has no value and therefore stays text.
+"""Warns about each `{address:ROLE}` and `{port:ROLE}` reference that has no value and therefore stays as text
+(rule S08).
 
 These are not errors, because release 0.1.0 accepted any text in braces and its revisions must remain valid.
 """
@@ -10,7 +11,7 @@ _OWN_BRACES = "if the braces belong to the file, set `placeholders: false`"
 
 
 def resolve(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S08: warn about every reference to a role that does not resolve."""
+    """Warn about every reference to a role that does not resolve (rule S08)."""
     if not references.in_body(judged.body) or judged.doubt.names_of("roles"):
         return
     for placed in rule_input.enabled(judged):

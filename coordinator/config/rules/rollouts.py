@@ -9,7 +9,7 @@ from coordinator.support import units
 
 
 def settings(scope: rule_input.Scope, collector: findings.Findings) -> None:
-    """S19: the stages, the stage time and the maintenance window can be used."""
+    """Check that the stages, the stage time and the maintenance window are valid (rule S19)."""
     rollout = rollout_settings.of(scope.document)
     checks = {
         "stages": lambda: rollout_settings.check_stages(tuple(map(str, rollout.stages)), lenient=True),
@@ -24,7 +24,7 @@ def settings(scope: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def time_zones(scope: rule_input.Scope, collector: findings.Findings) -> None:
-    """S19: the time zone of each site exists."""
+    """Check that the time zone of each site exists (rule S19)."""
     known: list[str] = []
     for name, site in scope.document.sites.items():
         if site.timezone and rollout_settings.zone_named(site.timezone) is None:

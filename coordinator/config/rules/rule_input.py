@@ -10,7 +10,7 @@ from coordinator.config import expansion, findings, model, references, topology,
 
 
 class Scope(msgspec.Struct, frozen=True):
-    """One document to validate."""
+    """A document to validate, together with the derived data that the rules share."""
 
     document: model.Document
     expanded: expansion.Expanded

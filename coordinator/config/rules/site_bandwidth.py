@@ -7,7 +7,7 @@ from coordinator.support import units
 
 
 def valid(scope: rule_input.Scope, collector: findings.Findings) -> None:
-    """S19: the `bandwidth` of each site is valid and high enough for a transfer to work."""
+    """Check that the `bandwidth` of each site is valid and high enough for a transfer to work (rule S19)."""
     for name, site in scope.document.sites.items():
         path = ("sites", name, "bandwidth")
         try:

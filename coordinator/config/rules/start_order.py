@@ -13,7 +13,7 @@ from coordinator.config.rules import rule_input
 
 
 def possible(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """S08: no role waits for a role that can never become ready."""
+    """Check that no role waits for another role that can never become ready (rule S08)."""
     if b'"start_after"' not in judged.body:
         return
     waiting = {

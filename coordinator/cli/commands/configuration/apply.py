@@ -48,7 +48,7 @@ have one of these values.
 
 
 class Choice(msgspec.Struct, frozen=True, kw_only=True):
-    """Options of a change."""
+    """The command-line options that `apply` and `rollback` share."""
 
     level: rollout_wait.Level
     timeout: float
@@ -270,7 +270,7 @@ def planned_by(
 
 
 class _Removing(msgspec.Struct, frozen=True):
-    """The removals of a plan. An older coordinator does not report them."""
+    """The part of a plan that lists what the change removes. An older coordinator does not report it."""
 
     removals: removal_guard.Removals = removal_guard.Removals()
 
@@ -278,7 +278,9 @@ class _Removing(msgspec.Struct, frozen=True):
 def agrees(
     console: session.Session, planned: base.Planned, choice: Choice, verb: str = "apply", whole: str = ""
 ) -> bool:
-    """Print the plan and ask the user, unless nothing changes. Raises `RefusedError`."""
+    """Print the plan, and return whether the user confirms it. The user is not asked if nothing changes. Raises
+    `RefusedError` if a change rule rejects the change.
+    """
     plan_text.tell(console, planned.text, planned.left_out, whole)
     if planned.findings:
         console.message(findings.lines(planned.findings, {}))
@@ -326,7 +328,9 @@ class Change:
         whole: str,
         planned: base.Planned | None = None,
     ) -> None:
-        """`whole` is the command that prints the complete plan, and `planned` is the plan that the user has seen."""
+        """Prepare to send a change. `whole` is the command that prints the complete plan, and `planned` is the
+        plan that the user has seen.
+        """
         known = None if choice.yes else planned
         self._seen = f"{known.text}\n{findings.lines(known.findings, {})}" if known else ""
         self._console = console

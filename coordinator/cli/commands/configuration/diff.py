@@ -34,11 +34,11 @@ ACTIVE = "active"
 @options.system
 @printing.output("table", "json", "yaml")
 def diff(words: tuple[str, ...], form: str, *, full: bool, detailed_exitcode: bool) -> int:
-    """Show the differences from A to B by site, server, node and role.
+    """Show the differences from A to B by site, server, worker process and role.
 
-    A and B are a revision (42), a draft (d-7f3a), files, or `active`. A alone is compared with the active revision;
-    without arguments, the active revision is compared with the one before it. Several files are one document, unless
-    they are two and each of them is a whole one.
+    A and B can each be a revision (42), a draft (d-7f3a), files, or `active`. If only A is given, it is compared
+    with the active revision. Without arguments, the active revision is compared with the previous one. Several
+    files are read as one document, except that two complete documents are compared with each other.
     """
     console = session.current()
     client = console.client()

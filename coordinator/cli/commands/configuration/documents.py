@@ -76,7 +76,9 @@ def fmt(files: tuple[str, ...], upgrading: bool, form: str) -> int:
 
 
 def _upgraded(document: model.Document) -> model.Document:
-    """Convert a `tiercast/1` document, and check that the result means the same. Raises `RefusedError`."""
+    """Convert a `tiercast/1` document to `tiercast/2`. Raises `RefusedError` if the conversion would change the
+    document's meaning.
+    """
     result = upgrade.upgraded(document)
     compiled = reading.read([reading.Source("upgraded", msgspec.json.encode(result))]).document
     if compiled is None or not equivalence.same_system(rollout_settings.portable(document), compiled):

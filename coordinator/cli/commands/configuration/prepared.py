@@ -63,7 +63,7 @@ class Waiter:
     def __init__(
         self, console: session.Session, client: api_client.Client, prepared: api_client.Answer, form: str
     ) -> None:
-        """`prepared` is the response to the request that prepared the revision."""
+        """Create the waiter. `prepared` is the response to the request that prepared the revision."""
         self._console = console
         self._poller = polling.Poller(console, client)
         self._prepared = prepared
@@ -190,8 +190,8 @@ def _servers(view: apitypes_prepare.PreparedView) -> Iterator[str]:
 
 
 def chosen(*, prepare: bool, prepared: bool, withdrawn: bool, source: bool) -> None:
-    """Check that at most one of the options is given, and that files are given only if they are needed. Raises
-    `UsageError`.
+    """Raise `UsageError` if more than one of `--prepare`, `--prepared` and `--withdraw` is given, or if files are
+    given with an option that takes none.
     """
     if sum((prepare, prepared, withdrawn)) > 1:
         raise errors.UsageError("--prepare, --prepared and --withdraw cannot be combined")

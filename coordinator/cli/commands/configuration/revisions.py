@@ -108,7 +108,7 @@ def _revision_row(one: base.RevisionView, *, wide: bool) -> tuple[str, ...]:
 @options.system
 @printing.output("table", "json", "yaml", "name")
 def show(revision: str, form: str, *, document: bool) -> int:
-    """Show one revision, or with --document its text."""
+    """Show the details of one revision, or print its document with --document."""
     console = session.current()
     word = urllib.parse.quote(revision.removeprefix("r") if revision[1:].isdigit() else revision, safe="")
     path = f"{api_client.CFG}/revisions/{word}{'/document' if document else ''}"

@@ -47,7 +47,8 @@ def given(command: click.decorators.FC) -> click.decorators.FC:
 
 
 def fields(values: dict[str, Any], *, runs: bool = True) -> dict[str, Any]:
-    """Remove these options from `values`, and return the fields of the request. Raises `UsageError`.
+    """Remove the rollout options from `values`, and return the fields of the request. Raises `UsageError` if the
+    options are invalid or contradict each other.
 
     Only the options that were given are sent, because an older coordinator rejects fields that it does not know.
     """

@@ -33,7 +33,7 @@ class _LostError(errors.ConflictError):
 
 
 class _Lease:
-    """One lease and its key in the queue."""
+    """The lease of one lock request, together with its key in the lock's queue."""
 
     def __init__(self, console: session.Session, key: str, ttl_s: float) -> None:
         self._console = console
@@ -162,7 +162,9 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
 
 
 def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float | None) -> None:
-    """Wait until this lease's key is the oldest in the queue. Raises `_LostError` or `TimedOutError`."""
+    """Wait until this lease's key is the oldest in the queue. Raises `_LostError` if the lease expires, and
+    `TimedOutError` if the lock is still taken after the timeout.
+    """
     announced: str | None = None
     while True:
         try:
