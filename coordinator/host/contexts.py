@@ -46,7 +46,7 @@ class Context(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defa
 
 
 class Contexts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The content of the file."""
+    """The content of the contexts file."""
 
     current: str = ""
     contexts: Mapping[str, Context] = {}
@@ -73,7 +73,9 @@ def path(environment: Mapping[str, str]) -> pathlib.Path:
 
 
 def parsed(data: bytes) -> object:
-    """Parse the file as JSON or YAML. An empty file has no contexts. Raises `UsageError`."""
+    """Parse the file as JSON or YAML. An empty file has no contexts. Raises `UsageError` if the file is
+    malformed.
+    """
     written = decoding.document(data)
     try:
         return msgspec.json.decode(written)
@@ -90,14 +92,16 @@ def parsed(data: bytes) -> object:
 
 
 def _without_nothing(value: object) -> object:
-    """Treat `token:` without a value as missing."""
+    """Treat a key without a value, such as `token:`, as if it were missing."""
     if isinstance(value, dict):
         return {key: _without_nothing(item) for key, item in value.items() if item is not None}
     return value
 
 
 def read(place: pathlib.Path, parse: Callable[[bytes], Any] = parsed) -> Contexts:
-    """Read the contexts. A missing file counts as empty. Raises `UsageError`."""
+    """Read the contexts. A missing file counts as empty. Raises `UsageError` if the file is unreadable, malformed
+    or readable by other users.
+    """
     try:
         mode = stat.S_IMODE(place.stat().st_mode)
         data = place.read_bytes()
@@ -114,14 +118,16 @@ def read(place: pathlib.Path, parse: Callable[[bytes], Any] = parsed) -> Context
 
 
 def write(place: pathlib.Path, contexts: Contexts) -> None:
-    """Replace the content of the file. Raises `UsageError`, `OSError`."""
+    """Replace the content of the file. Raises `UsageError` or `OSError` if the file cannot be updated."""
     change(place, lambda _known: contexts)
 
 
 def write_context(
     place: pathlib.Path, name: str, server: str | Sequence[str], ca_pem: bytes, token: str
 ) -> None:
-    """Add a context, or replace the one of that name, and make it the current one. Raises `UsageError`, `OSError`."""
+    """Add a context, or replace the one of that name, and make it the current one. Raises `UsageError` or
+    `OSError` if the file cannot be updated.
+    """
     servers = server if isinstance(server, str) else tuple(server)
     added = Context(servers, ca_pem.decode("ascii"), token)
     change(place, lambda known: Contexts(current=name, contexts={**known.contexts, name: added}))

@@ -22,7 +22,7 @@ _TEMPORARY_SUFFIX = ".tmp~"
 
 
 class DirectoryDisk:
-    """The files below `root`, which is created if it is missing."""
+    """Reads and atomically replaces the files below `root`. The directory is created if it is missing."""
 
     def __init__(self, root: str | pathlib.Path, often: Collection[str] = ()) -> None:
         """Open the directory. `often` lists files that are replaced frequently, contain no secrets and are read

@@ -10,7 +10,9 @@ _BARE_NUMBER = re.compile(r"[0-9.]+")
 
 
 def seconds(text: str) -> float:
-    """Parse a duration such as `1m30s`. A number without a unit means seconds. Raises `UsageError`."""
+    """Parse a duration such as `1m30s`. A number without a unit means seconds. Raises `UsageError` if the text is
+    not a duration.
+    """
     try:
         return units.seconds(f"{text}s" if _BARE_NUMBER.fullmatch(text) else text)
     except ValueError:

@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable
 import anyio
 
 COLLECT_AFTER = 20_000
-"""The number of new objects after which the garbage collector runs. Decoding a roll-up of a large site creates
-thousands of long-lived objects. With Python's default of 700, the collector took half of the time and freed
-nothing.
+"""The number of new objects after which the garbage collector runs. Decoding the combined acks of a large site
+creates thousands of long-lived objects. With Python's default of 700, the collector took half of the time and
+freed nothing.
 """
 
 

@@ -82,7 +82,7 @@ def _close(descriptors: list[int]) -> None:
 
 
 def write_all(descriptor: int, data: bytes) -> None:
-    """Write at the beginning of an open file."""
+    """Write all of the data at the beginning of an open file."""
     at, left = 0, memoryview(data)
     while left:
         written = os.pwrite(descriptor, left, at)

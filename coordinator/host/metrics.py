@@ -41,7 +41,7 @@ class Metrics:
 
 
 class _Given(registry.Collector):
-    """Metrics that another process measured."""
+    """A Prometheus collector for metrics that another process has measured."""
 
     def __init__(self, families: Iterable[measurements.Family]) -> None:
         self._families = families

@@ -20,7 +20,9 @@ _DER = b"\x30"
 
 
 def read(data: bytes) -> str:
-    """Return the private key in a file's content, which may contain certificates too. Raises `UsageError`."""
+    """Return the private key in a file's content, which may contain certificates too. Raises `UsageError` if the
+    key is missing, encrypted or unsupported.
+    """
     try:
         key = _loaded(data)
     except TypeError:  # it wants a password

@@ -36,7 +36,9 @@ def piped(stdin: BinaryIO, *, new: bool) -> tuple[str, ...]:
 
 
 def next_line(stdin: BinaryIO) -> tuple[bytes, BinaryIO]:
-    """Read one line, and return it with the stream from which to read the next one. Raises `UsageError`."""
+    """Read one line, and return it with the stream from which to read the next one. Raises `UsageError` if the
+    input cannot be read.
+    """
     line = _line(stdin)
     if not _is_wide(line):
         return line, stdin
@@ -48,8 +50,8 @@ def next_line(stdin: BinaryIO) -> tuple[bytes, BinaryIO]:
 
 
 def readings(data: bytes, source: str, *, new: bool) -> tuple[str, ...]:
-    """Return the possible decodings of the first line of `data`, with the standard one first. Raises
-    `UsageError`.
+    """Return the possible decodings of the first line of `data`, with the standard one first. Raises `UsageError`
+    if the line is not printable text.
     """
     former = io.TextIOWrapper(io.BytesIO(data), "utf-8", "surrogateescape").readline().rstrip("\r\n")
     try:

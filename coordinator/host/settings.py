@@ -45,8 +45,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read(environment: Mapping[str, str], flags: Mapping[str, str | None] | None = None) -> Settings:
-    """Read the settings. Options override environment variables, which override the defaults. Raises
-    `UsageError`.
+    """Read the settings. Options override environment variables, which override the defaults. Raises `UsageError`
+    if a setting is invalid.
     """
     fields = Settings.__struct_fields__
     result = {field: variable(environment, PREFIX + field.upper()) for field in fields}
@@ -80,9 +80,9 @@ class Layout:
         self.ledger = self.root / "ledger"
         self.store = self.root / "store"
         self.artifacts = self.root / "artifacts"
-        """The coordinator's artifacts."""
+        """The directory in which a coordinator stores artifacts."""
         self.releases = self.root / "releases"
-        """The artifacts that this server's programs run from."""
+        """The directory of the artifacts that this server's programs run from."""
         self.nodes = self.root / "nodes"
         self.state = self.root / "state"
         self.run = self.root / "run"

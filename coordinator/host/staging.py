@@ -36,7 +36,7 @@ def check_unused(root: pathlib.Path) -> None:
 @contextlib.contextmanager
 def filled(root: pathlib.Path) -> Iterator[disk.DirectoryDisk]:
     """Yield a disk on which to write `ENTRIES`, and move them into `root` when the context exits. Raises
-    `InUseError` or `OSError`.
+    `InUseError` if `root` is not an empty directory, and `OSError` if it cannot be written.
     """
     check_unused(root)
     existed = root.exists()

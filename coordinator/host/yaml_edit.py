@@ -10,7 +10,7 @@ import msgspec
 import yaml
 
 _Edit = tuple[int, int, str]
-"""Replaces the text between two offsets."""
+"""An edit that replaces the text between two offsets with a new text."""
 
 
 def changed(text: str, wanted: Mapping[str, Any]) -> str:

@@ -383,7 +383,7 @@ class Mic:
         """Run a request as the owner of its token if the permission table allows that, and audit a denial.
 
         If the caller presented a client certificate instead, `certified` is the id of its token. Raises
-        `TiercastError`.
+        `TiercastError` if the request is denied or fails.
         """
         arrived = self.ctx.clock.monotonic()
         caller = context.Caller(
@@ -404,7 +404,9 @@ class Mic:
             raise
 
     async def _proven(self, verb: permissions.Proven, data: bytes) -> msgspec.Struct:
-        """Respond to a machine whose request carries its own proof. A denial is audited without a user name."""
+        """Handle a request that is authenticated by a signature or proof instead of a token. A denial is audited
+        without a user name.
+        """
         carried = join_messages.carried(data)
         caller = context.Caller("", carried.source[: limits.NAME_CHARACTERS], verb, "")
         try:

@@ -32,7 +32,7 @@ _LOG = logs.Log("mic")
 
 
 class Memory(msgspec.Struct, frozen=True):
-    """State that is kept outside the store."""
+    """The coordinator's state that is kept on this server outside the store."""
 
     mark: high_water_mark.HighWater
     seed: bootstrap.Seed | None
@@ -84,7 +84,7 @@ async def _remember(
     mark: high_water_mark.HighWater, content: mirror.Content, held: leadership.Office
 ) -> None:
     """Record the latest issued revision in the high-water mark file, or give up the leadership if that fails.
-    Raises `NoSpaceError` or `OSError`.
+    Raises `NoSpaceError` or `OSError` if the file cannot be written.
     """
     try:
         await anyio.to_thread.run_sync(mark.raise_to, high_water_mark.mark_of(content))
@@ -101,7 +101,7 @@ async def _remember(
 
 async def _keep(held: leadership.Office) -> None:
     """Renew the lease, because reading the store on a slow machine can take most of the lease's time to live.
-    Raises `DeposedError`.
+    Raises `DeposedError` if the lease has already expired.
     """
     if math.isfinite(held.left_s):
         with contextlib.suppress(errors.NoQuorumError, errors.NoSpaceError, errors.UnknownOutcomeError):

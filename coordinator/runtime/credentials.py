@@ -87,8 +87,8 @@ def _marks(layout: settings.Layout) -> object:
 
 
 def read(layout: settings.Layout) -> Papers:
-    """Read the server's credentials from disk. Raises `NotFoundError`, `DamagedError`, `SignatureError` or
-    `OSError`.
+    """Read the server's credentials from disk. Raises `NotFoundError` if the server has no identity,
+    `DamagedError` or `SignatureError` if a file is corrupt, and `OSError` if one cannot be read.
     """
     root = disk.DirectoryDisk(layout.root)
     identity = authority.Identity.load(root)

@@ -44,5 +44,5 @@ async def rollback(ctx: context.RequestContext, request: base.Rollback) -> Undon
 
 
 async def rollout(ctx: context.RequestContext, request: base.WaitRollout) -> base.RolloutView:
-    """Return the state of a rollout. Raises `NotFoundError`."""
+    """Return the state of a rollout. Raises `NotFoundError` if no such rollout is stored."""
     return await status.rollout(ctx, context.Caller(NAME, "", VERB, ""), request)

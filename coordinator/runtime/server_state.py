@@ -77,7 +77,9 @@ class Home(msgspec.Struct, frozen=True):
 
 
 def find(context: role.Context) -> Home:
-    """Load the state of the role's server. Raises `NotFoundError`, `DamagedError` or `SignatureError`."""
+    """Load the state of the role's server. Raises `NotFoundError` if the server has no identity, and
+    `DamagedError` or `SignatureError` if its files are corrupt.
+    """
     return load(settings.Layout(context.server_directory), context.clock)
 
 

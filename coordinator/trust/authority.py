@@ -44,11 +44,11 @@ class Authority(msgspec.Struct, frozen=True):
     ca_key_pem: bytes
     ca_pem: bytes
     signing_private: bytes
-    """Raw Ed25519 seed."""
+    """The private signing key, as a raw Ed25519 seed."""
     chain: tuple[bytes, ...] = ()
     """Cross-certificates from this CA back to the first one (PEM), each signed by the root before it; newest first."""
     number: int = 1
-    """Serial number; each rotation increments it."""
+    """The serial number of this set of keys. Each rotation increments it."""
     former_secret_keys: tuple[bytes, ...] = ()
     """The encryption keys for secrets that were in use before each rotation of the signing key, newest first. Old
     snapshots need them.
@@ -107,7 +107,9 @@ class Authority(msgspec.Struct, frozen=True):
 
     @classmethod
     def decode(cls, data: bytes) -> "Authority":
-        """Decode the result of `encode`. Raises `DamagedError` or `NewerError`."""
+        """Decode the result of `encode`. Raises `DamagedError` if the data cannot be read, and `NewerError` if a
+        newer version wrote it.
+        """
         format_number.check(ROTATED_FILE, format_number.of(data))
         try:
             return msgspec.msgpack.decode(data, type=cls)
@@ -205,11 +207,11 @@ class Bundle(msgspec.Struct, frozen=True):
     trust: bytes
     admission: bytes
     parents: tuple[tuple[str, int], ...]
-    """Address and port of each parent to subscribe to."""
+    """The address and port of each parent that the new server connects to first."""
 
 
 class _BundleFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The bundle as JSON; bytes are base64."""
+    """The JSON form of an enrolment bundle, in which bytes are encoded as base64."""
 
     tiercast: int
     key_pem: bytes

@@ -20,13 +20,13 @@ _RENEW = b"renew"
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """The request as it is sent."""
+    """A certificate renewal request in the form in which it is sent."""
 
     server_id: names.ServerId
     csr: bytes
-    """Certificate signing request (PKCS #10, PEM) of the new key."""
+    """The certificate signing request (PKCS #10, PEM) for the new key."""
     public: bytes
-    """Public key (PEM) that signs this request."""
+    """The public key (PEM) that verifies the signature of this request."""
     uses: bool
     """Whether the server already uses the new key, so that the previous key can be removed from its membership
     record.
@@ -45,15 +45,15 @@ class Renewed(msgspec.Struct, frozen=True):
 
 
 class Wanted(msgspec.Struct, frozen=True):
-    """A request whose signatures are valid."""
+    """A certificate renewal request whose signatures have been verified."""
 
     server_id: names.ServerId
     public_pem: bytes
     """The public key to certify."""
     digest: str
-    """Digest of `public_pem`."""
+    """The digest of the public key to certify."""
     signer: str
-    """Digest of the key that signed the request."""
+    """The digest of the key that signed the request."""
     uses: bool
 
 

@@ -49,7 +49,7 @@ class Span(msgspec.Struct, frozen=True):
 
 
 class Issuer(msgspec.Struct, frozen=True):
-    """The root certificate and its private key, PEM."""
+    """A CA's root certificate and private key, both in PEM format."""
 
     key_pem: bytes
     ca_pem: bytes
@@ -73,7 +73,7 @@ def public_pem(key_pem: bytes) -> bytes:
 
 def key_digest(key: object) -> str:
     """Return the hexadecimal sha256 of a public key's DER form, as used in membership records. Raises
-    `IdentityError`.
+    `IdentityError` if the key is not ECDSA P-256.
     """
     if not isinstance(key, ec.EllipticCurvePublicKey):
         raise errors.IdentityError("the key is not ECDSA P-256")
@@ -260,7 +260,7 @@ def is_of(cert_pem: bytes, ca_pem: bytes) -> bool:
 
 def belonging(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> tuple[names.ClusterId, names.ServerId]:
     """Check that the key, certificate and CA belong together, and return the cluster id and server id. Raises
-    `DamagedError`.
+    `DamagedError` if they do not.
     """
     try:
         certificate = x509.load_pem_x509_certificate(cert_pem)

@@ -26,7 +26,7 @@ class Crowd:
         self._by_source: dict[str, OrderedDict[int, Callable[[], object]]] = {}
         self._sources: dict[int, str] = {}
         self.pushed_out = 0
-        """Number of evicted connections."""
+        """The number of connections that have been evicted so far."""
 
     def __len__(self) -> int:
         return len(self._sources)

@@ -25,7 +25,7 @@ _NOBODYS = b"\0" * SALT_BYTES
 
 
 class Cost(msgspec.Struct, frozen=True):
-    """Cost of one hash; tests use a small one."""
+    """The argon2id parameters that determine the cost of one hash. Tests use a low cost."""
 
     memory_kib: int = limits.PASSWORD_MEMORY_KIB
     passes: int = limits.PASSWORD_PASSES

@@ -13,7 +13,9 @@ class PeerIdentity(msgspec.Struct, frozen=True):
     server_id: names.ServerId
     cluster: names.ClusterId
     expired: bool
-    """The certificate has expired: the peer may only receive signed objects, ack and renew."""
+    """Whether the certificate has expired. If so, the peer may only receive signed objects, send acks and renew
+    its certificate.
+    """
     key: str = ""
     """The hexadecimal sha256 of the peer's public key, as used in its membership record."""
     issuer: str = ""

@@ -26,7 +26,7 @@ _NONCE_BYTES = 12
 
 class _Box(msgspec.Struct, frozen=True, array_like=True):
     public: bytes
-    """Ephemeral public key, uncompressed point."""
+    """The sender's ephemeral public key, as an uncompressed point."""
     nonce: bytes
     data: bytes
 

@@ -18,7 +18,7 @@ PIECE_BYTES = 64 * 1024  # 2 s at 256 kbit/s, so that a dozen servers can share 
 
 
 class Wanted(msgspec.Struct, frozen=True, array_like=True):
-    """The signed part of a request."""
+    """The signed part of a server's request for a secret."""
 
     server_id: names.ServerId
     public_pem: bytes
@@ -33,7 +33,7 @@ class Wanted(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """The request as it is sent."""
+    """A server's request for a secret, in the form in which it is sent."""
 
     wanted: Wanted
     signature: bytes
@@ -49,7 +49,9 @@ class Piece(msgspec.Struct, frozen=True):
 
 
 def read(cluster: names.ClusterId, data: bytes) -> tuple[Wanted, str]:
-    """Return a request and the digest of the key that signed it. Raises `UnauthenticatedError`."""
+    """Return a request and the digest of the key that signed it. Raises `UnauthenticatedError` if the signature
+    is invalid.
+    """
     try:
         request = msgspec.msgpack.decode(data, type=Request)
         signer = certificates.public_key(request.wanted.public_pem)

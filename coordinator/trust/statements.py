@@ -31,7 +31,9 @@ def sign(identity: authority.Identity, kind: str, payload: bytes) -> bytes:
 
 
 def verify(cluster: names.ClusterId, kind: str, data: bytes) -> Statement:
-    """Decode a statement, and verify its signature with the public key that it contains. Raises `SignatureError`."""
+    """Decode a statement, and verify its signature with the public key that it contains. Raises `SignatureError`
+    if the statement was altered or belongs to another system.
+    """
     try:
         statement = msgspec.msgpack.decode(data, type=Statement)
         signed = _signed_bytes(cluster, kind, statement.server_id, statement.payload)

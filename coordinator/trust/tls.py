@@ -78,13 +78,15 @@ def pinned_client_context(ca_pem: bytes) -> ssl.SSLContext:
 
 
 def peer_identity(peer: ssl.SSLObject, cluster: names.ClusterId, wall_s: float) -> peers.PeerIdentity:
-    """Return the peer's identity after a completed handshake. Raises `IdentityError`."""
+    """Return the peer's identity after a completed handshake. Raises `IdentityError` if the peer has no
+    certificate of this cluster.
+    """
     return identified(peer.getpeercert(True), cluster, wall_s)
 
 
 def identified(der: bytes | None, cluster: names.ClusterId, wall_s: float) -> peers.PeerIdentity:
     """Return the server that a verified certificate identifies. `wall_s` only determines the `expired` flag.
-    Raises `IdentityError`.
+    Raises `IdentityError` if the certificate is unreadable or belongs to another cluster.
     """
     if der is None:
         raise errors.IdentityError("the peer did not present a certificate")
@@ -104,7 +106,9 @@ def identified(der: bytes | None, cluster: names.ClusterId, wall_s: float) -> pe
 
 
 def identified_pem(pem: bytes, cluster: names.ClusterId, wall_s: float) -> peers.PeerIdentity:
-    """Return the server that a PEM certificate identifies; see `identified`. Raises `IdentityError`."""
+    """Return the server that a PEM certificate identifies; see `identified`. Raises `IdentityError` if the
+    certificate is unreadable or belongs to another cluster.
+    """
     try:
         der = x509.load_pem_x509_certificate(pem).public_bytes(serialization.Encoding.DER)
     except certificates.UNREADABLE as wrong:

@@ -1,1 +1,3 @@
-"""The coordinator's side of artifacts: their names, uploads, pinning in documents, and where they run."""
+"""Handles artifacts on the coordinator: their names and uploads, the digests that documents record for them, and
+where they run.
+"""

@@ -94,7 +94,7 @@ async def read(store: port.Store) -> dict[str, Record]:
 
 
 async def attach(ctx: context.RequestContext, content: depot.Depot) -> None:
-    """Load the records into a coordinator that is about to serve requests."""
+    """Load the artifact records into a coordinator that is about to serve requests."""
     of(ctx).records, of(ctx).attached = await read(ctx.store), content
 
 

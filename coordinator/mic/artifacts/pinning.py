@@ -1,4 +1,6 @@
-"""Pins the artifacts of a document to their digests, and rejects a document whose artifacts do not exist."""
+"""Adds the digest of each artifact to its references in a document (pins the artifact), and rejects a document
+whose artifacts do not exist.
+"""
 
 import anyio.to_thread
 import msgspec
@@ -33,7 +35,9 @@ async def resolve(
 
 
 def check(ctx: context.RequestContext, document: document_source.Prepared) -> None:
-    """Raise `NotFoundError` or `RefusedError` unless every role's artifacts are stored and pinned to their content."""
+    """Raise `NotFoundError` or `RefusedError` unless every artifact that a role uses is stored and has the digest
+    that the document specifies.
+    """
     if not artifact_references.may_be_in(document.body):
         return
     known, active = catalogue.of(ctx), _active(ctx)

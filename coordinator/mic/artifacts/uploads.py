@@ -25,7 +25,7 @@ PACK_BYTES = (
 
 
 class _Admission:
-    """The verification and replication of one upload."""
+    """The background task that verifies and replicates one uploaded artifact."""
 
     job: depot.Job
 
@@ -47,7 +47,9 @@ class Uploads:
 async def upload(
     ctx: context.RequestContext, _caller: context.Caller, request: artifacts.UploadPart
 ) -> artifacts.Received:
-    """Append a part to an incomplete upload. Raises `UsageError`, `TooLargeError` or `NoSpaceError`."""
+    """Append a chunk to an incomplete upload. Raises `UsageError` if the chunk lies outside the upload,
+    `TooLargeError` if the upload exceeds the size limit, and `NoSpaceError` if the disk is full.
+    """
     if request.size > PACK_BYTES:
         raise errors.TooLargeError(f"the upload is too large: {request.size} bytes (limit {PACK_BYTES})")
     if not 0 <= request.offset <= request.offset + len(request.data) <= request.size:
@@ -78,9 +80,9 @@ def _append(artifact_store: store.Store, path: pathlib.Path, request: artifacts.
 async def put(
     ctx: context.RequestContext, caller: context.Caller, request: artifacts.Put
 ) -> artifacts.Stored:
-    """Give uploaded content its name, after the content has been verified and replicated.
-
-    Raises `UsageError`, `ConflictError`, `NoSpaceError` or `NoQuorumError`.
+    """Store uploaded content under its name, after the content has been verified and replicated. Raises
+    `UsageError` for an invalid name, `ConflictError` if the name belongs to other content, `NoSpaceError` if
+    there is no space for another artifact, and `NoQuorumError` if too few coordinators have a copy.
     """
     _check(ctx, request)
     known, admissions = catalogue.of(ctx), ctx.component(Uploads).admissions

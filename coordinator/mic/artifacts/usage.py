@@ -25,7 +25,7 @@ Layout = Mapping[names.ServerName, artifact_references.ByRole]
 
 
 class Use(msgspec.Struct, frozen=True, gc=False):
-    """One role that runs artifacts or should run them."""
+    """The state of one role that runs artifacts or should run them."""
 
     site: names.SiteName
     server: names.ServerName
@@ -33,7 +33,7 @@ class Use(msgspec.Struct, frozen=True, gc=False):
     wanted: tuple[Reference, ...]
     runs: tuple[Reference, ...]
     state: str
-    """One of the states of `artifacts.Versions`."""
+    """The role's state, which is one of those that `artifacts.Versions` lists."""
     is_downloading: bool = False
     detail: str = ""
 

@@ -35,7 +35,7 @@ async def listed(
 async def status(
     ctx: context.RequestContext, _caller: context.Caller, request: artifacts.Named
 ) -> artifacts.ArtifactStatus:
-    """Describe an artifact site by site. Raises `NotFoundError`."""
+    """Describe an artifact site by site. Raises `NotFoundError` if the artifact does not exist."""
     record = catalogue.of(ctx).find(request.name)
     reference, uses = Reference(record.name, record.digest), await usage.uses(ctx)
     running: dict[str, list[usage.Use]] = collections.defaultdict(list)
@@ -104,7 +104,9 @@ async def _prepared(
 async def download(
     ctx: context.RequestContext, _caller: context.Caller, request: artifacts.Download
 ) -> artifacts.Content:
-    """Return a part of an artifact's pack. Raises `NotFoundError` or `UsageError`."""
+    """Return one chunk of a packed artifact. Raises `NotFoundError` if the coordinator has no intact copy, and
+    `UsageError` if the offset or length is invalid.
+    """
     record = catalogue.of(ctx).find(request.name)
     depot = catalogue.of(ctx).depot
     if request.offset < 0 or not 0 < request.length <= artifacts.CHUNK_BYTES:
@@ -139,7 +141,7 @@ def _read(path: pathlib.Path, digest: str, request: artifacts.Download) -> artif
 async def remove(
     ctx: context.RequestContext, caller: context.Caller, request: artifacts.Named
 ) -> artifacts.Artifact:
-    """Remove an artifact that nothing uses. Raises `NotFoundError` or `RefusedError`."""
+    """Remove an artifact. Raises `NotFoundError` if it does not exist, and `RefusedError` if it is in use."""
     async with ctx.write_lock:
         ctx.may_change()
         record = catalogue.of(ctx).find(request.name)

@@ -89,7 +89,7 @@ def _fault(finding: findings.Finding, text: str) -> base.Fault:
 
 
 def judged(files: Sequence[tuple[str, bytes]], catalogues: Callable[[], role.Catalogue]) -> reading.Reading:
-    """Read and validate the files; runs in this process or in a child process."""
+    """Read and validate the files of a document. The function can run in this process or in a child process."""
     return reading.check([reading.Source(name, data) for name, data in files], catalogues())
 
 
@@ -128,7 +128,9 @@ def _check_names(called: Sequence[str]) -> None:
 
 
 async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared:
-    """Return the valid document that a request refers to. Raises `InvalidError`, `NotFoundError`, `UsageError`."""
+    """Return the valid document that a request refers to. Raises `InvalidError` if the document has errors,
+    `NotFoundError` if the draft or revision does not exist, and `UsageError` if the request is malformed.
+    """
     ready = await _named(ctx, source)
     if not source.revision and any(
         kind.may_be_in(ready.body) for kind in (artifact_references, secret_references)
@@ -202,8 +204,8 @@ def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
 
 
 def _with_active_pins(ctx: context.RequestContext, ready: Prepared) -> Prepared:
-    """Add the active revision's pinned versions to a document, so that uploading that revision's files again is
-    not a change.
+    """Add the secret versions and artifact digests of the active revision to a document, so that uploading that
+    revision's files again does not count as a change.
     """
     active, document = ctx.state.expanded, ready.document
     if digests := dict(reference for _role, reference in artifact_references.in_use(active)):
@@ -238,7 +240,7 @@ async def _named(ctx: context.RequestContext, source: base.Source) -> Prepared:
 
 
 async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
-    """Load a draft. Raises `NotFoundError` or `InvalidError`.
+    """Load a draft. Raises `NotFoundError` if it does not exist, and `InvalidError` if it has errors.
 
     The canonical form is used if possible, because it is much faster to read. A draft with errors or warnings is
     read from its text.
@@ -257,7 +259,7 @@ async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
 
 
 async def draft(ctx: context.RequestContext, draft_id: str) -> tuple[base.File, ...]:
-    """Return the files of a draft. Raises `NotFoundError`."""
+    """Return the files of a draft. Raises `NotFoundError` if the draft does not exist."""
     if draft_id not in ctx.state.drafts:
         raise errors.NotFoundError(
             f"there is no draft {draft_id[:64]}", hint="upload it again; only the most recent drafts are kept"
@@ -273,7 +275,9 @@ async def texts(ctx: context.RequestContext, prefix: bytes) -> tuple[base.File, 
 
 
 async def kept_revision(ctx: context.RequestContext, revision: int) -> Prepared:
-    """Load an earlier revision's document for display, even if it is no longer valid. Raises `NotFoundError`."""
+    """Load an earlier revision's document for display, even if it is no longer valid. Raises `NotFoundError` if
+    the revision is not stored.
+    """
     body = await ctx.body(revision)
     if body is None:
         raise errors.NotFoundError(
@@ -286,7 +290,7 @@ async def kept_revision(ctx: context.RequestContext, revision: int) -> Prepared:
 async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
     """Return the document of a revision after validating it again, because role types may have changed.
 
-    Raises `NotFoundError` or `InvalidError`.
+    Raises `NotFoundError` if the revision is not stored, and `InvalidError` if it is no longer valid.
     """
     body = await ctx.body(revision)
     if body is None:
@@ -311,7 +315,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
 
 
 def of_document(document: model.Document, files: tuple[records.Text, ...] = ()) -> Prepared:
-    """Return a document that the coordinator has derived itself, such as a step of a migration."""
+    """Prepare a document for planning that the coordinator has generated itself, such as a step of a migration."""
     body = model.canonical(document)
     return Prepared(document, body, model.digest(body), (), files)
 

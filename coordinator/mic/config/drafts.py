@@ -192,7 +192,9 @@ async def drafts(
 
 
 async def show(ctx: context.RequestContext, _caller: context.Caller, request: base.Show) -> base.Shown:
-    """Return a revision or a draft, including its uploaded text if requested. Raises `NotFoundError`."""
+    """Return a revision or a draft, including its uploaded text if requested. Raises `NotFoundError` if it is not
+    stored.
+    """
     if request.draft:
         files = await document_source.draft(ctx, request.draft)
         return base.Shown(None, files if request.document else (), _draft(ctx.state.drafts[request.draft]))

@@ -47,7 +47,7 @@ async def active_document(ctx: context.RequestContext) -> document_source.Prepar
 async def pinned(
     ctx: context.RequestContext, ready: document_source.Prepared, rotation: Rotation | None
 ) -> document_source.Prepared:
-    """Return the document with each secret pinned to its current version. Raises `InvalidError` if a secret is
+    """Return the document with the current version of each secret filled in. Raises `InvalidError` if a secret is
     missing or unsuitable.
     """
     if not secret_references.may_be_in(ready.body):

@@ -20,7 +20,7 @@ KIND = "hold"
 """The event kind for maintenance periods and freezes."""
 _LOG = logs.Log("mic")
 _Subject = tuple[str, str]
-"""A server and a site, one of which is empty."""
+"""The server or site to which a hold applies, as a pair of names of which one is empty."""
 
 
 async def listed(
@@ -42,8 +42,8 @@ def views(ctx: context.RequestContext) -> tuple[apitypes_holds.Hold, ...]:
 async def maintain(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.Maintain
 ) -> apitypes_holds.Holds:
-    """Begin or extend the maintenance of servers and sites. Raises `UsageError`, `NotFoundError` or
-    `NoSpaceError`.
+    """Begin or extend a maintenance period for servers and sites. Raises `UsageError` for an invalid request,
+    `NotFoundError` for an unknown name, and `NoSpaceError` if no further period can be stored.
     """
     async with ctx.write_lock:
         ctx.may_change()
@@ -93,7 +93,9 @@ def _held(name: str, current: Iterable[_Subject]) -> _Subject:
 
 
 def _meant(ctx: context.RequestContext, words: Iterable[str]) -> list[_Subject]:
-    """Resolve names to servers and sites. Raises `UsageError` or `NotFoundError`."""
+    """Resolve names to servers and sites. Raises `UsageError` if no name is given or a name is ambiguous, and
+    `NotFoundError` if a name is unknown.
+    """
     document = ctx.state.document
     servers = {*membership.by_name(ctx.state.content), *document.servers}
     known: Mapping[str, frozenset[str]] = {
@@ -130,8 +132,8 @@ def _listed(subjects: Iterable[_Subject]) -> str:
 async def freeze(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.Freeze
 ) -> apitypes_holds.Holds:
-    """Freeze one site or the whole system until a given time. Raises `UsageError`, `NotFoundError` or
-    `NoSpaceError`.
+    """Freeze one site or the whole system until a given time. Raises `UsageError` for an invalid end time or
+    reason, `NotFoundError` for an unknown site, and `NoSpaceError` if no further freeze can be stored.
     """
     async with ctx.write_lock:
         ctx.may_change()
@@ -172,7 +174,9 @@ def _subject(site: str) -> str:
 
 
 def _lasting(ctx: context.RequestContext, until: float, seconds: float, message: str) -> tuple[float, str]:
-    """Validate and return the end time and the reason of a maintenance period or freeze. Raises `UsageError`."""
+    """Validate and return the end time and the reason of a maintenance period or freeze. Raises `UsageError` if
+    either is invalid.
+    """
     wall = ctx.clock.wall()
     if bool(until) == bool(seconds) or not math.isfinite(until + seconds):
         raise errors.UsageError(

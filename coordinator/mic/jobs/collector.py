@@ -50,14 +50,14 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
 
 
 class _Collector:
-    """One step of the controller."""
+    """Performs one pass of the job controller, which polls the servers and stores their reports."""
 
     def __init__(self, ctx: context.RequestContext) -> None:
         self._ctx = ctx
         self._progress = ctx.component(_Progress)
 
     def ask(self, tasks: anyio.abc.TaskGroup) -> None:
-        """Start the requests that are due."""
+        """Start the requests to servers that are due."""
         ctx = self._ctx
         table, jobs, now = servers.known(ctx), servers.placed(ctx), ctx.clock.monotonic()
         due: list[servers.Job] = []
@@ -74,7 +74,7 @@ class _Collector:
                 self._deliver(queued, jobs, tasks)
 
     async def save(self) -> None:
-        """Store what the requests have returned."""
+        """Store the responses that the servers have returned."""
         ctx = self._ctx
         table, now = servers.known(ctx), ctx.clock.monotonic()
         delivered = {run for run, _role in self._progress.delivered}

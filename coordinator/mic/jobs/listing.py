@@ -16,7 +16,9 @@ REFRESH_S = 3.0  # a server that takes longer is shown with its last known state
 async def listed(
     ctx: context.RequestContext, caller: context.Caller, request: jobs.ListJobs
 ) -> jobs.JobsView:
-    """Return a page of jobs by site, server and name, after asking the connected servers. Raises `NotFoundError`."""
+    """Return a page of jobs by site, server and name, after asking the connected servers. Raises `NotFoundError`
+    if a selector names an unknown label or template.
+    """
     selector = selection.Selector(request.site, request.server, request.label, request.like)
     selected = selection.select(ctx.state.expanded, selector, visibility.sites(ctx, caller.person))
     matching = sorted(

@@ -36,7 +36,9 @@ _REJECTIONS = {
 async def start(
     ctx: context.RequestContext, caller: context.Caller, request: jobs.StartRuns
 ) -> jobs.RunsView:
-    """Order one run of each job. Raises `NotFoundError` or `RefusedError`, in which case nothing was started."""
+    """Tell the servers to run each job once. Raises `NotFoundError` for an unknown role, and `RefusedError` if a
+    role is not a job that can run. In both cases, no job is started.
+    """
     selected = _jobs(ctx, caller, request.roles)
     key = caller.request or ctx.deps.random.token(16)
     run = hashlib.sha256(f"{caller.name}\0{key}".encode()).hexdigest()[:16]
@@ -123,7 +125,9 @@ async def _queue(
 async def results(
     ctx: context.RequestContext, caller: context.Caller, request: jobs.ReadRuns
 ) -> jobs.RunsView:
-    """Ask the servers for the state of runs. Raises `NotFoundError` or `RefusedError`."""
+    """Ask the servers for the state of runs. Raises `NotFoundError` for an unknown role, and `RefusedError` if a
+    role is not a job that can run.
+    """
     selected = _jobs(ctx, caller, request.runs)
     until = ctx.clock.monotonic() + min(max(request.wait_s, 0.0), WAIT_S)
     responses: dict[str, tuple[str, bytes]] = {}

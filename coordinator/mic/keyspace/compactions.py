@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 
 class Compactions:
-    """The revision up to which each prefix was compacted."""
+    """Records the revision up to which each key prefix has been compacted."""
 
     def __init__(self) -> None:
         self._revisions: dict[bytes, int] = {}

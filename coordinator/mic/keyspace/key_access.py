@@ -22,7 +22,9 @@ hashes of tokens and passwords.
 
 
 def full(name: bytes) -> bytes:
-    """Return the store key for the name of a user's key. Raises `UsageError` or `TooLargeError`."""
+    """Return the store key for the name of a user's key. Raises `UsageError` if the name is empty, and
+    `TooLargeError` if it is too long.
+    """
     key = name if name.startswith(b"/") else keys.KV + name
     if key == keys.KV:
         raise errors.UsageError(
@@ -33,7 +35,9 @@ def full(name: bytes) -> bytes:
 
 
 def full_prefix(name: bytes) -> bytes:
-    """Like `full`, but for a prefix. An empty name stands for everything under `/kv/`. Raises `TooLargeError`."""
+    """Return the store's key prefix for a user's prefix. An empty name stands for everything under `/kv/`. Raises
+    `TooLargeError` if the prefix is too long.
+    """
     return _bounded(name if name.startswith(b"/") else keys.KV + name)
 
 
@@ -120,7 +124,7 @@ def shown(key: bytes) -> str:
 
 
 def given(text: str, encoding: kv.Encoding) -> bytes:
-    """Decode a key or value of a request. Raises `UsageError`."""
+    """Decode a key or value of a request. Raises `UsageError` if it is not in the request's encoding."""
     try:
         return base64.b64decode(text, validate=True) if encoding else text.encode()
     except ValueError as wrong:  # invalid base64 or UTF-8, or characters outside ASCII

@@ -21,7 +21,7 @@ class _Past(msgspec.Struct, frozen=True):
 
 
 class QuietRanges:
-    """The ranges of all watches on one coordinator."""
+    """Tracks the key ranges of all watches on one coordinator, and the periods in which they did not change."""
 
     def __init__(self) -> None:
         self._open: dict[Range, dict[object, Callable[[], tuple[int, int]]]] = {}

@@ -67,7 +67,9 @@ class Usage:
         self._counted.set()
 
     async def counted(self) -> None:
-        """Wait until the initial count of all keys is complete. Raises `NoCoordinatorError`."""
+        """Wait until the initial count of all keys is complete. Raises `NoCoordinatorError` if the count takes
+        too long.
+        """
         with anyio.move_on_after(COUNTED_S):
             await self._counted.wait()
             return
@@ -80,7 +82,8 @@ class Usage:
         """Reserve quota for a write until the usage count includes that write. `puts` maps each key to the size
         of its value.
 
-        Raises `NoSpaceError` or `NoCoordinatorError`.
+        Raises `NoSpaceError` if the write would exceed the quota, and `NoCoordinatorError` if the keys have not
+        been counted yet.
         """
         await self.counted()
         held = Held(

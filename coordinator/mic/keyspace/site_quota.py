@@ -11,7 +11,7 @@ Growth = Mapping[bytes, tuple[int, int]]
 
 
 class SiteQuota:
-    """The usage under each published prefix."""
+    """Tracks the number and size of the keys under each published prefix."""
 
     def __init__(self, sites: Sites, sizes: Mapping[bytes, int]) -> None:
         """Count the existing keys. `sizes` gives the size of every key, including the key's name."""
@@ -28,7 +28,9 @@ class SiteQuota:
             self._used[prefix][1] += size_bytes
 
     def check(self, growth: Growth, pending: Iterable[Growth]) -> None:
-        """Check a write, together with the writes that are not counted yet. Raises `NoSpaceError`."""
+        """Raise `NoSpaceError` if a write, together with the writes that are not counted yet, would exceed a
+        site's limits.
+        """
         grown = {prefix for key, added in growth.items() if any(added) for prefix in self._matcher.of(key)}
         if not grown:
             return

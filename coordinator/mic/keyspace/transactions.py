@@ -45,7 +45,7 @@ class Branches(msgspec.Struct, frozen=True):
 
 
 class Publisher(Protocol):
-    """What requests need from `kv.publishing.Publisher`."""
+    """The interface of `kv.publishing.Publisher` that request handlers use."""
 
     @property
     def stored(self) -> Mapping[names.ServerName, tuple[int, int]]: ...
@@ -289,11 +289,13 @@ class _Marker(msgspec.Struct, frozen=True):
 
     key: bytes
     digest: bytes
-    """Digest of the whole request."""
+    """The digest of the whole request, which detects an id that is reused for a different request."""
     lease: int
 
     def result(self, item: port.KeyValue) -> port.TxnResult:
-        """Return the result of the request's first execution. Raises `ReusedKeyError`."""
+        """Return the result of the request's first execution. Raises `ReusedKeyError` if the id was used for a
+        different request.
+        """
         if item.value[1:] != self.digest:
             raise errors.ReusedKeyError(
                 "this request id was already used for a different change",

@@ -11,7 +11,7 @@ import anyio
 
 
 class WriteLock:
-    """The lock of one keyspace."""
+    """A readers-writer lock that orders the writes to users' keys."""
 
     def __init__(self) -> None:
         self._turn = anyio.Lock()

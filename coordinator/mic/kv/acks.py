@@ -15,7 +15,9 @@ UPDATE_S: Final = 0.2  # limits the cost of many readers, because an update visi
 
 
 class Ack(msgspec.Struct, frozen=True):
-    """The value of one key. The last four fields are empty until the server has sent an ack."""
+    """The value of a server's key under `/acks/`. The last four fields are empty until the server has sent an
+    ack.
+    """
 
     server: names.ServerName
     site: names.SiteName

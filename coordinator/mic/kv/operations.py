@@ -26,8 +26,9 @@ class Access:
     """Checks the rate limit, the rights and the names of one request."""
 
     def __init__(self, ctx: context.RequestContext, caller: context.Caller) -> None:
-        """Charge the request to the caller's rate limit. Raises `BusyError`, `NoCoordinatorError` or
-        `NeedsRecoveryError`.
+        """Charge the request to the caller's rate limit. Raises `BusyError` if the limit is exceeded,
+        `NoCoordinatorError` if this coordinator is no longer the leader, and `NeedsRecoveryError` if its store
+        needs recovery.
         """
         if not ctx.may_change().left_s:
             raise leadership.DeposedError(
@@ -53,8 +54,8 @@ class Access:
         self.space.rates.spend(self._token, self.space.pace, keys_read / limits.KV_KEYS_PER_REQUEST, now)
 
     def key(self, text: str, encoding: asked_of.Encoding, *, writes: bool) -> bytes:
-        """Return the store key for a key in the request. Raises `UsageError`, `NotAllowedError` or
-        `TooLargeError`.
+        """Return the store key for a key in the request. Raises `UsageError` or `TooLargeError` if the key is
+        invalid, and `NotAllowedError` if the caller may not access it.
         """
         return self._allowed(key_access.full(key_access.given(text, encoding)), writes=writes)
 
@@ -228,7 +229,9 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: as
 
 
 def check(branches: transactions.Branches) -> None:
-    """Check a transaction against the size limits. Raises `TooLargeError` or `UsageError`."""
+    """Check a transaction against the size limits. Raises `TooLargeError` if it exceeds one, and `UsageError` if
+    it has no operations.
+    """
     operations = (*branches.success, *branches.failure)
     count = len(operations) + len(branches.compare)
     if count > limits.KV_TXN_OPERATIONS:

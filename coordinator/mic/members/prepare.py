@@ -204,8 +204,8 @@ def _leads_to(move: moves.Move, wanted: Mapping[names.ServerId, str]) -> bool:
 
 
 async def _sealed(ctx: context.RequestContext, servers: Sequence[names.ServerId]) -> tuple[commands.Put, ...]:
-    """Encrypt the certificate authority's keys for each of these servers. Raises `UnreachableError` or
-    `IdentityError`.
+    """Encrypt the certificate authority's keys for each of these servers. Raises `UnreachableError` if a server
+    does not respond, and `IdentityError` if its public key is not the expected one.
     """
     publics, data = await rotate_keys.publics(ctx, servers, b""), ctx.deps.authority.encode()
     return tuple(commands.put(keys.sealed(one), sealing.sealed(publics[one], data, one)) for one in servers)

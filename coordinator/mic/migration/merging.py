@@ -30,7 +30,9 @@ class OverlapError(errors.ConflictError):
 async def merged(
     ctx: context.RequestContext, requested: document_source.Prepared
 ) -> tuple[migrations.Documents, document_source.Prepared]:
-    """Return the documents of the migration after a change, and the document to activate. Raises `OverlapError`."""
+    """Return the documents of the migration after a change, and the document to activate. Raises `OverlapError`
+    if the change conflicts with the migration.
+    """
     migration, documents = ctx.state.latest_rollout.migration, ctx.state.latest_rollout.documents
     assert migration is not None
     assert documents is not None

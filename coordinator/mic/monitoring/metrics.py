@@ -46,8 +46,8 @@ ROLE_STATES_BY_WORD = {
 async def metrics(
     ctx: context.RequestContext, caller: context.Caller, request: views.Metrics
 ) -> views.MetricsView:
-    """Return the metrics of the system or of the requested server. Raises `NotFoundError`, `UnreachableError` or
-    `RefusedError`.
+    """Return the metrics of the system or of the requested server. Raises `NotFoundError` for an unknown server,
+    `UnreachableError` if the server does not respond, and `RefusedError` if its version has no metrics.
     """
     if request.server:
         return views.MetricsView(await _of_server(ctx, names.ServerName(request.server)))

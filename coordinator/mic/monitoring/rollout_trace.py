@@ -71,8 +71,8 @@ def steps(way: Way) -> tuple[traces.Step, ...]:
 async def trace(
     ctx: context.RequestContext, _caller: context.Caller, request: traces.Trace
 ) -> traces.TraceView:
-    """Return the stored trace of a finished rollout, or the trace so far of a running one. Raises
-    `NotFoundError`.
+    """Return the stored trace of a finished rollout, or the trace so far of a running one. Raises `NotFoundError`
+    if the revision has no trace.
     """
     entry = request_rollout.find(ctx, request.rollout)
     kept = await revision_traces.of_revision(ctx, entry.version.revision)

@@ -102,7 +102,7 @@ _Record = accounts.PersonRecord | accounts.EntityRecord
 
 
 def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> list[_Record]:
-    """Validate the file and return its records. Raises `UsageError`."""
+    """Validate the file and return its records. Raises `UsageError` if the file is not an intact export."""
     if file.format != FORMAT:
         raise errors.UsageError(
             f"the file is not a domain export: its format is {file.format[:40]!r}, but must be {FORMAT}"

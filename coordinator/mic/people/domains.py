@@ -59,7 +59,10 @@ def _shown(ctx: context.RequestContext, entity: accounts.EntityRecord) -> apityp
 async def attach(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.Attach
 ) -> apitypes_people.Done:
-    """Attach an entity to a role. Raises `NotFoundError`, `UsageError`, `NotAllowedError`, `NoSpaceError`."""
+    """Attach an entity to a role. Raises `NotFoundError` for an unknown role or domain, `UsageError` for an
+    invalid name, `NotAllowedError` if the caller may not manage the domain, and `NoSpaceError` if the domain has
+    reached its limit of entities.
+    """
     domain = keeping.domain_meant(ctx, caller, request.domain)
     name, note = keeping.name_meant(request.name, "an entity"), keeping.note_meant(request.note)
     async with ctx.write_lock:
@@ -100,7 +103,9 @@ def _running(ctx: context.RequestContext, caller: context.Caller, role: str) -> 
 async def detach(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.Detach
 ) -> apitypes_people.Done:
-    """Detach an entity. Raises `NotFoundError`, `NotAllowedError`."""
+    """Detach an entity from its role. Raises `NotFoundError` if the entity does not exist, and `NotAllowedError`
+    if the caller may not manage the domain.
+    """
     domain = keeping.domain_kept(ctx, caller, request.domain)
     async with ctx.write_lock:
         ctx.may_change()

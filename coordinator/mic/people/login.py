@@ -64,7 +64,8 @@ async def claim(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.Claim
 ) -> apitypes_people.Issued:
     """Create the first administrator with the one-time secret, and invalidate the secret. Raises
-    `NotAllowedError`, `ConflictError` or `UsageError`.
+    `NotAllowedError` if the caller does not have the secret, `ConflictError` if the account exists, and
+    `UsageError` for an invalid name or password.
     """
     if not caller.person.first:
         raise errors.NotAllowedError(

@@ -12,7 +12,9 @@ LIMIT_CHARACTERS = 2000  # every token of the account has a copy
 
 
 def stored(limit: people.SiteLimit | None) -> accounts.Sites | None:
-    """Return the stored form of a limit, or None if there is no limit. Raises `UsageError`."""
+    """Return the stored form of a limit, or None if there is no limit. Raises `UsageError` if the limit is
+    malformed.
+    """
     if limit is None or not (limit.site or limit.label):
         return None
     text = limit.site + limit.label

@@ -57,7 +57,7 @@ class ActiveRoles:
         return {name: vote.record for name, vote in self._stored.items()}
 
     async def run(self) -> None:
-        """Run until this coordinator steps down."""
+        """Poll the servers and make failover decisions until this coordinator steps down."""
         ctx = self._ctx
         if ctx.office is None or ctx.recovery:
             return

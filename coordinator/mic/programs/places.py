@@ -37,7 +37,7 @@ def role(ctx: context.RequestContext, caller: context.Caller, name: str) -> expa
 
 
 def server(ctx: context.RequestContext, name: names.ServerName) -> names.ServerId:
-    """Return the id of the server with this name. Raises `NotFoundError`."""
+    """Return the id of the server with this name. Raises `NotFoundError` if there is no such server."""
     for server_id, expected in ctx.master.convergence.asked.items():
         if expected.name == name:
             return server_id
@@ -52,7 +52,7 @@ def server(ctx: context.RequestContext, name: names.ServerName) -> names.ServerI
 
 def find(ctx: context.RequestContext, caller: context.Caller, name: str, on: str = "") -> Place:
     """Return the role's current server, or the server `on`, where a role that has moved may have left its log.
-    Raises `NotFoundError`.
+    Raises `NotFoundError` if the role is not placed or the server does not exist.
     """
     if on:
         seen = visibility.sites(ctx, caller.person)

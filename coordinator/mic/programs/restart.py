@@ -13,8 +13,9 @@ from coordinator.propagation.protocol import orders
 async def restart(
     ctx: context.RequestContext, caller: context.Caller, request: programs.Restart
 ) -> programs.Restarted:
-    """Order the restart, and return without waiting for the role to stop. Raises `NotFoundError`, `RefusedError`,
-    `UnreachableError` or `UnknownOutcomeError`.
+    """Order the restart, and return without waiting for the role to stop. Raises `NotFoundError` for an unknown
+    role, `RefusedError` if the role cannot be restarted now, `UnreachableError` if its server is offline, and
+    `UnknownOutcomeError` if the server does not confirm the order.
     """
     found = places.role(ctx, caller, request.role)
     if not found.enabled:

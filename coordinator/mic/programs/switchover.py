@@ -1,4 +1,4 @@
-"""Handle a request to make a standby the active instance. `active_roles` carries the request out."""
+"""Handles a request to make a standby the active instance. The module `active_roles` carries out the request."""
 
 import anyio
 import msgspec
@@ -21,7 +21,9 @@ _SHOWN = places.SHOWN
 async def switch(
     ctx: context.RequestContext, caller: context.Caller, asked: programs.Switchover
 ) -> programs.Switching:
-    """Accept a switchover, without waiting for it. Raises `NotFoundError`, `RefusedError` or `ConflictError`."""
+    """Accept a switchover, without waiting for it to complete. Raises `NotFoundError` for an unknown group,
+    `RefusedError` if no standby can take over, and `ConflictError` if the active instance is not known yet.
+    """
     contest = _contest(ctx, caller, asked.group)
     with anyio.move_on_after(SYNCED_WITHIN_S):
         while not _is_settled(ctx, contest, asked):

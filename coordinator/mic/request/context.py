@@ -83,7 +83,7 @@ class Caller(msgspec.Struct, frozen=True):
     digest: str = ""
     """The SHA-256 digest of the request for the audit log, or an empty string if the request contains a secret."""
     trace: str = ""
-    """The `traceparent` of the request."""
+    """The W3C `traceparent` header of the request."""
     arrived: float = 0.0
     """The monotonic time at which the request arrived, or 0 if the coordinator acts on its own."""
     entry: document_pair.Entry = document_pair.Entry()
@@ -91,7 +91,7 @@ class Caller(msgspec.Struct, frozen=True):
 
 
 class Change(msgspec.Struct, frozen=True):
-    """One transaction, and the state that results from it."""
+    """A change that the coordinator commits: one store transaction, and the state in memory that results from it."""
 
     operations: tuple[commands.Operation, ...]
     after: state.State
@@ -145,7 +145,7 @@ class Notifier:
 
 
 class RequestContext:
-    """The shared core of the active coordinator."""
+    """The state and services of the active coordinator that all request handlers and controllers share."""
 
     moving = False
     """Whether the store is moving to other members. If so, the coordinator commits nothing more, and steps down
@@ -218,7 +218,7 @@ class RequestContext:
 
     @property
     def is_writable(self) -> bool:
-        """Whether `may_change` would succeed."""
+        """Return whether this coordinator may commit changes now, in which case `may_change` succeeds."""
         return not (self.recovery or self.office is None or self.step_down_reason or self.moving)
 
     @property
@@ -287,13 +287,13 @@ class RequestContext:
 
     @property
     def compatible(self) -> bool:
-        """Whether the coordinator behaves like release 0.1.0; see `host.compatibility`."""
+        """Return whether the coordinator behaves like release 0.1.0; see `host.compatibility`."""
         target = self.state.content.target
         return (target is not None and target.content.compatible) or self.deps.server_compatible()
 
     def may_change(self) -> leadership.Office:
-        """Return the leadership under which a change may be committed. Raises `NeedsRecoveryError` or
-        `NoCoordinatorError`.
+        """Return the leadership under which a change may be committed. Raises `NeedsRecoveryError` if the store
+        needs recovery, and `NoCoordinatorError` if this coordinator is stepping down or moving.
         """
         if self.recovery or self.office is None:
             raise high_water_mark.refuse(self.recovery)

@@ -34,7 +34,9 @@ DOOR = "door"
 
 
 class Proven(enum.StrEnum):
-    """Operations that carry their own proof instead of a token. `PROVEN` lists their permissions."""
+    """The operations that are authenticated by a signature or proof in the request instead of by a token.
+    `PROVEN` lists their permissions.
+    """
 
     JOIN = join_messages.JOIN
     LEAVE = join_messages.LEAVE
@@ -66,7 +68,9 @@ def proven(verb: str, over: str | None) -> Proven | None:
 
 
 def route(verb: str, link: str | None) -> routes.Route:
-    """Return the route of an operation that arrived from a child. Raises `NotFoundError` or `NotAllowedError`."""
+    """Return the route of an operation that arrived from a child. Raises `NotFoundError` for an unknown
+    operation, and `NotAllowedError` if this kind of connection may not send it.
+    """
     try:
         route = routes.BY_VERB[base.Verb(verb)]
     except ValueError:

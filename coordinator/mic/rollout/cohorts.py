@@ -25,9 +25,9 @@ class Member(msgspec.Struct, frozen=True):
     site: names.SiteName
     online: bool
     last: bool = False
-    """The server runs the coordinator, so it should not be a canary."""
+    """Whether the server runs the coordinator, in which case it should not be a canary."""
     labels: Mapping[str, str] = {}
-    """The labels of its site, overridden by its own."""
+    """The server's own labels, merged over those of its site."""
     active: bool = False
     """Whether the change affects an active instance on this server. If so, the servers of the standbys should be
     updated first.
@@ -155,5 +155,5 @@ def early(
 
 
 def fits(description: Early) -> bool:
-    """Return whether a target may carry this description."""
+    """Return whether this description of the released servers is small enough for the signed target."""
     return len(description.servers) <= limits.EARLY_SERVERS

@@ -27,7 +27,7 @@ class _Deliveries:
 
     def __init__(self) -> None:
         self.payloads: dict[str, bytes] = {}
-        """Caches the most recently requested payloads by pinned version, so that a rotation does not read the
+        """Caches the most recently requested payloads by secret version, so that a rotation does not read the
         store again for each server.
         """
         self.reading = anyio.Lock()

@@ -28,7 +28,9 @@ SIGNED_BYTES = limits.ASK_BYTES * 2 // 3  # the response has it in base64
 async def create(
     ctx: context.RequestContext, caller: context.Caller, request: api.CreateBundle
 ) -> api.BundleView:
-    """Sign what a site needs to run the active revision. Raises `NotFoundError` or `RefusedError`."""
+    """Create the signed bundle that a site needs to run the active revision. Raises `NotFoundError` for an
+    unknown site, and `RefusedError` if the revision is unconfirmed or the bundle is too large.
+    """
     ctx.may_change()
     state, site = ctx.state, names.SiteName(request.site)
     content, members = state.content, _members(ctx, site)

@@ -46,7 +46,9 @@ async def enroll(ctx: context.RequestContext, caller: context.Caller, request: b
 
 
 def requested(pem: str) -> tuple[bytes, str]:
-    """Return the public key of a certificate signing request as PEM, and the key's digest. Raises `UsageError`."""
+    """Return the public key of a certificate signing request as PEM, and the key's digest. Raises `UsageError` if
+    the request cannot be parsed.
+    """
     try:
         key = proven_key(x509.load_pem_x509_csr(pem.encode(errors="replace")))
     except (ValueError, TypeError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm) as wrong:

@@ -152,7 +152,9 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
 
 
 def _requested(csr: bytes) -> tuple[bytes, bytes]:
-    """Return the requested public key as PEM and as DER. Raises `UsageError`."""
+    """Return the requested public key as PEM and as DER. Raises `UsageError` if the signing request cannot be
+    parsed.
+    """
     try:
         key = enroll.proven_key(x509.load_der_x509_csr(csr))
     except (ValueError, TypeError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm) as wrong:
@@ -202,7 +204,9 @@ def _usable(held: join_tokens.Join | None, key_digest: str, wall: float) -> join
 async def _admit(
     ctx: context.RequestContext, caller: context.Caller, held: join_tokens.Join, key_digest: str
 ) -> names.ServerId:
-    """Commit the first use of a join token. The caller must hold the write lock. Raises `ConflictError`."""
+    """Commit the first use of a join token. The caller must hold the write lock. Raises `ConflictError` if the
+    server's name is taken.
+    """
     _check_free(ctx, held.server)
     new = enroll.admission(ctx, held.server, key_digest)
     used = msgspec.structs.replace(

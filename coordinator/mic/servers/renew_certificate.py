@@ -49,7 +49,9 @@ def _live(ctx: context.RequestContext, wanted: certificate_renewal.Wanted) -> ob
 
 
 def _after(held: objects.Admission, wanted: certificate_renewal.Wanted) -> objects.Admission:
-    """Return the membership record as it will be once the request is granted. Raises `UnauthenticatedError`."""
+    """Return the membership record as it will be once the request is granted. Raises `UnauthenticatedError` if
+    the request was signed by a key that has already been replaced.
+    """
     if not held.key_digest:  # the key is pinned from the first renewal on
         return msgspec.structs.replace(held, key_digest=wanted.digest)
     if wanted.digest == held.key_digest:

@@ -40,16 +40,16 @@ class Waited(msgspec.Struct, frozen=True):
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """The progress of rotations."""
+    """The progress of the CA and signing key rotations that are not finished yet."""
 
     roots: int
-    """Number of trusted CAs."""
+    """The number of CAs that are currently trusted."""
     keys: int
-    """Number of trusted signing keys."""
+    """The number of signing keys that are currently trusted."""
     waits_for: tuple[Waited, ...]
     """The first `NAMED` servers, sorted by name, that have not adopted the newest keys."""
     waiting: int
-    """The number of all such servers."""
+    """The total number of servers that have not adopted the newest keys."""
     newest_ca: str = ""
     """The certificate (PEM) of the CA that issues new certificates."""
 

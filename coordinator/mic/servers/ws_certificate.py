@@ -36,7 +36,9 @@ class Issued(msgspec.Struct, frozen=True):
 
 
 def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes) -> Issued:
-    """Issue the certificate. Raises `NotAllowedError`, `UsageError` or `IdentityError`."""
+    """Issue an HTTPS certificate. Raises `NotAllowedError` if the document places no such role on the calling
+    server, and `UsageError` or `IdentityError` if the signing request is invalid.
+    """
     if child is None or child.hello.kind not in OVER:
         raise errors.NotAllowedError("only a ws or ic role may request an HTTPS certificate")
     placed = ctx.state.expanded.roles.get(names.RoleName(child.hello.name))

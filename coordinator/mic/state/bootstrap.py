@@ -23,7 +23,9 @@ _FORMAT = 1
 
 
 class Seed(msgspec.Struct, frozen=True, array_like=True):
-    """The first signed objects, the first document, and the hash of the administrator's token."""
+    """The initial content of a new system: the first signed objects, the first document, and the hash of the
+    administrator's token.
+    """
 
     target: bytes
     record: bytes
@@ -95,7 +97,9 @@ def coordinator_addresses(expanded: expansion.Expanded) -> tuple[objects.ParentA
 
 
 def content(seed: Seed, cluster: names.ClusterId) -> mirror.Content:
-    """Verify a seed and return its content. Raises `SignatureError`."""
+    """Verify a seed and return its content. Raises `SignatureError` if a signature or the document's digest is
+    wrong.
+    """
     keyring = signing.Keyring.trusting(seed.trust, cluster)
     raws = (seed.target, seed.record, seed.admission)
     taken = mirror.Content(mirror.SignedTrust(seed.trust, keyring.body))
@@ -111,7 +115,9 @@ def encode(seed: Seed) -> bytes:
 
 
 def decode(data: bytes) -> Seed:
-    """Decode a seed file. Raises `DamagedError` or `NewerError`."""
+    """Decode a seed file. Raises `DamagedError` if it cannot be read, and `NewerError` if a newer version wrote
+    it.
+    """
     format_number.check(FILE, format_number.of(data), _FORMAT)
     try:
         file = msgspec.msgpack.decode(data, type=_File)

@@ -23,7 +23,9 @@ def split(prefix: bytes, data: bytes) -> tuple[commands.Put, ...]:
 
 
 def joined(items: Iterable[port.KeyValue]) -> bytes | None:
-    """Reassemble the ordered chunks of one prefix, or return None if there are none. Raises `DamagedError`."""
+    """Reassemble the ordered chunks of one prefix, or return None if there are none. Raises `DamagedError` if the
+    chunks are incomplete or corrupt.
+    """
     packed = b"".join(item.value for item in items)
     if not packed:
         return None

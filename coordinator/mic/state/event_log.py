@@ -47,7 +47,7 @@ class Look(msgspec.Struct, frozen=True):
 
 
 class Journal:
-    """The events of one term."""
+    """The most recent events of one leadership term."""
 
     def __init__(self, term: int) -> None:
         self._term = term
@@ -57,7 +57,7 @@ class Journal:
 
     @property
     def last(self) -> str:
-        """Id of the newest event."""
+        """Return the id of the newest event."""
         return f"{self._term}.{self._number}"
 
     def look(self, now: Look, reasons: Mapping[names.ServerId, str]) -> None:
@@ -90,7 +90,7 @@ class Book:
     def __init__(self) -> None:
         self.journal: Journal | None = None
         self.seen = -1
-        """Index of the state at the last observation."""
+        """The long-poll index of the state at the last observation."""
         self.looked = 0.0
         """The monotonic time of the last observation, in seconds."""
 

@@ -23,7 +23,7 @@ _LOG = logs.Log("mic")
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True):
-    """The greatest version ever issued."""
+    """The high-water mark, which is the greatest configuration version that has ever been issued."""
 
     version: names.Version
     target: names.Serial
@@ -134,15 +134,19 @@ def outdated(content: mirror.Content, version: names.Version, reason: str) -> Ma
 
 
 class TakeSeed(msgspec.Struct, frozen=True):
-    """Nothing was ever issued from this store, so it starts with the seed."""
+    """The verdict that no revision was ever issued from this store, so it starts with the initial configuration
+    (the seed).
+    """
 
 
 class Sound(msgspec.Struct, frozen=True):
-    """The store is the newest copy."""
+    """The verdict that the store is up to date, so the coordinator may issue revisions."""
 
 
 class Recover(msgspec.Struct, frozen=True):
-    """The store is older than the high-water mark, so no revision may be issued."""
+    """The verdict that the store is older than the high-water mark, so no revision may be issued until it is
+    recovered.
+    """
 
     reason: str
 

@@ -23,12 +23,12 @@ REPEATED_FAILURE_S = (
 
 
 class Queued(msgspec.Struct, frozen=True):
-    """A request that waits for offline servers."""
+    """A request to run jobs that is queued until their offline servers reconnect."""
 
     run: str
     author: str
     until: float
-    """Seconds since 1970."""
+    """When the request expires, as Unix time."""
     servers: Mapping[names.RoleName, names.ServerName]
     """The jobs that have not been delivered, and where they were placed when the request was made."""
 
@@ -37,7 +37,7 @@ Jobs = Mapping[str, job_messages.Status]
 
 
 class Table:
-    """The reports and the queue of one coordinator."""
+    """Holds the servers' latest job reports and the queued runs in the coordinator's memory."""
 
     def __init__(self) -> None:
         self.loaded = False
@@ -47,7 +47,7 @@ class Table:
         """The runs that have no event yet, with their server and role."""
         self.queue: dict[str, Queued] = {}
         self.orders = 0
-        """The number of orders sent under this leadership."""
+        """The number of orders to run a job that have been sent in this leadership term."""
         self._due: dict[names.ServerName, tuple[float, object]] = {}
 
     def load(self, reports: Mapping[bytes, bytes], queue: Iterable[bytes]) -> None:

@@ -34,7 +34,7 @@ Batch = tuple[int, tuple[records.Event, ...]]
 
 
 class Log:
-    """The batches in the store, oldest first."""
+    """The event log, as the batches of events that are in the store, oldest first."""
 
     def __init__(self, kept: Iterable[Batch]) -> None:
         self.batches: deque[Batch] = deque()
@@ -47,7 +47,7 @@ class Log:
 
     @property
     def next(self) -> int:
-        """The number of the next event."""
+        """Return the number that the next event will get."""
         if not self.batches:
             return 0
         first, events = self.batches[-1]

@@ -44,7 +44,9 @@ class Documents(msgspec.Struct, frozen=True):
 
 
 async def load(store: port.Store, migration: rollout_record.Migration) -> Documents:
-    """Read the documents of a migration in progress. Raises `DamagedError`."""
+    """Read the documents of a migration in progress. Raises `DamagedError` if one of them is missing from the
+    store.
+    """
     return Documents(
         await _document(store, migration.goal),
         await _document(store, migration.before),

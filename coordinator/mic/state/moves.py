@@ -57,12 +57,14 @@ class Progress(Protocol):
 
 
 class Copies(Protocol):
-    """The copies of the store that this coordinator is serving."""
+    """The interface to the transfers that copy the store from this coordinator to its future members."""
 
     def taking(self, server: names.ServerId) -> Progress | None:
         """Return a server's progress, or None if it has not reported recently."""
         ...
 
     async def answer_knocks(self, address: str) -> None:
-        """Accept the new members' connectivity checks at this member's address. Raises `UnreachableError`."""
+        """Accept the new members' connectivity checks at this member's address. Raises `UnreachableError` if this
+        member cannot listen there.
+        """
         ...

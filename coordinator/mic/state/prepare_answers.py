@@ -20,7 +20,7 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class Looks:
-    """The answers about one revision."""
+    """The responses of all servers and site relays about one prepared revision."""
 
     def __init__(self) -> None:
         self.digest = ""

@@ -19,7 +19,7 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     version: names.Version
     digest: names.Digest
     started: float
-    """Unix time."""
+    """The time is given in seconds since 1970 (Unix time)."""
     roles: int
     sites: int
     asked: int
@@ -30,7 +30,7 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     ready: int = 0
     reachable: int = 0
     converged_ms: float | None = None
-    """Time from its activation to the last ack; None while an ack is missing."""
+    """The time from the activation to the last ack, or None while an ack is missing."""
     request_digest: str = ""
     """The digest of the whole request. A different request with the same id is rejected."""
     overtaken: str = ""
@@ -63,19 +63,19 @@ class Preparation(msgspec.Struct, frozen=True, array_like=True):
     version: names.Version
     digest: str
     base: names.Version
-    """The version that was active then."""
+    """The version that was active when the request was handled."""
 
 
 class Hold(msgspec.Struct, frozen=True, array_like=True):
-    """Maintenance of a server or site, or a freeze of a site or of everything."""
+    """A maintenance period of a server or site, or a change freeze of a site or of the whole system."""
 
     kind: str
-    """`maintenance` or `freeze`."""
+    """The kind of hold: `maintenance` or `freeze`."""
     server: str
     site: str
-    """The site and the server are both empty for a system-wide freeze."""
+    """The site to which the hold applies. The site and the server are both empty for a system-wide freeze."""
     until: float
-    """Unix time."""
+    """The time is given in seconds since 1970 (Unix time)."""
     since: float
     author: str
     message: str = ""
@@ -127,9 +127,9 @@ class Staged(msgspec.Struct, frozen=True, array_like=True):
     author: str
     message: str
     started: float
-    """Unix time."""
+    """The time is given in seconds since 1970 (Unix time)."""
     state: str
-    """`running`, `paused`, `stopped`, `aborted` or `done`."""
+    """The state of the rollout: `running`, `paused`, `stopped`, `aborted` or `done`."""
     stage: int = 0
     reason: str = ""
     asks: bool = False
@@ -153,12 +153,12 @@ class Trial(msgspec.Struct, frozen=True, array_like=True):
     """The version that is restored if the revision is not confirmed."""
     seconds: float
     until: float
-    """Unix time."""
+    """The time is given in seconds since 1970 (Unix time)."""
     author: str
     state: str = "waiting"
-    """`waiting`, `confirmed` or `reverted`."""
+    """The state of the confirmation: `waiting`, `confirmed` or `reverted`."""
     by: str = ""
-    """Who confirmed it."""
+    """The user who confirmed the revision."""
 
 
 class Migration(msgspec.Struct, frozen=True, array_like=True):
@@ -172,7 +172,7 @@ class Migration(msgspec.Struct, frozen=True, array_like=True):
     goal: names.Digest
     before: names.Digest
     state: str = "running"
-    """`running`, `paused`, `done` or `cancelled`."""
+    """The state of the migration: `running`, `paused`, `done` or `cancelled`."""
     done: int = 0
     total: int = 0
     pause_after: int = 0
@@ -183,7 +183,7 @@ class Migration(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Tried(msgspec.Struct, frozen=True, array_like=True):
-    """Counts of password attempts, as `domains.login_limits.Kept`."""
+    """The saved counts of login attempts, in the form of `domains.login_limits.Kept`."""
 
     wall: float
     """The Unix time at which the counts were taken."""
@@ -192,7 +192,7 @@ class Tried(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Text(msgspec.Struct, frozen=True, array_like=True):
-    """One uploaded file."""
+    """The name and text of one uploaded file of a document."""
 
     name: str
     text: str
@@ -207,7 +207,7 @@ class SiteSeen(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AuditEntry(msgspec.Struct, frozen=True, array_like=True):
-    """A change or a refused request, with its caller."""
+    """An entry of the audit log, which records a change or a rejected request together with its caller."""
 
     wall: float
     who: str
@@ -215,7 +215,7 @@ class AuditEntry(msgspec.Struct, frozen=True, array_like=True):
     verb: str
     request: str
     outcome: str
-    """`ok`, or the code of the refusal."""
+    """The result of the request: `ok`, or the error code with which it was rejected."""
     detail: str
     version: names.Version
     """The version that was active at that moment."""
@@ -227,10 +227,10 @@ class Event(msgspec.Struct, frozen=True, array_like=True):
     """One entry of the event log, as `tiercast events --since` shows it."""
 
     wall: float
-    """Unix time."""
+    """The time is given in seconds since 1970 (Unix time)."""
     kind: str
-    """`revision`, `rollout`, `server`, `stages`, `hold` (maintenance or a freeze), or `site` if many servers
-    changed together.
+    """The kind of event: `revision`, `rollout`, `server`, `stages`, `hold` (maintenance or a freeze), or `site`
+    if many servers changed together.
     """
     version: names.Version
     """The version that was active at the time."""
@@ -242,20 +242,22 @@ class Event(msgspec.Struct, frozen=True, array_like=True):
     author: str = ""
     message: str = ""
     changed: str = ""
-    """What the revision changed, in a line."""
+    """A one-line summary of what the revision changed."""
     trace: str = ""
-    """Id of the trace in which the revision was applied."""
+    """The id of the trace in which the revision was applied."""
 
 
 class Trace(msgspec.Struct, frozen=True, array_like=True):
     """The trace of one revision's rollout."""
 
     cause: str = ""
-    """The `traceparent` of the request that caused it."""
+    """The W3C `traceparent` header of the request that caused the rollout."""
     plan_ms: float = 0.0
     """The time from the request to the commit. Negative if the coordinator made the change automatically."""
     view: bytes = b""
-    """`apitypes.traces.TraceView` as JSON, once the rollout has ended."""
+    """The timings of the rollout, as an `apitypes.traces.TraceView` in JSON. The field is empty until the rollout
+    has ended.
+    """
 
 
 class Term(msgspec.Struct, frozen=True, array_like=True):
@@ -264,7 +266,7 @@ class Term(msgspec.Struct, frozen=True, array_like=True):
     term: int
     server: names.ServerId
     nonce: str
-    """Distinguishes two coordinators that have the same term number."""
+    """A random value that distinguishes two coordinators that have the same term number."""
 
 
 class UserLease(msgspec.Struct, frozen=True, array_like=True):

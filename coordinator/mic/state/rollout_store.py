@@ -14,7 +14,7 @@ _Value = TypeVar("_Value")
 
 
 class Stored(msgspec.Struct, frozen=True, array_like=True):
-    """The value of `keys.ROLLOUT`."""
+    """The rollout record in the form in which it is stored under `keys.ROLLOUT`."""
 
     record: rollout_record.Record
     fingerprint: bytes
@@ -28,7 +28,7 @@ class Latest(msgspec.Struct, frozen=True):
 
     record: rollout_record.Record | None = None
     documents: migrations.Documents | None = None
-    """Set while a migration is in progress."""
+    """The original and the goal document of the migration in progress, or None if there is no migration."""
     summaries: rollout_summaries.Summaries = rollout_summaries.Summaries()
 
     @property

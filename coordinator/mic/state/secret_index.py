@@ -6,12 +6,12 @@ PREFIX = b"/private/secrets/index/"
 
 
 class Version(msgspec.Struct, frozen=True, array_like=True):
-    """One value of a secret."""
+    """The metadata of one version of a secret."""
 
     number: int
     pin: str
     key_id: str
-    """Names the key with which the value is encrypted."""
+    """The id of the key with which the value is encrypted."""
     stored_bytes: int
     fits_environment: bool
     author: str
@@ -25,9 +25,9 @@ class Secret(msgspec.Struct, frozen=True, array_like=True):
     current: int
     """The version that a role gets if the active revision does not use the secret.
 
-    While the active revision uses the secret, the version pinned in that revision applies instead, and this field
-    may refer to an aborted rotation. `upkeep.on_activation` corrects the field when the last use of the secret
-    ends.
+    While the active revision uses the secret, the version that this revision specifies applies instead, and this
+    field may refer to an aborted rotation. `upkeep.on_activation` corrects the field when the last use of the
+    secret ends.
     """
     versions: tuple[Version, ...]
     """The versions of the secret, oldest first."""

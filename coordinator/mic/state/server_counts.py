@@ -26,7 +26,7 @@ class _Known(msgspec.Struct, frozen=True):
 
 
 class Totals:
-    """The totals since this coordinator became the leader."""
+    """The totals of the servers' metrics since this coordinator became the leader."""
 
     def __init__(self) -> None:
         self.restarts: Counter[str] = Counter(dict.fromkeys((*measurements.RESTARTS, OTHER), 0))

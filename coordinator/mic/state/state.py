@@ -26,15 +26,15 @@ class Prepared(msgspec.Struct, frozen=True):
 
 
 class State(msgspec.Struct, frozen=True):
-    """The history and the active configuration."""
+    """The revision history and the active configuration, as the coordinator holds them in memory."""
 
     content: mirror.Content
     target_mod: int
-    """Modification revision of `/config/target`, on which an apply is conditional."""
+    """The store revision at which `/config/target` was last modified. An apply commits only if this is unchanged."""
     body: bytes
-    """Body of the active revision."""
+    """The document of the active revision, as canonical JSON."""
     expanded: expansion.Expanded
-    """The active document."""
+    """The active document, with its roles expanded."""
     records: Mapping[int, objects.Record]
     rollouts: Mapping[names.RolloutId, state_records.Rollout]
     drafts: Mapping[str, state_records.Draft]

@@ -107,7 +107,7 @@ class DcRole:
 
 def _same(data: bytes, held: bytes) -> bool:
     """Return whether saving the roster can be skipped, because only its timestamp has changed, and by less than
-    `AGED_S`. Raises `msgspec.MsgspecError`.
+    `AGED_S`. Raises `msgspec.MsgspecError` if the data cannot be decoded.
     """
     new = msgspec.json.decode(data, type=people.Roster)
     if not held:

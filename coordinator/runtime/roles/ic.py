@@ -1,5 +1,5 @@
 """The `ic` role (site relay), which mirrors the coordinator on its own disk, serves the servers of its site, and
-rolls up their acks.
+combines their acks into one report.
 
 The relay listens as soon as it has a configuration to serve. That may be the one that its own server has
 accepted, so a site can start without the coordinator. If the relay's disk is full, it disconnects its servers,
@@ -312,7 +312,7 @@ def _any_document(_body: bytes) -> intake.Refusal | None:
 
 def _mirror(here: server_state.Home, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache]:
     """Load the verified mirror, and durably add any newer objects that the local server has accepted. Raises
-    `DamagedError`.
+    `DamagedError` if the stored configuration is corrupt.
     """
     content, body = _own(here, book)
     added = _newer(here, content, book.load())
@@ -336,8 +336,8 @@ def _newer(
     """Return the objects that are newer on the local server than in the mirror: trust bundle, own membership
     record and configuration.
 
-    A configuration older than `stored.accepted` is never used, even if that version's body has been lost. An
-    unconfirmed revision is used only if the mirror has the previous body, because servers may request it.
+    A configuration older than `stored.accepted` is never used, even if that version's document has been lost. An
+    unconfirmed revision is used only if the mirror has the previous document, because servers may request it.
     """
     server, me = here.content, here.identity.server_id
     added: list[mirror.AnySigned] = []

@@ -36,7 +36,9 @@ class MicAddresses:
             self._known, self._read = bootstrap.coordinator_addresses(expanded), None
 
     async def include(self, active: str, store: port.Store) -> None:
-        """Read the addresses from the store if the server `active` is not among them. Raises `NoQuorumError`."""
+        """Read the addresses from the store if the server `active` is not among them. Raises `NoQuorumError` if
+        the store has no quorum.
+        """
         if any(one.server == active for one in self._known):
             return
         item = await store.get(keys.TARGET)

@@ -118,7 +118,9 @@ class RelayEtcd:
         return [] if expanded is None else list(etcd_relay.served(expanded).values())
 
     def _authorize(self, pem: bytes) -> None:
-        """Accept the servers of this site and the listed tokens. Raises `IdentityError` or `NotAllowedError`."""
+        """Accept a client of the etcd port if it is a server of this site or has a token that `etcd_tokens`
+        lists. Raises `IdentityError` for an unusable certificate, and `NotAllowedError` for any other client.
+        """
         from coordinator.api.etcd import client_certificates  # noqa: PLC0415 gRPC is an extra
 
         client = client_certificates.identified(pem, self._home.identity.cluster, self._context.clock.wall())

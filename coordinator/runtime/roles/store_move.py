@@ -200,7 +200,7 @@ class StoreMove:
         should run.
 
         The service starts when the new group can start. `now` is the service that is already running, if any.
-        Raises `DamagedError` or `SignatureError`.
+        Raises `DamagedError` or `SignatureError` if the old group's configuration cannot be verified.
         """
         if now is not None and not self._over:
             return now

@@ -120,7 +120,7 @@ class Certificate:
         return self._keep(Pair(made, key))
 
     async def request(self) -> Pair:
-        """Request a certificate from the coordinator. Raises `TiercastError`."""
+        """Request a certificate from the coordinator. Raises `TiercastError` if no valid certificate is issued."""
         key = certificates.new_key()
         request = certificates.signing_request(key, self._context.server).decode()
         code, data = await self._link.ask(

@@ -117,7 +117,9 @@ def rollback(  # noqa: PLR0913 one parameter per option
 
 
 def _planned(way: "_Way", request: apitypes_base.Rollback) -> local_rollback.Undone:
-    """Run the dry run and print its result. Raises `TiercastError`."""
+    """Run the dry run and print its result. Raises `TiercastError` if the coordinator rejects the rollback or
+    does not respond.
+    """
     planned = way.rollback(request)
     _message(f"rollback to revision {planned.to}")
     _message(planned.applied.plan_text.rstrip())
@@ -133,13 +135,17 @@ class _Way:
         self._path = path
 
     def rollback(self, request: apitypes_base.Rollback) -> local_rollback.Undone:
-        """Send the request and return its result. Raises `TiercastError`."""
+        """Send the request and return its result. Raises `TiercastError` if the coordinator rejects the request
+        or is not running on this machine.
+        """
         answer = self._request(control_socket.Ask("rollback", back=request))
         assert answer.undone is not None, "a successful response contains the result"
         return answer.undone
 
     def rollout(self, request: apitypes_base.WaitRollout) -> apitypes_base.RolloutView:
-        """Send the request and return its result. Raises `TiercastError`."""
+        """Send the request and return its result. Raises `TiercastError` if the coordinator rejects the request
+        or is not running on this machine.
+        """
         answer = self._request(control_socket.Ask("rollout", awaited=request))
         assert answer.rollout is not None, "a successful response contains the result"
         return answer.rollout
