@@ -91,7 +91,9 @@ class Node:
     """Runs one role. The role has stopped completely when the `with` block is left."""
 
     def __init__(self, kind: role.RoleType, directory: str | pathlib.Path, *, address: str = ADDRESS) -> None:
-        """`directory` must exist. The role's state directory is `state/role1` inside it."""
+        """Prepare to run a role in `directory`, which must exist. The role's state directory is `state/role1`
+        inside it.
+        """
         assert not role.fault(kind), role.fault(kind)
         self.kind = kind
         self.address = address
@@ -189,7 +191,7 @@ class Node:
 
     def wait_for(self, health: role.Health, within_s: float = limits.READY_TIMEOUT_S) -> role.Report:
         """Wait until the role reports this health, for example after the test has caused a fault. Raises
-        `TimeoutError`.
+        `TimeoutError` if that does not happen in time.
         """
         with self._ack_changed:
             if not self._ack_changed.wait_for(lambda: self.report().health is health, within_s):

@@ -1,7 +1,7 @@
 """Gives a core role read-only access to its server's identity, trust bundle and accepted configuration.
 
-The server agent writes the local configuration cache concurrently. It replaces the head atomically and keeps the
-previous body, so a reader sees either the old state or the new one.
+The server agent writes the local configuration cache concurrently. It replaces the cache's head file atomically
+and keeps the previous document, so a reader sees either the old state or the new one.
 """
 
 import errno
@@ -61,7 +61,7 @@ class Home(msgspec.Struct, frozen=True):
     version can read.
     """
     body: bytes | None
-    """The body of the target configuration."""
+    """The document of the target configuration, as canonical JSON."""
     own: credentials.Credentials
 
     def me(self, kind: messages.ChildKind, context: role.Context) -> subscriber.Me:
@@ -140,7 +140,7 @@ def check(body: bytes) -> intake.Refusal | None:
 
 
 def shelf_of(digest: names.Digest, body: bytes | None) -> encoding.BodyCache:
-    """Return a body cache that contains `body`, or an empty cache if `body` is None."""
+    """Return a document cache that contains the document `body`, or an empty cache if `body` is None."""
     shelf = encoding.BodyCache()
     if body is not None:
         shelf.add(digest, body)

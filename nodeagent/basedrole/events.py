@@ -75,7 +75,7 @@ class Recalled(msgspec.Struct, frozen=True):
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """A request to retry the parameters that were rejected or have failed."""
+    """An input that asks the worker process to retry the parameters that were rejected or have failed."""
 
 
 class Restart(msgspec.Struct, frozen=True):
@@ -95,7 +95,7 @@ class Tick(msgspec.Struct, frozen=True):
 
 
 class RoleStarted(msgspec.Struct, frozen=True):
-    """The role runs with the parameters of `Start`."""
+    """The result of `Start`: the role is now running with the requested parameters."""
 
     name: names.RoleName
     patience_s: float = limits.READY_TIMEOUT_S
@@ -103,20 +103,20 @@ class RoleStarted(msgspec.Struct, frozen=True):
 
 
 class RoleAppliedHot(msgspec.Struct, frozen=True):
-    """The role runs with the parameters of `Apply`, without a restart."""
+    """A result of `Apply`: the role now runs with the new parameters, and did not need a restart."""
 
     name: names.RoleName
     patience_s: float = limits.READY_TIMEOUT_S
 
 
 class RoleRestartNeeded(msgspec.Struct, frozen=True):
-    """Nothing has changed yet; the role must be restarted."""
+    """A result of `Apply`: nothing has changed yet, and the role must be restarted to use the new parameters."""
 
     name: names.RoleName
 
 
 class RoleRefused(msgspec.Struct, frozen=True):
-    """These parameters cannot run here; nothing has changed."""
+    """A result of `Start` or `Apply`: the parameters cannot run on this server, and nothing has changed."""
 
     name: names.RoleName
     code: str
@@ -142,7 +142,7 @@ class RoleCancelled(msgspec.Struct, frozen=True):
 
 
 class RoleStopped(msgspec.Struct, frozen=True):
-    """No process or task of the role runs."""
+    """The result of `Stop`: no process or task of the role is running any more."""
 
     name: names.RoleName
 
@@ -168,7 +168,7 @@ Input = Configured | Awaiting | Recalled | Retry | Restart | StopAll | Tick | Ro
 
 
 class Start(msgspec.Struct, frozen=True):
-    """Create and start an instance of the role's type."""
+    """An output that tells the host to create and start an instance of the role's type."""
 
     name: names.RoleName
     wanted: WantedRole
@@ -183,11 +183,11 @@ class Apply(msgspec.Struct, frozen=True):
 
 
 class Stop(msgspec.Struct, frozen=True):
-    """Stop the role, for a restart or permanently."""
+    """An output that tells the host to stop a role, either for a restart or permanently."""
 
     name: names.RoleName
     why: str = "change"
-    """The reason, with the values of `role.Context.stopping`."""
+    """Why the role is stopped. The values are those of `role.Context.stopping`."""
 
 
 class Cancel(msgspec.Struct, frozen=True):

@@ -23,18 +23,22 @@ from nodeagent.basedrole import acks, events
 
 
 class Configure(msgspec.Struct, frozen=True):
-    """Output: the server has accepted this configuration. `roles` lists all roles of this worker process."""
+    """An output which reports that the server has accepted this configuration. `roles` lists all roles of this
+    worker process.
+    """
 
     view: role.View
     roles: tuple[events.WantedRole, ...]
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """Output: the server agent asks to retry the parameters that were rejected or have failed."""
+    """An output which reports that the server agent has asked to retry the parameters that were rejected or have
+    failed.
+    """
 
 
 class Restart(msgspec.Struct, frozen=True):
-    """Output: restart this role, then call `answer`."""
+    """An output that asks the caller to restart a role, and then to call `answer`."""
 
     role: names.RoleName
     link: names.LinkId
@@ -48,7 +52,7 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     server: names.ServerName
     node: names.NodeName
     boot: int
-    """Increases with every start of this worker process."""
+    """A counter that increases with every start of this worker process."""
     trust: bytes
     """The server's signed `trust` object."""
     socket: str

@@ -34,8 +34,8 @@ class Host:
         memory: effects.Disk | None = None,
         secrets: secret_cache.Cache | None = None,
     ) -> None:
-        """`contexts` creates the context of a role. `memory` is the directory in which the last good parameters
-        are stored for the next worker process.
+        """Create the role host. `contexts` creates the context of a role. `memory` is the directory in which the
+        last good parameters are stored for the next worker process.
         """
         self._catalogue = catalogue
         self._contexts = contexts
@@ -96,7 +96,7 @@ class Host:
         await self._stopped.wait()
 
     async def run(self) -> None:
-        """Run until stopped or cancelled."""
+        """Process inputs and run the roles until the host is stopped or cancelled."""
         self._recall()
         try:
             async with anyio.create_task_group() as tasks:

@@ -15,7 +15,7 @@ from nodeagent.supervision import stop_order
 
 
 class Machine:
-    """The roles of one worker process, by name."""
+    """The state machine for all roles of one worker process."""
 
     def __init__(self) -> None:
         self.slots: dict[names.RoleName, role_state.Slot] = {}

@@ -36,7 +36,7 @@ class Hooks(msgspec.Struct, frozen=True):
 
 
 class Surroundings(msgspec.Struct, frozen=True):
-    """What all roles of a worker process share."""
+    """The services that all roles of a worker process share."""
 
     catalogue: role.Catalogue
     contexts: Callable[[events.WantedRole, Hooks], role.Context]
@@ -103,7 +103,7 @@ class Lane:
             self._around.answer(events.Reported(self.name, masked))
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Perform the role's queued operations one after the other until the task is cancelled."""
         while True:
             while self._queue:
                 await self._perform(self._queue.popleft())

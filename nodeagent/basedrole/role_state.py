@@ -30,7 +30,7 @@ GONE = role.Report(role.Health.STOPPED)
 
 
 class Phase(enum.StrEnum):
-    """The operation in progress."""
+    """The operation that is currently in progress for a role."""
 
     DOWN = "down"
     STARTING = "starting"
@@ -114,7 +114,7 @@ class Slot:
         self._retry_at: float | None = None
         self._patience_s = limits.READY_TIMEOUT_S
         self._restart_requested = False
-        """A restart was requested while parameters were being applied."""
+        """Whether a restart was requested while new parameters were being applied."""
 
     @property
     def deadline(self) -> float | None:
@@ -250,7 +250,7 @@ class Slot:
         )
 
     def _running_pins(self) -> tuple[str, ...]:
-        """Return the pins (version and digest) of the secrets that the running role uses. Secrets that the wanted
+        """Return the version and digest of each secret that the running role uses. Secrets that the wanted
         parameters no longer use come first.
         """
         running, wanted = (

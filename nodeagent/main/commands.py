@@ -210,8 +210,9 @@ def refresh(directory: str | None, *, everything: bool) -> None:
 
 
 def ask_server(directory: str | None, verb: str, data: bytes = b"") -> bytes:
-    """Send a request to the local server agent and return its response. Raises `NotFoundError`,
-    `UnreachableError` or `NotAllowedError`.
+    """Send a request to the local server agent and return its response. Raises `NotFoundError` if the directory
+    has no server, `UnreachableError` if the agent is not running, and `NotAllowedError` if it rejects the
+    request.
     """
     from nodeagent.main import control_client  # noqa: PLC0415 as above
 

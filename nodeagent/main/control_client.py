@@ -37,8 +37,9 @@ def ask(layout: settings.Layout, cluster: names.ClusterId, verb: str, data: byte
 
 
 def request(layout: settings.Layout, verb: str, data: bytes = b"") -> bytes:
-    """Like `ask`, but return only the response. Raises `NotFoundError`, `UnreachableError`, `RefusedError` or
-    `NotAllowedError`.
+    """Send a request to the server agent and return its response. Raises `NotFoundError` if the directory has no
+    server, `UnreachableError` if the agent does not respond, and `RefusedError` or `NotAllowedError` if it
+    rejects the request.
     """
     if not layout.identity.is_dir():
         hint = "pass the server's directory with --dir"
@@ -53,7 +54,9 @@ def request(layout: settings.Layout, verb: str, data: bytes = b"") -> bytes:
 
 
 def wait_for_end(layout: settings.Layout, within_s: float) -> None:
-    """Wait until no server agent uses the directory. Raises `TimedOutError`."""
+    """Wait until no server agent uses the directory. Raises `TimedOutError` if the agent is still running after
+    `within_s` seconds.
+    """
     measured, pause = clock.SystemClock(), threading.Event()
     until = measured.monotonic() + within_s
     while _held(layout):

@@ -58,7 +58,9 @@ def run(layout: settings.Layout, path: pathlib.Path, receipt: pathlib.Path, time
 
 
 def _hand_over(layout: settings.Layout, identity: authority.Identity, path: pathlib.Path) -> bundles.Bundle:
-    """Let the server agent verify and adopt the bundle. Raises `RefusedError`, `DamagedError` or `OSError`."""
+    """Let the server agent verify and adopt the bundle. Raises `RefusedError` if the agent rejects the bundle,
+    `DamagedError` if the file is corrupt, and `OSError` if it cannot be read.
+    """
     files = disk.DirectoryDisk(layout.root)
     with path.open("rb") as file:
         parts = bundle_file.parts_of(file)

@@ -60,7 +60,7 @@ class Machine(msgspec.Struct, frozen=True):
             raise errors.NotFoundError("systemctl is not installed on this machine") from None
 
     def version(self) -> int:
-        """The version of systemd; 0 if unknown."""
+        """Return the version of systemd, or 0 if it is unknown."""
         try:
             match = re.match(r"systemd (\d+)", self.says("--version"))
         except errors.NotFoundError:
@@ -72,7 +72,7 @@ MACHINE = Machine()
 
 
 class Wanted(msgspec.Struct, frozen=True):
-    """The options of the command."""
+    """The options of `tiercast server install`."""
 
     layout: settings.Layout
     name: str
@@ -82,8 +82,9 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]:
-    """Install the unit, and yield lines that report the progress. Raises `NotFoundError`, `NotAllowedError`,
-    `InUseError`, `UsageError` or `RefusedError`.
+    """Install the unit, and yield lines that report the progress. Raises `NotFoundError` if the server or systemd
+    is missing, `InUseError` if the server or the unit's name is already in use, and `NotAllowedError`,
+    `UsageError` or `RefusedError` if the unit cannot be installed as requested.
     """
     root, path = wanted.layout.root, machine.units / wanted.name
     if not wanted.layout.identity.is_dir():
@@ -155,7 +156,9 @@ def shuts_down(machine: Machine) -> bool:
 
 
 def program() -> str:
-    """Return a path to the `tiercast` command that stays valid after an upgrade. Raises `NotFoundError`."""
+    """Return a path to the `tiercast` command that stays valid after an upgrade. Raises `NotFoundError` if the
+    command is not installed there.
+    """
     called = shutil.which(sys.argv[0]) if pathlib.Path(sys.argv[0]).name == "tiercast" else None
     result = pathlib.Path(called or pathlib.Path(sys.executable).with_name("tiercast")).absolute()
     if not os.access(result, os.X_OK):
@@ -166,7 +169,9 @@ def program() -> str:
 
 
 def _owner(root: pathlib.Path, user: str | None) -> str:
-    """Return the user that runs the server: the owner of the server's files, or root. Raises `UsageError`."""
+    """Return the user that runs the server: the owner of the server's files, or root. Raises `UsageError` if the
+    requested user does not exist or does not own the files.
+    """
     number = root.stat().st_uid
     try:
         owner = pwd.getpwuid(number).pw_name

@@ -35,7 +35,9 @@ class Place(msgspec.Struct, frozen=True):
 
 
 def place(text: str) -> Place:
-    """Parse `host:port`. The port defaults to the coordinator's port. Raises `UsageError`."""
+    """Parse `host:port`. The port defaults to the coordinator's port. Raises `UsageError` if the text is not an
+    address.
+    """
     bare = endpoints.is_address(text)  # an IPv6 address without brackets has colons and no port
     endpoint = endpoints.Endpoint(text, limits.PORT_MIC) if bare else endpoints.parse(text, limits.PORT_MIC)
     if endpoint is None:
@@ -67,7 +69,7 @@ class _Encrypted:
         self._done(lambda: self._tls.write(data))
 
     def receive(self, size: int) -> bytes:
-        """Returns exactly `size` bytes."""
+        """Read and return exactly `size` bytes."""
         data = b""
         while len(data) < size:
             piece = self._done(functools.partial(self._tls.read, size - len(data)))
@@ -92,10 +94,12 @@ class _Encrypted:
 
 
 class Knock:
-    """One connection to a server, as a context manager."""
+    """A connection from a joining machine to one server. Use it as a context manager."""
 
     def __init__(self, place: Place, local_address: str | None = None) -> None:
-        """Connect to the server. Raises `UnreachableError` or `ProtocolError`."""
+        """Connect to the server. Raises `UnreachableError` if the connection fails, and `ProtocolError` if the
+        peer does not speak the join protocol.
+        """
         self.place = place
         source = (local_address, 0) if local_address else None
         with contextlib.ExitStack() as opened:

@@ -3,8 +3,8 @@
 The private key is created and stored before the first request. If a response is lost, a second attempt with the
 same token therefore sends the same key and receives the same identity.
 
-The token's secret never leaves this machine, and requests go only to servers whose root certificate the token
-pins. The directory becomes a server directory only when the last file has been written.
+The token's secret never leaves this machine, and requests go only to servers whose root certificate matches the
+fingerprint in the token. The directory becomes a server directory only when the last file has been written.
 """
 
 import contextlib
@@ -56,7 +56,7 @@ _BY_CODE: dict[str, type[errors.TiercastError]] = {
 
 
 class Wanted(msgspec.Struct, frozen=True):
-    """The options of the command."""
+    """The options of `tiercast server join`."""
 
     line: join_lines.Line
     places: tuple[join_client.Place, ...]
@@ -149,7 +149,9 @@ def _before(layout: settings.Layout, line: join_lines.Line) -> Joined | None:
 
 
 def _seat(keyring: signing.Keyring, raw: bytes, server_id: names.ServerId) -> objects.Admission:
-    """Verify and return this server's membership record. Raises `SignatureError`."""
+    """Verify and return this server's membership record. Raises `SignatureError` if the record is invalid or
+    belongs to another server.
+    """
     signed = mirror.verify(raw, keyring)
     if not isinstance(signed, mirror.SignedAdmission) or signed.content.server_id != server_id:
         raise errors.SignatureError("the membership record in the response belongs to another server")
@@ -259,7 +261,9 @@ def _refusal(place: join_client.Place, answer: join_messages.Answer) -> Exceptio
 def _opened(
     line: join_lines.Line, cluster: names.ClusterId, public: bytes, data: bytes
 ) -> join_messages.Grant:
-    """Decrypt the grant, which proves that its sender knows the join token's secret. Raises `SignatureError`."""
+    """Decrypt the grant, which proves that its sender knows the join token's secret. Raises `SignatureError` if
+    the grant comes from another system.
+    """
     try:
         sealed = msgspec.json.decode(data, type=join_messages.Sealed)
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:

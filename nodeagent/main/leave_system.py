@@ -71,7 +71,9 @@ def rehearsed(layout: settings.Layout) -> join_messages.Left:
 
 
 def begun(layout: settings.Layout) -> join_messages.Left | None:
-    """Return the coordinator's response to an interrupted `leave`, if there was one. Raises `DamagedError`."""
+    """Return the coordinator's response to an interrupted `leave`, if there was one. Raises `DamagedError` if the
+    saved response cannot be read.
+    """
     data = disk.DirectoryDisk(layout.root).read(LEFT_FILE) if layout.identity.is_dir() else None
     if data is None:
         return None

@@ -29,7 +29,7 @@ _DIR = click.option(
 
 
 class _Server:
-    """The server in a directory."""
+    """A client for the server agent that runs in a given directory."""
 
     def __init__(self, directory: str | None) -> None:
         from nodeagent.main import control_client  # noqa: PLC0415 too slow to import for the help
@@ -39,7 +39,9 @@ class _Server:
         self.ask = functools.partial(control_client.request, self.layout)
 
     def find(self, name: str) -> tuple[str, "status.RoleStatus"]:
-        """Return a role with the name of its worker process. Raises `NotFoundError` or `UnreachableError`."""
+        """Return a role with the name of its worker process. Raises `NotFoundError` if this server has no such
+        role, and `UnreachableError` if the agent is not running.
+        """
         from nodeagent.servershell import status  # noqa: PLC0415 reading a log does not need it
 
         nodes = msgspec.json.decode(self.ask("status"), type=status.Status).nodes

@@ -21,15 +21,15 @@ STOP_S = limits.SERVER_STOP_TIMEOUT_S + 45.0
 
 
 class Unit(msgspec.Struct, frozen=True):
-    """The settings that differ between servers."""
+    """The settings of a systemd unit that differ from server to server."""
 
     program: str
-    """Absolute path of `tiercast`."""
+    """The absolute path of the `tiercast` command."""
     directory: str
-    """Absolute path of the server's directory."""
+    """The absolute path of the server's directory."""
     user: str
     version: int = 0
-    """The version of systemd; 0 if unknown."""
+    """The version of systemd, or 0 if it is unknown."""
 
     def __post_init__(self) -> None:
         """Raise `UsageError` if a path cannot be written in a unit."""
@@ -52,7 +52,7 @@ class Unit(msgspec.Struct, frozen=True):
 
 
 def name(given: str) -> str:
-    """Return the name of the unit file. Raises `UsageError`."""
+    """Return the name of the unit file. Raises `UsageError` if the given name is not a valid unit name."""
     bare = given.removesuffix(".service")
     if _NAME.fullmatch(bare) is None:
         hint = "use only letters, digits, ':', '_', '.' and '-', as in tiercast-n1"

@@ -14,7 +14,7 @@ WRITE_TIMEOUT_S = 5.0
 
 
 class GreeterRole:
-    """One listener on the role's address."""
+    """The implementation of the `greeter` role, which listens on one port of the role's address."""
 
     def __init__(self) -> None:
         self._params: greeter_params.GreeterParams | None = None
@@ -25,7 +25,9 @@ class GreeterRole:
         self._report = role.Report(role.Health.STOPPED)
 
     async def start(self, params: greeter_params.GreeterParams, context: role.Context) -> None:
-        """Start listening. Raises `RoleRefusedError`: `port_taken`, `address_missing`, `cannot_listen`."""
+        """Start listening. Raises `RoleRefusedError` with the code `port_taken`, `address_missing` or
+        `cannot_listen` if that fails.
+        """
         self._params, self._context = params, context
         try:
             self._listener = await anyio.create_tcp_listener(

@@ -34,16 +34,18 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A probe. Set exactly one of `tcp`, `exec`, `after`, `http`, `notify` and `done`."""
 
     tcp: Port | None = None
-    """The role's address accepts connections on this port."""
+    """The probe succeeds if the role's address accepts connections on this port."""
     exec: tuple[Text, ...] | None = None
-    """This command exits with status 0."""
+    """The probe succeeds if this command exits with status 0."""
     after: Duration | None = None
-    """The program is still running after this time."""
+    """The probe succeeds if the program is still running after this time."""
     http: Http | None = None
     notify: Literal[True] | None = None
-    """The program sends `READY=1` to `NOTIFY_SOCKET`, as in sd_notify(3)."""
+    """The probe succeeds when the program sends `READY=1` to `NOTIFY_SOCKET`, as in sd_notify(3)."""
     done: Literal[True] | None = None
-    """The program has exited with status 0. Use this for a one-off program such as a schema migration."""
+    """The probe succeeds when the program has exited with status 0. Use this for a one-off program such as a
+    schema migration.
+    """
     interval: Duration = "2s"
     """The time between two probes once the program is ready."""
     timeout: Duration = "5s"
@@ -70,7 +72,7 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
     @property
     def repeats(self) -> bool:
-        """Whether this is a probe that can be run again and again: `tcp`, `exec` or `http`."""
+        """Return whether the probe can be run repeatedly, which is true of `tcp`, `exec` and `http`."""
         return self.exec is not None or self.port is not None
 
     @property

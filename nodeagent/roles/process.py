@@ -52,7 +52,9 @@ class ProcessRole:
 
     def __init__(self) -> None:
         self._keeper: supervisor.Keeper | None = None
-        """None until the checks have passed, and for a program that was already done when the role started."""
+        """The supervisor of the program's process. It is None until the checks have passed, and for a one-off
+        program that had already succeeded when the role started.
+        """
         self._activity: activity.Activity | None = None
         """Whether the instance is active or a standby; None for a program without `standby`."""
         self._already_done = False

@@ -32,7 +32,7 @@ Account = Annotated[
 ]
 Size = Annotated[str, msgspec.Meta(pattern=units.SIZE_PATTERN, examples=["512M", "1.5G"])]
 IO_PRIORITIES = {"idle": 3 << 13, "low": 2 << 13 | 7, "normal": 0, "high": 2 << 13}
-"""Class and level for ioprio_set(2)."""
+"""The I/O scheduling class and level of each priority, in the format of ioprio_set(2)."""
 _WITH_UNITS = (
     *("start_timeout", "stop.timeout", "lease", "limits.memory"),
     *(f"{probe}.{key}" for probe in ("ready", "health") for key in ("after", "interval", "timeout")),
@@ -125,7 +125,7 @@ class Limits(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True)
     open_files: Annotated[int, msgspec.Meta(ge=16, le=2**20)] | None = None
     memory: Size | None = None
     cpu: Annotated[str, msgspec.Meta(pattern=r"^[1-9][0-9]{0,5}%$(?!\n)", examples=["150%"])] | None = None
-    """`50%` is half of one processor."""
+    """The CPU limit as a percentage of one processor. For example, `50%` is half of one processor."""
 
 
 def _described(text: str) -> msgspec.Meta:

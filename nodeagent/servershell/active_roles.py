@@ -30,7 +30,9 @@ class Home(msgspec.Struct, frozen=True):
 
     name: names.NodeName
     roles: tuple[names.RoleName, ...]
-    """Its roles in the accepted document; empty if the worker process is no longer wanted."""
+    """The roles of the worker process in the accepted document. The tuple is empty if the process is no longer
+    wanted.
+    """
     stopped: bool
 
 

@@ -82,7 +82,7 @@ class Renewing:
         self._wake.set()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Renew the certificate whenever a renewal is due, until the task is cancelled."""
         while self._own is not None:
             self._show(self._own)
             now = self._ground.clock.monotonic()
@@ -197,7 +197,7 @@ class Renewing:
         self, answer: certificate_renewal.Renewed, old: authority.Identity, key: bytes
     ) -> authority.Identity:
         """Verify the response, which a relaying server could have forged. Raises `SignatureError`, `DamagedError`
-        or `IdentityError`.
+        or `IdentityError` if it is not a valid certificate for this server from a trusted CA.
         """
         body = self._machine.intake.keyring.renewed(answer.trust).body
         if answer.ca_pem.strip() not in {root.strip() for root in body.roots}:

@@ -95,7 +95,9 @@ class Failover:
         return msgspec.structs.replace(answer, follows=await self._follow(decisions.followed, complete=True))
 
     async def respond_to_server(self, sender: names.ServerId, data: bytes) -> bytes:
-        """Handle the request of an authenticated server. Raises `ProtocolError` or `IdentityError`."""
+        """Handle the request of an authenticated server. Raises `ProtocolError` if the request cannot be read,
+        and `IdentityError` if the sender is not acceptable.
+        """
         self._check(sender)
         try:
             request = msgspec.msgpack.decode(data, type=Request)

@@ -25,7 +25,7 @@ JOBS_REPORTED = (
 
 
 class JobRequests:
-    """The jobs of one server agent."""
+    """Handles the requests about jobs for one server agent."""
 
     def __init__(self, directory: pathlib.Path, shell: core.Shell, clock: effects.Clock) -> None:
         self._directory = directory
@@ -35,7 +35,7 @@ class JobRequests:
         self._submitting = anyio.Lock()
 
     async def answer(self, request: requests.Asked) -> tuple[str, bytes]:
-        """Return the error code and the response."""
+        """Handle a request about jobs, and return the error code and the response."""
         try:
             if request.verb == job_messages.START:
                 return await self._start(request.data), b""

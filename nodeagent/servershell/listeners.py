@@ -38,8 +38,8 @@ class Listeners:
         listen: Callable[[str], Awaitable[former_addresses.Listener]],
         wanted: Callable[[], tuple[str, ...]],
     ) -> None:
-        """`listen` opens a listener at an address or raises `TiercastError`. `wanted` returns the result of
-        `addresses`.
+        """Create the set of listeners. `listen` opens a listener at an address or raises `TiercastError`.
+        `wanted` returns the result of `addresses`.
         """
         self._listen = listen
         self._wanted = wanted
@@ -52,7 +52,9 @@ class Listeners:
         self._changed.set()
 
     async def run(self, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
-        """Run until cancelled. The task reports that it has started after its first attempt to listen."""
+        """Keep the listeners at the wanted addresses until cancelled. The task reports that it has started after
+        its first attempt to listen.
+        """
         settled = await self._follow()
         task_status.started()
         while True:

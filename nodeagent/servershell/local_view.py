@@ -18,7 +18,7 @@ class SeenRole(msgspec.Struct, frozen=True):
 
     type: str
     node: str
-    """Empty if the role is disabled."""
+    """The name of the role's worker process, or an empty string if the role is disabled."""
     address: str
     params: Mapping[str, Any]
 
@@ -32,7 +32,7 @@ class Outlook(msgspec.Struct, frozen=True):
     server: str
     site: str
     state: str
-    """`placed`, `parked` or `expelled`."""
+    """The server's membership state: `placed`, `parked` (unassigned) or `expelled` (revoked)."""
     address: str
     roles: Mapping[names.RoleName, SeenRole]
 

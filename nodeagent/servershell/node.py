@@ -21,9 +21,11 @@ class Node:
         self.name = name
         self.process = machine.Machine(_POLICY)
         self.planned: topology.Node | None = None
-        """The node in the accepted document; None if it is not wanted any more."""
+        """The worker process as the accepted document describes it, or None if the process is no longer wanted."""
         self.last_planned: topology.Node | None = None
-        """The node in the last document that wanted it, which determines its place in the stop order."""
+        """The worker process as the last document that wanted it describes it. This determines its place in the
+        stop order.
+        """
         self.ack: messages.AckState | None = None
         self.link: names.LinkId | None = None
         """The newest connection of the running process. Messages on older connections are ignored."""
@@ -82,7 +84,7 @@ class Node:
         self.ack = None if self.outdated else ack
 
     def plan(self, planned: topology.Node | None) -> None:
-        """Set the node of the accepted document."""
+        """Record how the accepted document describes this worker process."""
         if planned != self.planned:
             self.configured()
         self.planned, self.last_planned = planned, planned or self.last_planned

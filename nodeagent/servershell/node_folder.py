@@ -1,11 +1,12 @@
-"""The folder of a worker process, `nodes/<node>/`. Tiercast's own files are deleted with the node; all others are kept.
+"""The folder of a worker process, `nodes/<node>/`. Tiercast's own files are deleted with the worker process; all
+others are kept.
 
-Release 0.1.0 ran programs in this folder. Their files move to `state/<role>/`, except in the compatibility mode, where programs
-that share a node still run here. A program runs in this folder exactly if `files/<role>/` exists in it. Links in the folder let
-a server that is downgraded to 0.1.0 find the data.
+Release 0.1.0 ran programs in this folder. Their files move to `state/<role>/`, except in the compatibility mode,
+where programs that share a worker process still run here. A program runs in this folder exactly if
+`files/<role>/` exists in it. Links in the folder let a server that is downgraded to 0.1.0 find the data.
 
-Invariants: a program finds the data that it used last, whichever version runs. Only files that Tiercast wrote are deleted. A file
-that cannot be moved stays where it is.
+Invariants: a program finds the data that it used last, whichever version runs. Only files that Tiercast wrote are
+deleted. A file that cannot be moved stays where it is.
 """
 
 import contextlib
@@ -159,7 +160,7 @@ def _take_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
 
 
 def _share_links(directory: pathlib.Path, state: pathlib.Path, roles: list[str]) -> None:
-    """Give every role the files that it has reached through links in the node's folder."""
+    """Give every role the files that it has reached through links in the worker process's folder."""
     for path in filter(_is_taken, directory.iterdir()):
         for link in (state / role / path.name for role in roles):
             if path.exists() and not os.path.lexists(link):

@@ -27,7 +27,7 @@ class Steered(msgspec.Struct, frozen=True):
 
 
 class Crew:
-    """All worker processes of a server."""
+    """Tracks and controls all worker processes of a server."""
 
     def __init__(self) -> None:
         self.nodes: dict[names.NodeName, node.Node] = {}
@@ -48,7 +48,9 @@ class Crew:
         self._looked = 0.0
         self._stops_began: float | None = None
         self._stop_order_deadline: float | None = None
-        """While stops are delayed for `start_after`: the time at which all of them proceed regardless."""
+        """The time at which all delayed stops proceed regardless of `start_after`, or None if no stop is being
+        delayed.
+        """
 
     @property
     def deadlines(self) -> list[float]:

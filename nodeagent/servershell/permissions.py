@@ -38,7 +38,7 @@ class Fate(enum.Enum):
     ORDER = "order"
     """The request is carried out only if the coordinator has signed it."""
     DECIDE = "decide"
-    """Like `ORDER`, for the coordinator's messages about active instances."""
+    """The request is a message about active instances, which is handled only if the coordinator has signed it."""
     RESTART = "restart"
     """A local user restarts a role."""
     REFUSE = "refuse"

@@ -31,7 +31,9 @@ class AskedLog(log_reader.Wanted, frozen=True, kw_only=True):
 
 class AskedExits(msgspec.Struct, frozen=True):
     role: str = ""
-    """If empty, return the last exit of every role, without its output."""
+    """The role whose exits are requested. If it is empty, the response has the last exit of every role, without
+    its output.
+    """
 
 
 class Programs:
@@ -44,7 +46,7 @@ class Programs:
         self._nodes = nodes
 
     async def answer(self, asked: requests.Asked) -> tuple[str, bytes]:
-        """Return the error code and the JSON response."""
+        """Handle a request for logs or exits, and return the error code and the JSON response."""
         try:
             if asked.verb == requests.EXITS:
                 return "", await self._exits(msgspec.json.decode(asked.data, type=AskedExits))

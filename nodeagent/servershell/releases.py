@@ -60,7 +60,7 @@ class Releases:
         self._wake.set()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Fetch the needed artifacts and remove the unused ones until the task is cancelled."""
         assert self._ground.own is not None
         uplink = download.Uplink(
             self._ground.own, self._ground.local_address, self._route, self._ground.clock

@@ -17,11 +17,11 @@ RETRY_MIN_S, RETRY_MAX_S = 0.2, 10.0
 
 
 class Actions(msgspec.Struct, frozen=True):
-    """What to do now."""
+    """The secrets that the server should fetch or delete now."""
 
     fetch: secret_references.Reference | None
     delete: frozenset[str]
-    """The pins (version and digest) of the stored secrets to delete."""
+    """The stored secret versions to delete, each identified by its version number and digest."""
     deadline: float | None
     """When to decide again, even if nothing has changed."""
 

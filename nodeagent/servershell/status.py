@@ -34,7 +34,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
 
 class Papers(msgspec.Struct, frozen=True):
-    """The certificate in use."""
+    """A description of the certificate that the server currently uses."""
 
     issuer: str = ""
     """The id of the CA that issued the certificate (`signing.root_id`)."""
@@ -53,7 +53,7 @@ class Status(msgspec.Struct, frozen=True):
     server: str
     site: str
     state: str
-    """`placed`, `parked` or `leaving`."""
+    """The server's membership state: `placed`, `parked` (unassigned) or `leaving`."""
     accepted: str
     digest: str
     level: str
@@ -64,7 +64,7 @@ class Status(msgspec.Struct, frozen=True):
     turned_away: str
     """If the server has no parent, the reason with which the last parent rejected it."""
     stale_since_s: float | None
-    """Seconds since the coordinator's last heartbeat if that heartbeat is overdue, otherwise None."""
+    """The seconds since the coordinator's last heartbeat, or None if the heartbeat is not overdue."""
     nodes: tuple[NodeStatus, ...]
     certificate_until: float = 0.0
     """When the certificate expires, in seconds since 1970, or 0 if that is unknown."""

@@ -17,7 +17,9 @@ class Trial:
     """The timer of the newest unconfirmed revision."""
 
     def __init__(self, target: mirror.SignedTarget | None) -> None:
-        """`target` is the stored target. Its timer counts as expired unless `resume` shows when it started."""
+        """Create the timer for the stored `target`. The timer counts as expired unless `resume` shows when it
+        started.
+        """
         self._version = names.NO_VERSION
         self._until: float | None = None
         self.expired = False

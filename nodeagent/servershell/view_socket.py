@@ -40,7 +40,7 @@ Look = Callable[[], tuple[local_view.Outlook, bytes]]
 
 
 class Asked(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request; exactly one of `get` and `watch` is set."""
+    """A local program's request on the socket. Exactly one of `get` and `watch` is set."""
 
     get: Literal[What, "keys"] | None = None
     watch: Literal[What, "keys"] | None = None
@@ -206,7 +206,7 @@ async def _while_connected(stream: anyio.abc.SocketStream, follow: Callable[[], 
 
 
 async def _read_request(stream: anyio.abc.SocketStream) -> Asked:
-    """Read and validate the client's request. Raises `UsageError`."""
+    """Read and validate the client's request. Raises `UsageError` if the request is malformed."""
     data = b""
     try:
         with anyio.fail_after(ASK_S):

@@ -26,7 +26,7 @@ _LOG = logs.Log("servershell.failover")
 
 
 class Stored(msgspec.Struct, frozen=True):
-    """The content of the file."""
+    """The content of the file in which the server stores its votes."""
 
     server: str = ""
     votes: tuple[records.Vote, ...] = ()

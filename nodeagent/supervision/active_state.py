@@ -1,11 +1,12 @@
-"""The files through which the server agent and a role host agree on the part of a program instance.
+"""The files through which the server agent and a role host agree on whether a program instance is active or a
+standby.
 
-The agent writes `nodes/<node>/active/<role>.grant`, which says what the instance must do, and the role host writes
-`<role>.state`, which says what the instance does. Neither needs the other to be running. The server's `active.json` names
-the active instances that its other programs refer to.
+The agent writes `nodes/<node>/active/<role>.grant`, which says what the instance must do, and the role host
+writes `<role>.state`, which says what the instance does. Neither needs the other to be running. The server's
+`active.json` names the active instances that its other programs refer to.
 
-Times are those of CLOCK_BOOTTIME, which advances while the machine is suspended. A state is valid only while the process
-that wrote it is running, and a grant with a finite lease is valid only until the machine restarts.
+Times are those of CLOCK_BOOTTIME, which advances while the machine is suspended. A state is valid only while the
+process that wrote it is running, and a grant with a finite lease is valid only until the machine restarts.
 """
 
 import enum
@@ -34,7 +35,7 @@ INTERRUPTED = "its last run was interrupted"
 
 
 class Mode(enum.StrEnum):
-    """What an instance does."""
+    """The mode of a program instance, such as active or standby."""
 
     ACTIVE = "active"
     STANDBY = "standby"
@@ -48,7 +49,7 @@ class Grant(msgspec.Struct, frozen=True):
 
     mode: Mode
     active: str = ""
-    """Address of the active instance, which a standby follows."""
+    """The address of the active instance, from which a standby replicates."""
     until_s: float = 0.0
     """The end of the lease, or 0 if the lease is indefinite."""
     boot_id: str = ""
@@ -72,7 +73,9 @@ class State(msgspec.Struct, frozen=True):
     crashed: bool = False
     stop_problem: str = ""
     position: int | None = None
-    """`crashed`, `stop_problem` and `position` are copied to the corresponding fields of `activity.Told`."""
+    """The instance's position in its data. Like `crashed` and `stop_problem`, it is copied to the corresponding
+    field of `activity.Told`.
+    """
 
 
 class Followed(msgspec.Struct, frozen=True):

@@ -40,10 +40,10 @@ NO_RESTART = frozenset({STOP, DONE})
 
 
 class Exit(msgspec.Struct, frozen=True):
-    """One exit of a program."""
+    """A record of one time that a program exited."""
 
     at: float
-    """Seconds since 1970."""
+    """When the program exited, as Unix time."""
     why: str
     status: int | None = None
     """The exit status, or None if the program was killed by a signal or the status is unknown."""
@@ -57,7 +57,7 @@ class History(msgspec.Struct, frozen=True):
     """The history of one program on this server."""
 
     began: float = 0.0
-    """When the current run began; 0 if none is known."""
+    """When the current run began, as Unix time, or 0 if that is unknown."""
     restarts: Mapping[str, int] = {}
     """The number of restarts by the reason of the preceding exit."""
     exits: tuple[Exit, ...] = ()

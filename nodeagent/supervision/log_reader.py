@@ -34,12 +34,12 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
     previous: bool = False
     after: str = ""
     follow: bool = False
-    """Leave an incomplete line for the next page."""
+    """Whether to leave an incomplete last line for the next page."""
 
 
 class Line(msgspec.Struct, frozen=True, gc=False):
     at: float | None
-    """Seconds since 1970; None if unknown."""
+    """When the line was written, as Unix time, or None if that is unknown."""
     text: str
 
 
@@ -47,7 +47,7 @@ class Page(msgspec.Struct, frozen=True):
     lines: tuple[Line, ...]
     next: str
     more: bool = False
-    """Another page is available."""
+    """Whether another page is available."""
     lost: bool = False
     """Whether lines before this page were deleted."""
 

@@ -19,7 +19,7 @@ def older(log: pathlib.Path) -> pathlib.Path:
 
 
 class Writer:
-    """The only writer of the log."""
+    """Appends to one program's log. A log must have only one writer."""
 
     def __init__(self, path: pathlib.Path, limit_bytes: int) -> None:
         """Create the writer. The files are opened on the first write."""

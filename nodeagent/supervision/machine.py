@@ -106,7 +106,7 @@ TABLE: Mapping[State, Mapping[Event, Action]] = {
 
 
 class Want(msgspec.Struct, frozen=True):
-    """Changes the wanted state."""
+    """An input that changes the wanted state of the process."""
 
     wanted: Wanted
 
@@ -153,7 +153,7 @@ Input = Want | Started | SpawnFailed | Exited | Adopted | Renewed | Frozen | Tic
 
 
 class Spawn(msgspec.Struct, frozen=True):
-    """Start the current command."""
+    """An output that tells the caller to start the current command."""
 
 
 class Signal(msgspec.Struct, frozen=True):
@@ -216,7 +216,7 @@ def describe(status: int | None) -> str:
 
 
 class Machine:
-    """The supervision of one process."""
+    """The state machine that supervises one process."""
 
     def __init__(self, policy: Policy) -> None:
         self.policy = policy

@@ -13,7 +13,9 @@ import stat
 from collections.abc import Iterator
 
 BASES = ("/run", "/dev/shm")  # noqa: S108 `_is_own` rejects a directory that someone else has created there
-"""In the order of preference. systemd can delete a user's files in /dev/shm when that user logs out."""
+"""The memory-backed directories to try, in order of preference. systemd can delete a user's files in /dev/shm
+when that user logs out.
+"""
 IN_MEMORY = frozenset({"tmpfs", "ramfs"})
 MODE = 0o711
 

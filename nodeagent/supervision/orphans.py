@@ -1,10 +1,10 @@
 """Finds and stops the processes that a worker process or one of its programs has left behind.
 
 Several traces are combined, because each has a gap. The record on disk (pid, start time and boot id) identifies a
-program's whole session, even if the program overwrites its environment. The mark in the environment identifies
-every process that inherited it, even a daemon that has left its session. The worker process carries the mark too,
-without a role, so it is found even if it was not recorded in time. A process with neither trace is found through
-its cgroup, through its parent, or because the worker process is its subreaper.
+program's whole session, even if the program overwrites its environment. A marker variable in the environment
+identifies every process that inherited it, even a daemon that has left its session. The worker process has the
+marker variable too, without a role, so it is found even if it was not recorded in time. A process with neither
+trace is found through its cgroup, through its parent, or because the worker process is its subreaper.
 
 The server agent calls `end` before it starts a worker process and after that process has exited. A worker process
 calls `end` before it starts a program. Only processes with a trace of the given directory are signalled.

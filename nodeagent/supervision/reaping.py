@@ -28,7 +28,7 @@ def is_subreaper_of(directory: pathlib.Path) -> bool:
 
 
 async def run() -> None:
-    """Run until cancelled."""
+    """Reap orphaned processes periodically until the task is cancelled."""
     waited: frozenset[int] = frozenset()
     while True:
         await anyio.sleep(ROUND_S)

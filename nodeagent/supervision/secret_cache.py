@@ -28,7 +28,7 @@ class Cache:
         self._disk = disk.DirectoryDisk(self._root)
 
     def pins(self) -> frozenset[str]:
-        """Return the pins (version and digest) of all stored secrets, whether or not they are readable."""
+        """Return the version and digest of every stored secret, whether or not its copy is readable."""
         try:
             return frozenset(
                 path.name for path in (self._root / DIRECTORY).iterdir() if _PIN.fullmatch(path.name)
@@ -47,7 +47,7 @@ class Cache:
         return None
 
     def write(self, pin: str, payload: bytes) -> None:
-        """Store a verified payload durably. Raises `OSError` or `NoSpaceError`."""
+        """Store a verified payload durably. Raises `OSError` or `NoSpaceError` if the file cannot be written."""
         key = self._disk.read(KEY_FILE)
         if key is None or len(key) != secret_values.KEY_BYTES:
             key = os.urandom(secret_values.KEY_BYTES)
@@ -62,7 +62,9 @@ class Cache:
         return all(self.read(reference.pin) is not None for reference in references)
 
     def reveal(self, log_path: str, secret: role.Secret) -> bytes:
-        """Return a value for the role that has this log, and mask it in that role's output. Raises `RoleRefusedError`."""
+        """Return a secret's value for the role that has this log, and mask the value in that role's output.
+        Raises `RoleRefusedError` if the server has no copy of the secret.
+        """
         value = self.read(secret.pin)
         if value is None:
             raise role.RoleRefusedError(

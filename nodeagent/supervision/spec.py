@@ -12,13 +12,13 @@ FILE = "node.json"
 
 
 class Spec(msgspec.Struct, frozen=True):
-    """The content of the file. Paths are absolute."""
+    """The start-up settings of one worker process. All paths are absolute."""
 
     cluster: names.ClusterId
     server: names.ServerName
     node: names.NodeName
     boot: int
-    """Increases with every start of any worker process on this server."""
+    """A counter that increases with every start of any worker process on this server."""
     trust: bytes
     """The signed `trust` object that the server stores."""
     socket: str
@@ -43,5 +43,7 @@ def write(spec: Spec) -> pathlib.Path:
 
 
 def read(path: str) -> Spec:
-    """Read the file. Raises `OSError` or `msgspec.DecodeError`."""
+    """Read the settings from their file. Raises `OSError` if the file cannot be read, and `msgspec.DecodeError`
+    if it is malformed.
+    """
     return msgspec.json.decode(pathlib.Path(path).read_bytes(), type=Spec)

@@ -47,9 +47,9 @@ class Keeper:
         prepare: Callable[[], Awaitable[None]] = _at_once,
         ended: Callable[[effects.Exit], None] = _untold,
     ) -> None:
-        """Before every start, `prepare` (which may raise `OSError`) and then `command` are called. After every
-        exit, `ended` is called immediately, then `sweep`; the state machine learns of the exit only after `sweep`
-        has returned.
+        """Create the supervisor. Before every start, `prepare` (which may raise `OSError`) and then `command` are
+        called. After every exit, `ended` is called immediately, then `sweep`; the state machine learns of the
+        exit only after `sweep` has returned.
         """
         self._launcher = launcher
         self._clock = clock

@@ -89,7 +89,9 @@ class StoreMove:
         return self._store is not None and next_group.is_late(self._layout, self._store.member)
 
     def follow(self) -> None:
-        """Replace the closed old member with the one that joins the new group late. Blocking. Raises `OSError`."""
+        """Replace the closed old member with the one that joins the new group late. The call blocks. Raises
+        `OSError`.
+        """
         next_group.place_late(self._layout)
 
     @staticmethod
@@ -103,7 +105,7 @@ class StoreMove:
         return self._home.identity.server_id
 
     def opened(self, store: engine.MicStore) -> None:
-        """Record the store that was just opened. Blocking."""
+        """Record the store that was just opened. The call blocks."""
         self._store = store if isinstance(store, raft.RaftStore) else None
         if self._store is None:
             self.copies.reads, self.copies.external = store.get, functools.partial(self._external, store)
@@ -153,8 +155,8 @@ class StoreMove:
         return self._ended is not None and next_group.seat_of(self._ended.members, self._me) is not None
 
     def make(self, random: effects.Random) -> None:
-        """Create this server's member of the new Raft group, next to the old member's directory. Blocking. Raises
-        `OSError`.
+        """Create this server's member of the new Raft group, next to the old member's directory. The call blocks.
+        Raises `OSError`.
         """
         assert self._ended is not None
         cluster, ended = self._home.identity.cluster, self._ended.source().state
@@ -168,7 +170,7 @@ class StoreMove:
             yield
 
     def place(self) -> None:
-        """Replace the closed old member with the new one. Blocking. Raises `OSError`."""
+        """Replace the closed old member with the new one. The call blocks. Raises `OSError`."""
         assert self._ended is not None
         next_group.place(self._layout, self._me, self._ended.source().state)
 

@@ -84,14 +84,14 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class Served(msgspec.Struct, frozen=True):
-    """The handlers for the requests."""
+    """The functions that handle the requests on the control socket."""
 
     member: str
     mic: Callable[[], str]
     status: Callable[[], Awaitable[port.StoreStatus]]
     snapshot: Callable[[pathlib.Path], Awaitable[int]]
     rotated: Callable[[str], Awaitable[rotate_keys.Progress]]
-    """Starts a rotation, or only returns the progress."""
+    """Starts a rotation of the CA or the signing key, or only returns the progress of the current one."""
     reset: Callable[[str, str], Awaitable[str]]
     """Sets the password of an administrator of the master domain, given the name and the password."""
     rollback: Callable[[base.Rollback], Awaitable[local_rollback.Undone]]
@@ -143,7 +143,7 @@ async def _answer(served: Served, line: bytes) -> Answer:
 
 
 async def _done(served: Served, ask: Ask) -> Answer:
-    """Run the request. Raises `TiercastError`."""
+    """Carry out a request from the control socket. Raises `TiercastError` if the request is invalid or fails."""
     member = served.member
     match ask.verb:
         case "status":
@@ -167,8 +167,8 @@ async def _done(served: Served, ask: Ask) -> Answer:
 
 
 def ask(path: str, request: Ask, timeout_s: float = ANSWER_S) -> Answer | None:
-    """Send a request to the coordinator on this machine, or return None if none is listening. Blocking. Raises
-    `TiercastError`.
+    """Send a request to the coordinator on this machine, or return None if none is listening. The call blocks.
+    Raises `TiercastError` if the coordinator reports an error or does not respond.
     """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as link:
         link.settimeout(timeout_s)

@@ -94,7 +94,7 @@ class Taking(msgspec.Struct, frozen=True):
 
 
 class Gives(Protocol):
-    """A source from which copies are made."""
+    """A store, or the final state of a Raft group, from which copies are served."""
 
     def source(self) -> copying.Source: ...
 
@@ -122,7 +122,7 @@ class Copies:
         self.artifacts: Callable[[], tuple[tuple[str, str], ...]] = tuple
         self.active = False
         self.reads: Reads = _nothing
-        """Reads the external store."""
+        """The function that reads keys from the external store."""
         self._cluster = cluster
         self._own = own
         self._clock = clock
@@ -135,7 +135,7 @@ class Copies:
 
     async def answer_knocks(self, address: str) -> None:
         """Listen for connectivity checks on the Raft port, which a single-member store does not use. Raises
-        `UnreachableError`.
+        `UnreachableError` if the port cannot be opened.
         """
         gives = self._gives()
         if self._knocked is None and gives is not None and len(gives.source().members) == 1:

@@ -53,7 +53,9 @@ class MicStore(port.Store, Protocol):
 
 
 def load(root: effects.Disk) -> access.Access | None:
-    """Return the etcd settings, or None for the built-in Raft. Raises `DamagedError` or `NewerError`."""
+    """Return the etcd settings, or None for the built-in Raft. Raises `DamagedError` if the settings file cannot
+    be read, and `NewerError` if a newer version wrote it.
+    """
     data = root.read(FILE)
     if data is None:
         return None
@@ -82,7 +84,9 @@ def wanted(
     cert_file: pathlib.Path | None = None,
     key_file: pathlib.Path | None = None,
 ) -> access.Access | None:
-    """Build the etcd settings from command-line options, or return None for `raft`. Raises `UsageError`."""
+    """Build the etcd settings from command-line options, or return None for `raft`. Raises `UsageError` if the
+    options are invalid or do not fit the backend.
+    """
     if address == "raft":
         if any((ca_file, user_file, cert_file, key_file)):
             raise errors.UsageError(
@@ -101,7 +105,7 @@ def wanted(
 
 def _client_certificate(cert_file: pathlib.Path | None, key_file: pathlib.Path | None) -> tuple[str, str]:
     """Return the client certificate and its key in PEM, or empty strings if none is given. One file may contain
-    both. Raises `UsageError`.
+    both. Raises `UsageError` if the key is missing or does not match the certificate.
     """
     if cert_file is None:
         if key_file is not None:
@@ -156,7 +160,9 @@ async def open_store(
 
 
 async def _held(directory: pathlib.Path) -> lock.DirectoryLock:
-    """Lock the directory, waiting briefly for another process to release it. Raises `InUseError`."""
+    """Lock the directory, waiting briefly for another process to release it. Raises `InUseError` if the directory
+    stays locked.
+    """
     await anyio.Path(directory).mkdir(mode=0o700, parents=True, exist_ok=True)
     left = round(member_setup.WAIT_S / member_setup.LOOK_S)
     while True:

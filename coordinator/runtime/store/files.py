@@ -37,7 +37,9 @@ class Image(msgspec.Struct, frozen=True):
 
 @contextlib.contextmanager
 def held(directory: pathlib.Path) -> Iterator[files.DiskFiles]:
-    """Lock the store's directory and yield its files. Raises `NotFoundError` or `InUseError`."""
+    """Lock the store's directory and yield its files. Raises `NotFoundError` if there is no store, and
+    `InUseError` if another process has it open.
+    """
     if not directory.is_dir():
         raise errors.NotFoundError(
             f"there is no store in {directory}", hint="specify the server's directory with --dir"
@@ -50,8 +52,8 @@ def held(directory: pathlib.Path) -> Iterator[files.DiskFiles]:
 
 
 def read(directory: files.Files, cluster: names.ClusterId) -> Image:
-    """Read every record and verify every checksum and digest. Raises `NotFoundError`, `DamagedError`,
-    `IdentityError`.
+    """Read every record and verify every checksum and digest. Raises `NotFoundError` if there is no store,
+    `DamagedError` if a check fails, and `IdentityError` if the store belongs to another cluster.
     """
     if not journal.exists(directory):
         if snapshot.newest(directory) is not None:
@@ -75,7 +77,9 @@ def read(directory: files.Files, cluster: names.ClusterId) -> Image:
 
 
 def load_snapshot(file: pathlib.Path) -> snapshot.Loaded:
-    """Read a snapshot file. Raises `NotFoundError`, `DamagedError`."""
+    """Read a snapshot file. Raises `NotFoundError` if the file does not exist, and `DamagedError` if it is
+    corrupt.
+    """
     try:
         return snapshot.decode(file.name, file.read_bytes())
     except (FileNotFoundError, IsADirectoryError) as wrong:

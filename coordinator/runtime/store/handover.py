@@ -70,7 +70,9 @@ class StoreEnv(msgspec.Struct, frozen=True):
 
 
 def decode(data: bytes) -> HandOver:
-    """Decode a handover file. Raises `DamagedError` or `NewerError`."""
+    """Decode a handover file. Raises `DamagedError` if the file is invalid, and `NewerError` if a newer version
+    wrote it.
+    """
     format_number.check("the file from `tiercast store members`", format_number.of(data), _FORMAT)
     try:
         file = msgspec.msgpack.decode(data, type=_File)
@@ -91,7 +93,9 @@ def hand_over(
 ) -> Iterator[str]:
     """Hand the store over to the `wanted` members, and yield the output lines.
 
-    Raises `NotFoundError`, `InUseError`, `RefusedError`, `UsageError`, `NoQuorumError` or `DamagedError`.
+    Raises `UsageError` or `RefusedError` if the request is not acceptable, `NotFoundError` if the store or a
+    server is unknown, `InUseError` if the store or the output file is in use, `NoQuorumError` without a majority
+    of the current members, and `DamagedError` if the store is corrupt.
     """
     here = server_state.load(ground.layout, ground.clock)
     if member_setup.finish(ground.layout.store):
@@ -255,7 +259,7 @@ def write(
 def begin(
     ground: StoreEnv, cluster: names.ClusterId, member: str, members: tuple[str, ...], data: bytes
 ) -> None:
-    """Create the new group's member next to the current store. Raises `DamagedError`."""
+    """Create the new group's member next to the current store. Raises `DamagedError` if the snapshot is corrupt."""
     shutil.rmtree(ground.next, ignore_errors=True)
     ground.next.mkdir(mode=0o700, parents=True)
     loaded = snapshot.decode("the snapshot", data)
@@ -318,7 +322,9 @@ def _take_authority(here: server_state.Home, content: HandOver) -> None:
 
 
 def keep_authority(here: server_state.Home, given: authority.Authority) -> None:
-    """Save the authority keys, unless the local ones are at least as new. Raises `IdentityError`."""
+    """Save the authority keys, unless the local ones are at least as new. Raises `IdentityError` if this server
+    has the keys of another cluster.
+    """
     try:
         held = authority.Authority.load(here.root)
     except errors.NotFoundError:

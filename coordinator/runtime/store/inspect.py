@@ -38,8 +38,8 @@ class StoreAt(msgspec.Struct, frozen=True):
     # --- status and check -----------------------------------------------------------------------------------------
 
     def status(self) -> Iterator[str]:
-        """Yield the status lines. Raises `NotFoundError`, `InUseError`, `DamagedError` or the coordinator's
-        error.
+        """Yield the lines of `tiercast store status`. Raises the error that the coordinator reports or, if it is
+        stopped, the errors of reading the store's files.
         """
         answer = self._request(control_socket.Ask("status"))
         if answer is None:

@@ -34,7 +34,9 @@ async def open_store(
 ) -> raft.RaftStore:
     """Open this server's store member.
 
-    Raises `InUseError`, `NotFoundError`, `DamagedError`, `IdentityError`, `NoSpaceError` or `OSError`.
+    Raises `NotFoundError` if this server is not a member, `InUseError` if another process has the store open,
+    `DamagedError` or `IdentityError` if the files are corrupt or belong elsewhere, and `NoSpaceError` or
+    `OSError` if the disk fails.
     """
     await anyio.to_thread.run_sync(finish, directory)
     first = (
@@ -90,7 +92,7 @@ def rename(old: pathlib.Path, new: pathlib.Path) -> None:
 
 async def _identity(directory: pathlib.Path) -> journal.Identity | None:
     """Read the store's identity, waiting briefly for another process to release the directory. Raises
-    `InUseError` or `DamagedError`.
+    `InUseError` if the directory stays locked, and `DamagedError` if the journal is corrupt.
     """
     left = round(WAIT_S / LOOK_S)
     while True:

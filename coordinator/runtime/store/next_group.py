@@ -121,7 +121,9 @@ def make(
     ended: mvcc.State,
     random: effects.Random,
 ) -> None:
-    """Create the new member next to the local store. Raises `IdentityError` or `OSError`."""
+    """Create the new member next to the local store. Raises `IdentityError` if the new group has no member on
+    this server, and `OSError` if the files cannot be written.
+    """
     own = seat_of(ended.sealed, server)
     if own is None:
         raise errors.IdentityError("the store's new group has no member on this server")
@@ -239,7 +241,7 @@ def _aside(layout: settings.Layout, member: str) -> pathlib.Path:
 
 def before(layout: settings.Layout, cluster: names.ClusterId, member: str) -> Ended | None:
     """Return the final state of the Raft group that preceded `member`'s group, or None if this server does not
-    have its files. Raises `DamagedError`.
+    have its files. Raises `DamagedError` if those files are corrupt.
     """
     directory = _aside(layout, member)
     if not directory.exists():

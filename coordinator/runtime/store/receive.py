@@ -53,7 +53,7 @@ class Order(msgspec.Struct, frozen=True):
 
 
 class Receiving:
-    """A copy in progress."""
+    """Copies the store from the coordinator to this server."""
 
     def __init__(self, layout: settings.Layout, order: Order, here: server_state.Home) -> None:
         self._layout = layout
@@ -186,7 +186,9 @@ class Receiving:
             listening.close()
 
     async def _knock(self, seats: tuple[membership.Seat, ...]) -> None:
-        """Check the connection to each other new member. Raises `UnreachableError` or `IdentityError`."""
+        """Check the connection to each other new member. Raises `UnreachableError` if a member does not respond,
+        and `IdentityError` if another server responds in its place.
+        """
         for seat in seats:
             if seat.server != self._here.identity.server_id:
                 await knock.knock((seat.address, limits.PORT_RAFT), self._here.own, seat.server, self._local)
@@ -215,7 +217,9 @@ class Receiving:
         _LOG.info("finished copying the store", revision=state.revision)
 
     def _begin_late(self, given: copies.Late) -> None:
-        """Create an empty member of a group that is already running. Raises `OSError` or `DamagedError`."""
+        """Create an empty member of a group that is already running. Raises `OSError` or `DamagedError` if the
+        member cannot be created.
+        """
         own = self._here.identity
         seat = next_group.seat_of(given.members, own.server_id)
         if seat is None:

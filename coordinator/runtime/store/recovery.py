@@ -95,7 +95,8 @@ def look(
     unreadable, `into` is searched instead.
 
     The servers at `addresses` are queried too. `say` receives a progress line before each wait. Raises
-    `InUseError`, `NotFoundError`, `DamagedError` or `IdentityError`.
+    `NotFoundError` if no configuration is found, `InUseError` if the store is open, and `DamagedError` or
+    `IdentityError` if a source is corrupt or belongs to another cluster.
     """
     here = server_state.load(ground.layout, ground.clock)
     state, end, reason = _stored(ground, here, file, into)

@@ -43,8 +43,8 @@ async def keep_saving(store: Source, root: pathlib.Path) -> None:
 
 
 async def save(store: Source, directory: pathlib.Path) -> pathlib.Path:
-    """Write a snapshot and remove the oldest ones. An unchanged store adds no file. Raises `NoQuorumError` or
-    `OSError`.
+    """Write a snapshot and remove the oldest ones. An unchanged store adds no file. Raises `NoQuorumError` if the
+    store cannot be read, and `OSError` if the file cannot be written.
     """
     await anyio.Path(directory).mkdir(mode=0o700, exist_ok=True)
     part = directory / _PART

@@ -20,7 +20,7 @@ _LOG = logs.Log("job")
 
 
 class Execution:
-    """One run of a program."""
+    """Performs one run of a job's program."""
 
     def __init__(self, target: program.Program, timeout: str) -> None:
         self._program = target

@@ -46,7 +46,9 @@ class JobRole:
         self._cannot_save = ""
 
     async def start(self, params: job_params.JobParams, context: role.Context) -> None:
-        """Check and install the program, and start waiting for its runs. Raises `RoleRefusedError`."""
+        """Check and install the program, and start waiting for its runs. Raises `RoleRefusedError` if the program
+        cannot run on this server.
+        """
         self._context, self._params, self._program = context, params, program.Program(params, context)
         self._folder = job_folder.Folder(pathlib.Path(context.server_directory), context.role)
         self._planner = planner.Planner(self._folder.record())

@@ -25,7 +25,9 @@ class Account(msgspec.Struct, frozen=True):
 
 
 def find(user: str | None, group: str | None) -> Account:
-    """Look up a user and a group. Raises `RoleRefusedError`: `user_missing`, `group_missing`, `not_root`."""
+    """Look up a user and a group. Raises `RoleRefusedError` with the code `user_missing`, `group_missing` or
+    `not_root` if the program cannot run as them.
+    """
     if user is None and group is None:
         return Account()
     named, number = ("", -1) if group is None else (group, _group(group))

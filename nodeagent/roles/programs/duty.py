@@ -38,7 +38,9 @@ class Duty:
     """Tracks the mode of one instance and the grants that the instance has received."""
 
     def __init__(self, present: Part, boot_id: str, interrupted: int | None = None) -> None:
-        """`interrupted` is the fencing number of an earlier run as the active instance that did not stop cleanly."""
+        """Create the tracker. `interrupted` is the fencing number of an earlier run as the active instance that
+        did not stop cleanly.
+        """
         self.present = present
         self.grant: Grant | None = Grant(Mode.STOPPED)
         self.lease_s = math.inf

@@ -32,7 +32,9 @@ def check_directory(directory: pathlib.Path) -> None:
 def check(
     word: str, search_path: str, directory: pathlib.Path, planned: Mapping[pathlib.Path, Planned]
 ) -> None:
-    """Check the first word of a command. Raises `RoleRefusedError`: `command_missing`, `command_not_executable`."""
+    """Check that the first word of a command is an executable. Raises `RoleRefusedError` with the code
+    `command_missing` or `command_not_executable` if it is not.
+    """
     if "/" not in word:
         candidates = (directory / entry / word for entry in search_path.split(":"))
         if not any(_is_executable(path, planned) for path in candidates):

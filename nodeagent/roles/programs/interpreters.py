@@ -11,8 +11,8 @@ LINE_BYTES = 256  # as execve(2) reads
 
 
 def check(word: str, begin: bytes) -> None:
-    """Check the first bytes of the command `word`. Raises `RoleRefusedError`: `command_missing`,
-    `command_not_executable`.
+    """Check the `#!` line of the script that the command `word` refers to. Raises `RoleRefusedError` with the
+    code `command_missing` or `command_not_executable` if its interpreter cannot be run.
     """
     if begin and not begin.startswith((b"#!", b"\x7fELF")) and b"\0" not in begin:
         raise role.RoleRefusedError(

@@ -19,7 +19,7 @@ _CREDENTIALS = struct.Struct("iII")  # pid, uid, gid: unix(7)
 
 
 class Listener:
-    """One socket for all runs of a program."""
+    """The sd_notify(3) socket of one program. All runs of the program use the same socket."""
 
     def __init__(self, random: effects.Random) -> None:
         """Create the socket and bind it to a random abstract address. Raises `OSError`."""

@@ -55,7 +55,9 @@ class Program:
 
     @functools.cached_property
     def account(self) -> accounts.Account:
-        """The user and groups that the program runs as. Raises `RoleRefusedError`."""
+        """Return the user and groups that the program runs as. Raises `RoleRefusedError` if they do not exist or
+        the worker process may not switch to them.
+        """
         return accounts.find(self.params.user, self.params.group)
 
     @functools.cached_property
@@ -114,8 +116,8 @@ class Program:
     def check(self) -> None:
         """Check that this server has the program's directory, users and commands, and may set its limits.
 
-        Raises `RoleRefusedError`: `directory_missing`, `command_missing`, `command_not_executable`, `user_missing`,
-        `group_missing`, `not_root`, `limit_unavailable`.
+        Otherwise, raise `RoleRefusedError` with the code `directory_missing`, `command_missing`,
+        `command_not_executable`, `user_missing`, `group_missing`, `not_root` or `limit_unavailable`.
         """
         executables.check_directory(self.directory)
         search_path = self.environment()["PATH"]
@@ -131,7 +133,7 @@ class Program:
         """Check that the program could listen on its ports, except those in `taken`, which it already uses.
 
         A busy port is retried briefly, because another role may release it in the same change. Raises
-        `RoleRefusedError`: `address_missing`, `port_taken`.
+        `RoleRefusedError` with the code `address_missing` or `port_taken` if the check fails.
         """
         until = anyio.current_time() + PORT_FREE_S
         for port in frozenset(process_params.ports(self.params)) - taken:
@@ -183,7 +185,9 @@ class Program:
             accounts.open_path(files or self.files.directory, pathlib.Path(self.context.server_directory))
 
     def enforce_limits(self) -> None:
-        """Set the limits of the program's cgroup. Call this before each run. Raises `RoleRefusedError`."""
+        """Set the limits of the program's cgroup. Call this before each run. Raises `RoleRefusedError` if a limit
+        cannot be set.
+        """
         resource_limits.enforce(self.params.limits, self._group())
 
     def _group(self) -> pathlib.Path | None:

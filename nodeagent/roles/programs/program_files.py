@@ -26,7 +26,7 @@ class Text(msgspec.Struct, frozen=True):
     user: int = -1
     group: int = -1
     is_secret: bool = False
-    """The content must not be written to a disk; see `secret_files`."""
+    """Whether the content contains a secret and must therefore not be written to a disk; see `secret_files`."""
     link: str = ""
     """If set, the file is a symbolic link to this path."""
 

@@ -35,7 +35,9 @@ class Spawned(msgspec.Struct, frozen=True):
 
     process: effects.ProcessId
     standby: bool = False
-    """A standby may never pass the readiness probe, so it is not restarted for failing that probe."""
+    """Whether the program runs as a standby. A standby may never pass the readiness probe, so it is not restarted
+    for failing that probe.
+    """
 
 
 class Exited(msgspec.Struct, frozen=True):
@@ -95,7 +97,7 @@ class Finished(msgspec.Struct, frozen=True):
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """Time has passed."""
+    """An input that the caller sends when the state machine's `deadline` is reached."""
 
 
 Input = (
@@ -119,7 +121,7 @@ Output = Probe | Restart
 
 
 class Machine:
-    """The health of one program across all of its runs."""
+    """The state machine that decides the health of one program across all of its runs."""
 
     def __init__(self, params: process_params.ProcessParams) -> None:
         self.params = params

@@ -9,7 +9,7 @@ SAID_LINES = 5
 
 
 class Record:
-    """The record of one role, whose log is `log`."""
+    """Records the starts and exits of the role whose log is `log`."""
 
     def __init__(self, log: str, clock: effects.Clock) -> None:
         self._log = log

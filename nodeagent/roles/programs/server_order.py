@@ -19,7 +19,9 @@ PAUSE_S = 0.2
 
 
 async def wait_for_dependencies(target: program.Program, timeout_s: float) -> None:
-    """Wait until every role of `start_after` is ready in the current revision. Raises `RoleRefusedError`."""
+    """Wait until every role of `start_after` is ready in the current revision. Raises `RoleRefusedError` if one
+    of them does not become ready.
+    """
     context, deadline = target.context, anyio.current_time() + timeout_s
     while missing := [
         name

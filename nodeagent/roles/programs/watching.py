@@ -24,7 +24,9 @@ class Watch:
     """Observes all runs of one program until its role has stopped."""
 
     def __init__(self, current: Callable[[], program.Program], restart: Callable[[], None]) -> None:
-        """`current` returns the program with its current parameters. Raises `OSError`."""
+        """Create the observer. `current` returns the program with its current parameters. Raises `OSError` if the
+        notify socket cannot be created.
+        """
         self._current = current
         self._restart = restart
         self._context = current().context
