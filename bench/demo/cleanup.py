@@ -26,6 +26,13 @@ def belonging(directory: pathlib.Path) -> list[observe.Process]:
     ]
 
 
+def is_fork_server(pid: int) -> bool:
+    """Return whether this is the process from which a server agent forks its worker processes."""
+    with contextlib.suppress(OSError):
+        return b"\0nodeagent\0fork-server\0" in (procfs.PROC / str(pid) / "cmdline").read_bytes()
+    return False
+
+
 def sweep(directory: pathlib.Path) -> int:
     """Kill all processes that belong to the directory until none is left; returns their number. Raises `UnseenError`."""
     until = time.monotonic() + GONE_S

@@ -3,7 +3,7 @@ it.
 """
 
 import importlib.metadata
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from coordinator import names, role
@@ -25,8 +25,15 @@ def load(
     An unusable type is omitted, and `tell` is called with its name and the reason. Documents that need that type
     are rejected, but all other types keep working.
     """
+    return load_from(importlib.metadata.entry_points(group=group), tell)
+
+
+def load_from(
+    entry_points: Iterable[importlib.metadata.EntryPoint], tell: Callable[[str, str], None] = _logged
+) -> role.Catalogue:
+    """Like `load`, for entry points that have already been looked up."""
     result: dict[names.RoleTypeName, role.RoleType] = {}
-    for point in importlib.metadata.entry_points(group=group):
+    for point in entry_points:
         value: Any = None
         try:
             value = point.load()

@@ -4,6 +4,7 @@ The process keeps running while the server agent restarts. On SIGTERM, it stops 
 """
 
 import functools
+import importlib.metadata
 import os
 import pathlib
 import signal
@@ -30,6 +31,12 @@ from nodeagent.supervision import (
 _LOG = logs.Log("node")
 LOG_LOOKED_AT_S = 10.0
 ACTIVE_LOOKED_AT_S = 0.5
+
+
+@functools.cache
+def role_entry_points() -> importlib.metadata.EntryPoints:
+    """Return the entry points of the installed role types. The fork server looks them up once for all workers."""
+    return importlib.metadata.entry_points(group=role.RoleType.ENTRY_POINTS)
 
 
 class Node:
@@ -59,7 +66,12 @@ class Node:
         """Set while a role refers to a program with standbys."""
         self._secrets = secret_cache.Cache(given.server_directory)
         self._host = host.Host(
-            role_types.load(), self._context, self._acked, self._clock, memory, self._secrets
+            role_types.load_from(role_entry_points()),
+            self._context,
+            self._acked,
+            self._clock,
+            memory,
+            self._secrets,
         )
         self._host.releases = self._layout.releases
 

@@ -20,7 +20,7 @@ from coordinator.support import redaction, wording
 from coordinator.trust import authority, certificates, signing
 from nodeagent.main import disk_space, join_client, leave_system, mend_identity, service_manager
 from nodeagent.servershell import shell, status
-from nodeagent.supervision import child_setup, launcher
+from nodeagent.supervision import child_setup, fork_client, launcher
 
 ROOM_S = 5.0  # between two checks whether a full disk has space again
 
@@ -67,7 +67,10 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
         system, clock.SystemRandom(), credentials.Credentials(identity, system), local_address
     )
     parents = tuple(hop.Parent(names.ServerName(""), address, port) for address, port in joined)
-    return shell.Place(layout, identity, trust, parents, ground, launcher.LinuxLauncher())
+    processes = launcher.LinuxLauncher()
+    return shell.Place(
+        layout, identity, trust, parents, ground, processes, fork_client.ForkClient(processes, layout.root)
+    )
 
 
 def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:

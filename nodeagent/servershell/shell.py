@@ -10,7 +10,6 @@ connections.
 import contextlib
 import functools
 import pathlib
-import sys
 from collections.abc import Callable
 
 import anyio
@@ -63,7 +62,7 @@ from nodeagent.servershell import (
     timed,
     view_socket,
 )
-from nodeagent.supervision import active_state, machine, orphans, reaping, spec
+from nodeagent.supervision import active_state, fork_client, fork_protocol, machine, orphans, reaping, spec
 
 _LOG = logs.Log("servershell")
 PROCESS_FILE = "process.json"
@@ -81,6 +80,8 @@ class Place(msgspec.Struct, frozen=True):
     joined: tuple[hop.Parent, ...]
     ground: driver.DriverEnv
     launcher: effects.Launcher
+    forks: fork_client.ForkClient | None = None
+    """Starts the worker processes. If it is None, the launcher starts them directly."""
 
 
 def open_book(layout: settings.Layout) -> ledger.Ledger:
@@ -207,6 +208,8 @@ class ServerShell:
                 tasks.cancel_scope.cancel()
         finally:
             with anyio.CancelScope(shield=True):
+                if self._place.forks is not None:
+                    self._place.forks.close()
                 self._door.close()
                 await self.driver.close("ServerShell stops")
                 await anyio.to_thread.run_sync(
@@ -458,7 +461,8 @@ class ServerShell:
             directory.mkdir(mode=0o700, exist_ok=True)
             await anyio.to_thread.run_sync(orphans.end, directory)
             await self._prepare_folder(name)
-            process = self._place.launcher.spawn(self._command(wanted, version))
+            command, forks = self._command(wanted, version), self._place.forks
+            process = self._place.launcher.spawn(command) if forks is None else await forks.spawn(command)
             self._record(directory, process)
         except OSError as problem:
             _LOG.error("could not start the worker process", node=name, reason=redaction.reason(problem))
@@ -489,8 +493,8 @@ class ServerShell:
             )
         )
         return effects.Command(
-            argv=(sys.executable, "-P", "-m", "nodeagent", "node", str(written)),
-            environment={**_ENVIRONMENT, **orphans.mark(directory)},
+            argv=fork_protocol.argv("node", str(written)),
+            environment={**fork_protocol.ENVIRONMENT, **orphans.mark(directory)},
             directory=str(directory),
             log_path=str(self._layout.logs / f"{wanted.name}.log"),
         )
@@ -516,9 +520,6 @@ class ServerShell:
             with contextlib.suppress(FileNotFoundError):
                 (self._directory(name) / PROCESS_FILE).unlink()
         self.driver.feed(events.NodeExited(name, ended))
-
-
-_ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
 
 
 def _recorded(directory: pathlib.Path) -> effects.ProcessId | None:

@@ -10,6 +10,7 @@ process, so that launcher is `bound`: the kernel signals each child when its par
 `orphans` finds the deeper descendants.
 """
 
+import errno
 import os
 import signal as signals
 import subprocess
@@ -45,10 +46,17 @@ class LinuxLauncher:
             raise OSError(
                 "this server is not permitted to set its user, group, priority or limits"
             ) from error
-        stat = procfs.stat(child.pid)
-        assert stat is not None, "a child that was not reaped still exists"
         child.returncode = 0  # it is reaped below through its descriptor; this object only started it
-        process = effects.ProcessId(child.pid, stat.start_ticks, procfs.boot_id())
+        return self.add_child(child.pid, command)
+
+    def add_child(self, pid: int, command: effects.Command) -> effects.ProcessId:
+        """Take charge of a child of this process that runs `command`, so that `wait` reports its exit status. Raises
+        `ChildProcessError` if the process is not a child.
+        """
+        stat = procfs.stat(pid)
+        if stat is None or stat.parent != os.getpid():
+            raise ChildProcessError(errno.ECHILD, os.strerror(errno.ECHILD))
+        process = process_tree.identify(stat)
         self._children.add(process)
         self._logs[process] = command.log_path
         return process

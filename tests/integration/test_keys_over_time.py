@@ -116,7 +116,7 @@ class Field:
         return str(told["rollout"]["state"]) if told and told["version"][1] == self.revision else ""
 
     def counts(self) -> Mapping[str, int]:
-        return {name: len(cleanup.belonging(self.world.directory(name))) for name in PLACES}
+        return {name: towns.count_processes(self.world.directory(name)) for name in PLACES}
 
     def said(self, name: str) -> str:
         try:
@@ -139,7 +139,11 @@ class Field:
 
     def pids(self) -> Mapping[str, list[int]]:
         return {
-            name: sorted(p.pid for p in cleanup.belonging(self.world.directory(name)))
+            name: sorted(
+                p.pid
+                for p in cleanup.belonging(self.world.directory(name))
+                if not cleanup.is_fork_server(p.pid)
+            )
             for name in ("c1", "n1")
         }
 

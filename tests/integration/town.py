@@ -4,6 +4,7 @@ Everything is asked of the programs themselves; `status` is only read to see whe
 """
 
 import os
+import pathlib
 import signal
 import threading
 import time
@@ -108,6 +109,11 @@ BY_CHANGE = frozenset({"restartsc2", "restartsn2"})
 """Whose pid changes with every word."""
 
 
+def count_processes(directory: pathlib.Path) -> int:
+    """Count a server's processes except its fork server, which runs only if this agent has started a worker."""
+    return sum(not cleanup.is_fork_server(process.pid) for process in cleanup.belonging(directory))
+
+
 class Town:
     """See the module."""
 
@@ -175,7 +181,7 @@ class Town:
                     yield role, str(wrong)
 
     def counts(self) -> Mapping[str, int]:
-        return {name: len(cleanup.belonging(self.world.directory(name))) for name in PLACES}
+        return {name: count_processes(self.world.directory(name)) for name in PLACES}
 
     def holders(self) -> Mapping[str, observe.Process]:
         """Who everybody is."""

@@ -57,7 +57,11 @@ def full_disk(system: outage_system.System, _chance: random.Random) -> None:
 
 def processes(system: outage_system.System, name: str) -> set[int]:
     """All that runs on a server."""
-    return {one.pid for one in cleanup.belonging(system.world.directory(name))}
+    return {
+        one.pid
+        for one in cleanup.belonging(system.world.directory(name))
+        if not cleanup.is_fork_server(one.pid)
+    }
 
 
 def site_without_power(system: outage_system.System, _chance: random.Random) -> None:

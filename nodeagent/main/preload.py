@@ -1,0 +1,76 @@
+"""Loads the code that most worker processes need, and detects when that code changes on disk."""
+
+import gc
+import hashlib
+import importlib
+import os
+import sys
+import time
+from collections.abc import Iterable
+
+from cryptography.hazmat.primitives.asymmetric import ed25519
+
+from coordinator.host import clock, event_loop, procfs
+from nodeagent.main import node
+
+MODULES = (
+    "anyio._backends._asyncio",
+    "coordinator.runtime.types",
+    "nodeagent.roles.greeter_type",
+    "nodeagent.roles.job_type",
+    "nodeagent.roles.process",
+    "nodeagent.roles.process_type",
+)
+"""The modules that a worker process would import only after its start."""
+
+
+class LoadedCode:
+    """Records the state of the files from which this process has loaded its code."""
+
+    def __init__(self, files: Iterable[str], directories: Iterable[str], since: float) -> None:
+        """The `files` were read after the time `since`. Installing a package changes one of the `directories`."""
+        files = list(files)
+        self._paths = "\0".join([*files, *directories])  # one object, so that a check unshares few pages
+        self._state = self._current_state()
+        now = clock.SystemClock().wall()
+        self._changed_while_loading = any(since < _state_of(path)[0] <= now for path in files)
+
+    def is_outdated(self) -> bool:
+        """Return whether one of the files or directories has been modified, replaced, created or deleted."""
+        return self._changed_while_loading or self._current_state() != self._state
+
+    def _current_state(self) -> int:
+        return hash(tuple(map(_state_of, self._paths.split("\0"))))
+
+
+def _state_of(path: str) -> tuple[float, int, int]:
+    try:
+        status = os.stat(path)  # noqa: PTH116 several times faster than pathlib
+    except OSError:
+        return (0.0, 0, 0)
+    return (status.st_ctime, status.st_ino, status.st_size)
+
+
+def load() -> LoadedCode:
+    """Import the modules, and perform the initialization that each worker process would otherwise repeat."""
+    for name in MODULES:
+        importlib.import_module(name)
+    event_loop.factory()
+    node.role_entry_points()
+    procfs.boot_id()
+    hashlib.sha256()
+    blank_key = ed25519.Ed25519PrivateKey.from_private_bytes(bytes(32))
+    blank_key.public_key().verify(blank_key.sign(b""), b"")  # OpenSSL builds its tables on first use
+    files = filter(None, (vars(module).get("__file__") for module in list(sys.modules.values())))
+    code = LoadedCode([sys.executable, *files], sys.path, _start_time())
+    gc.collect()
+    gc.freeze()  # a collection in a worker process would otherwise write to every object, and so copy it
+    return code
+
+
+def _start_time() -> float:
+    """Return when this process started, in seconds since 1970."""
+    own = procfs.stat("self")
+    assert own is not None
+    age_s = time.clock_gettime(time.CLOCK_BOOTTIME) - own.start_ticks / os.sysconf("SC_CLK_TCK")
+    return clock.SystemClock().wall() - age_s

@@ -1,0 +1,117 @@
+"""Starts worker processes through a fork server, so that they share the memory of their common code.
+
+The fork server (`nodeagent.main.fork_server`) is a fresh interpreter. It inherits no memory, descriptor or
+environment variable from the server agent, and it exits with the agent. A forked worker process is a child of the
+agent, exactly like one that was started directly, and does not depend on the fork server afterwards.
+
+Forking is only an optimization. If it fails, the worker process is started directly.
+"""
+
+import contextlib
+import os
+import pathlib
+import socket
+import subprocess
+
+import anyio
+import msgspec
+
+from coordinator import effects, limits
+from coordinator.host import logs, process_tree
+from coordinator.support import redaction
+from nodeagent.supervision import fork_protocol, launcher, output
+
+_LOG = logs.Log("servershell")
+
+
+class ForkClient:
+    """Starts the worker processes of one server. The fork server is started when it is first needed."""
+
+    def __init__(self, processes: launcher.LinuxLauncher, directory: pathlib.Path) -> None:
+        """The fork server runs in the server's `directory`. The worker processes are
+        signalled and awaited through `processes`.
+        """
+        self._processes = processes
+        self._directory = directory
+        self._server: tuple[subprocess.Popen[bytes], socket.socket] | None = None
+        self._one_at_a_time = anyio.Lock()
+
+    async def spawn(self, command: effects.Command) -> effects.ProcessId:
+        """Start a worker process. Raises `OSError`."""
+        async with self._one_at_a_time:
+            with output.appended(command) as log:
+                try:
+                    if self._server is not None:
+                        # A fork server that has been killed, or exits because of an upgrade, is replaced.
+                        with contextlib.suppress(ConnectionError):
+                            return await self._fork(command, log)
+                    return await self._fork(command, log)
+                except OSError as problem:
+                    _LOG.warning(
+                        "the fork server failed; the worker process is started directly and uses more memory",
+                        reason=redaction.reason(problem),
+                    )
+            return self._processes.spawn(command)
+
+    def close(self) -> None:
+        """Stop the fork server. The worker processes keep running."""
+        if self._server is not None:
+            (process, control), self._server = self._server, None
+            control.close()
+            process.kill()
+            process.wait()
+
+    async def _fork(self, command: effects.Command, log: int) -> effects.ProcessId:
+        # The agent is a subreaper only during a start, so that it does not collect the orphans of programs.
+        process_tree.adopt_orphans()
+        try:
+            with anyio.fail_after(limits.READY_TIMEOUT_S):
+                return await self._request(command, log)
+        except BaseException:
+            self.close()  # its late response would be mistaken for the response to the next request
+            raise
+        finally:
+            process_tree.adopt_orphans(enabled=False)
+
+    async def _request(self, command: effects.Command, log: int) -> effects.ProcessId:
+        if self._server is None:
+            self._server = self._start_server()
+        control = self._server[1]
+        channel, remote = _socket_pair()
+        with channel:
+            with remote:
+                socket.send_fds(control, [msgspec.msgpack.encode(command)], [remote.fileno(), log])
+            await _receive(control)
+            process = self._processes.add_child(int(await _receive(channel)), command)
+            with contextlib.suppress(ConnectionError):  # `wait` reports that the process was killed
+                channel.send(fork_protocol.PROCEED)
+            return process
+
+    def _start_server(self) -> tuple["subprocess.Popen[bytes]", socket.socket]:
+        reserve = os.path.realpath(self._directory) + fork_protocol.RESERVE
+        control, remote = _socket_pair()
+        with remote, contextlib.ExitStack() as on_failure:
+            on_failure.enter_context(control)
+            process = subprocess.Popen(  # noqa: S603 this interpreter, with fixed arguments
+                fork_protocol.argv(fork_protocol.COMMAND, str(self._directory), fork_protocol.RESERVE),
+                stdin=remote.fileno(),
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,  # a direct start writes the same error to the worker's log
+                cwd=self._directory,
+                env={**fork_protocol.ENVIRONMENT, "RESERVE": reserve},
+                start_new_session=True,
+            )
+            on_failure.pop_all()
+        return process, control
+
+
+def _socket_pair() -> tuple[socket.socket, socket.socket]:
+    return socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+
+
+async def _receive(source: socket.socket) -> bytes:
+    """Return the next message. Raises `ConnectionError` if the other process has exited."""
+    await anyio.wait_readable(source)
+    if message := source.recv(fork_protocol.MESSAGE_BYTES):
+        return message
+    raise ConnectionResetError("it exited before the worker process had started")

@@ -1,0 +1,31 @@
+"""Changes the command line and the environment that /proc shows for this process.
+
+A forked process shows those of its parent. The kernel reads both from the memory in which the last `exec` placed
+them (fields 48 to 51 in proc_pid_stat(5)), so they can be overwritten without privileges but cannot grow. The rest
+of each area is filled with zero bytes, which `ps` does not display.
+"""
+
+import ctypes
+import errno
+import os
+from collections.abc import Iterable, Mapping, Sequence
+
+_FIRST_FIELD, _FIELDS_BEFORE_STATE = 47, 2
+
+
+def replace(argv: Sequence[str], environment: Mapping[str, str]) -> None:
+    """Replace the command line and the whole environment. Raises `OSError` if either does not fit."""
+    with open("/proc/self/stat", "rb", buffering=0) as file:  # noqa: PTH123 pathlib would unshare more memory
+        fields = file.readall().rpartition(b")")[2].split()[_FIRST_FIELD - _FIELDS_BEFORE_STATE :]
+    argv_start, argv_end, environment_start, environment_end = map(int, fields[:4])
+    os.environ.clear()  # until now, the C library has pointed into the area that is overwritten below
+    os.environ.update(environment)
+    _overwrite(argv_start, argv_end, argv)
+    _overwrite(environment_start, environment_end, (f"{name}={value}" for name, value in environment.items()))
+
+
+def _overwrite(start: int, end: int, words: Iterable[str]) -> None:
+    data = b"".join(os.fsencode(word) + b"\0" for word in words)
+    if len(data) > end - start:
+        raise OSError(errno.E2BIG, os.strerror(errno.E2BIG))
+    ctypes.memmove(start, data.ljust(end - start, b"\0"), end - start)
