@@ -77,7 +77,7 @@ class AckBatch:
         self.counters = link.Counters()
 
     def add(self, link_id: names.LinkId, data: bytes) -> bool:
-        """Implement the method of the same name in `link.Acks`."""
+        """Implement the method of the same name in the `link.Acks` protocol, which documents it."""
         if link_id in self._beats:
             self.end()
         now, parts = self._now(), self._split.get(data[_SHARED])
@@ -137,7 +137,7 @@ class AckBatch:
         self.end()
 
     def end(self) -> None:
-        """Implement the method of the same name in `link.Acks`."""
+        """Implement the method of the same name in the `link.Acks` protocol, which documents it."""
         if self._arrivals:
             split, whole = self._split, self._whole
             self._split, self._whole, self._arrivals = {}, [], []

@@ -1,4 +1,5 @@
-"""Stands in for the coordinator at a site that is served by bundles. The server agent and the site relay each have one.
+"""Stands in for the coordinator at a site that is served by bundles. The server agent and the site relay each
+have one such courier, which uses these files:
 
     bundle/incoming    a bundle that `tiercast server import` has asked the server agent to verify
     bundle/current     the last bundle that the server agent has accepted
@@ -84,7 +85,7 @@ class Courier:
         return self.bundle.secrets.get(wanted.key)
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Keep feeding the current bundle to the receiver and saving its acks, until the task is cancelled."""
         while True:
             self._wake = anyio.Event()
             try:

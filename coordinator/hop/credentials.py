@@ -90,7 +90,9 @@ class Credentials:
         return tls.client_context(self.identity, self._roots)
 
     def peer(self, transport: asyncio.BaseTransport) -> peers.PeerIdentity:
-        """Return the identity of the peer of a TLS connection. Raises `IdentityError`."""
+        """Return the identity of the peer of a TLS connection. Raises `IdentityError` if the peer's certificate
+        is not trusted.
+        """
         session: ssl.SSLObject = transport.get_extra_info("ssl_object")
         peer = tls.peer_identity(session, self.identity.cluster, self._clock.wall())
         if not self.counts(peer):  # it was retired during the handshake

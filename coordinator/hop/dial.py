@@ -1,5 +1,5 @@
-"""Makes one attempt to connect to a parent. The TCP connection must be open within `DIAL_TIMEOUT_S`. The
-parent then has the same time to respond to the TLS handshake, and more on a slow line.
+"""Makes one attempt to connect to a parent. The TCP connection must be open within `DIAL_TIMEOUT_S`. The parent
+then has the same time to respond to the TLS handshake, and more on a slow network.
 
 The subscriber decides when to try and which parent to dial. Like an incoming connection, the new one accepts only
 small frames until its owner calls `authenticated`.

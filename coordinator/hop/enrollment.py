@@ -133,7 +133,9 @@ class Door:
 
 
 async def _preface(connected: socket.socket) -> None:
-    """Read exactly the preface and no further, because TLS starts right after it. Raises `ProtocolError`."""
+    """Read exactly the preface and no further, because TLS starts right after it. Raises `ProtocolError` if the
+    client sent something else.
+    """
     loop, data = asyncio.get_running_loop(), b""
     while len(data) < len(join_messages.PREFACE):
         piece = await loop.sock_recv(connected, len(join_messages.PREFACE) - len(data))

@@ -1,12 +1,13 @@
 """Decides which TLS handshake a process computes next. This module does no I/O.
 
-If a process computes all its handshakes at the same time, each of them takes as long as all of them together. Under
-overload they then all time out, and the repeated attempts keep the process busy without connecting anyone. The queue
-therefore orders the *steps* of the handshakes. A step is the computation that follows the arrival of data. A
-connection is in the queue only while it has a step to compute, so silent peers and slow lines delay nobody.
+If a process computes all its handshakes at the same time, each of them takes as long as all of them together.
+Under overload they then all time out, and the repeated attempts keep the process busy without connecting anyone.
+The queue therefore orders the *steps* of the handshakes. A step is the computation that follows the arrival of
+data. A connection is in the queue only while it has a step to compute, so silent peers and slow networks delay
+nobody.
 
-Invariants: no handshake is started while a started one can be continued. The sources of new handshakes take turns.
-Only a handshake on which no time has been spent is rejected, and only under overload.
+Invariants: no handshake is started while a started one can be continued. The sources of new handshakes take
+turns. Only a handshake on which no time has been spent is rejected, and only under overload.
 """
 
 import enum

@@ -1,4 +1,5 @@
-"""The connection from a WS or DC role to the coordinator. The role sends requests over it and serves none.
+"""The connection from a web role or a domain centre to the coordinator. The role sends requests over it and
+serves none.
 
 The state machine is the usual subscriber plus request handling. It receives no configuration, because the role
 uses its server's copy, and it stores nothing.
@@ -161,7 +162,7 @@ class Upstream:
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
         """Send a request to the coordinator and return its (code, data). The code is empty on success. Raises
-        `NoCoordinatorError`.
+        `NoCoordinatorError` if no coordinator responds.
         """
         with anyio.move_on_after(LINK_WAIT_S):
             await self._up.wait()

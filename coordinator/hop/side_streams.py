@@ -27,7 +27,7 @@ def admitted(
     content: mirror.Content, peer: peers.PeerIdentity, admission: bytes, *, may_be_unassigned: bool = False
 ) -> objects.Admission:
     """Authorize a client by the rules for server agents, and return its membership record. Raises
-    `NotAllowedError`.
+    `NotAllowedError` if the client is not authorized.
     """
     situation = authorization.Situation(content, signing.Keyring(peer.cluster, content.trust.content), None)
     as_agent = messages.Hello(

@@ -51,7 +51,9 @@ class Stream:
         self._writer = writer
 
     async def send(self, data: bytes) -> None:
-        """Send a message, and wait until the write buffer has space again. Raises `UnreachableError`."""
+        """Send a message, and wait until the write buffer has space again. Raises `UnreachableError` if the
+        connection has failed.
+        """
         try:
             async with asyncio.timeout(self._service.silent_s):
                 self._writer.writelines((len(data).to_bytes(HEADER_BYTES, "big"), data))
@@ -60,7 +62,9 @@ class Stream:
             raise _ended(wrong) from wrong
 
     async def receive(self) -> bytes:
-        """Return the next message. Raises `UnreachableError` or `ProtocolError`."""
+        """Return the next message. Raises `UnreachableError` if the connection has failed, and `ProtocolError` if
+        the message is too large.
+        """
         try:
             size = int.from_bytes(await self._read(HEADER_BYTES), "big")
             if size > self._service.message_bytes:
@@ -92,7 +96,9 @@ class Stream:
 
 
 async def read_preface(connected: socket.socket, service: Service) -> None:
-    """Consume the service's preface. Raises `OSError` or `ProtocolError`."""
+    """Consume the service's preface. Raises `OSError` if the connection fails, and `ProtocolError` if the client
+    sent something else.
+    """
     data = b""
     while len(data) < len(service.preface):
         piece = await asyncio.get_running_loop().sock_recv(connected, len(service.preface) - len(data))
@@ -104,7 +110,9 @@ async def read_preface(connected: socket.socket, service: Service) -> None:
 
 
 async def accept(connected: socket.socket, until: float, own: link.Own, service: Service = STORE) -> Stream:
-    """Accept a connection that starts with the service's preface. Raises `OSError`, `ProtocolError` or `IdentityError`."""
+    """Accept a connection that starts with the service's preface. Raises `OSError` if the connection fails,
+    `ProtocolError` for a wrong preface, and `IdentityError` for an untrusted peer.
+    """
     loop = asyncio.get_running_loop()
     async with asyncio.timeout_at(until):
         await read_preface(connected, service)
@@ -119,8 +127,8 @@ async def accept(connected: socket.socket, until: float, own: link.Own, service:
 async def dial(
     address: str, port: int, own: link.Own, local_address: str | None = None, service: Service = STORE
 ) -> Stream:
-    """Connect to a coordinator, from the source address `local_address` if given. Raises `UnreachableError` or
-    `IdentityError`.
+    """Connect to a coordinator, from the source address `local_address` if given. Raises `UnreachableError` if
+    the connection fails, and `IdentityError` for an untrusted peer.
     """
     connected = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM)
     try:

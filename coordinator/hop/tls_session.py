@@ -49,7 +49,8 @@ class Session:
         """Process bytes from the wire and return any complete plaintext. A client passes empty data to start its
         handshake.
 
-        The caller must send `unsent` afterwards. Raises `ssl.SSLError`.
+        The caller must send `unsent` afterwards. Raises `ssl.SSLError` if the data is invalid or the handshake
+        fails.
         """
         incoming, records = self._incoming, []
         try:
@@ -74,7 +75,7 @@ class Session:
         return b"".join(records)
 
     def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
-        """Encrypt `data` and return the bytes to send. Raises `ssl.SSLError`."""
+        """Encrypt `data` and return the bytes to send. Raises `ssl.SSLError` if the session has failed."""
         try:
             taken = self._records.write(data)
             while taken < len(data):

@@ -65,7 +65,7 @@ def sign(signer: signing.Signer, trust: bytes, bundle: Bundle) -> bytes:
 
 
 def verify(data: bytes, keyring: signing.Keyring) -> Bundle:
-    """Return the bundle if this cluster's coordinator has signed it. Raises `SignatureError`."""
+    """Return the bundle if this cluster's coordinator has signed it. Raises `SignatureError` otherwise."""
     try:
         signed = msgspec.msgpack.decode(data, type=Signed)
         if signing.opened(signed.bundle).cluster != keyring.cluster:

@@ -186,7 +186,7 @@ def verify(raw: bytes, keyring: signing.Keyring) -> AnySigned:
 
 def from_ledger(stored: Mapping[str, bytes], keyring: signing.Keyring) -> Content:
     """Load the content from the local configuration cache and verify each object again. Raises
-    `errors.SignatureError`.
+    `errors.SignatureError` if an object is invalid.
 
     `keyring` comes from the server's identity. A newer `trust` object in the cache replaces it.
     """

@@ -46,7 +46,7 @@ def seats(members: Iterable[str]) -> tuple[Seat, ...]:
 
 def wanted(text: str) -> dict[names.ServerName, str]:
     """Parse a list such as `c1=10.1.0.11,c2=10.1.0.12,c3=10.1.0.13`, and return the addresses by server name.
-    Raises `UsageError`.
+    Raises `UsageError` if the list is malformed or does not have 1, 3 or 5 members.
     """
     result: dict[names.ServerName, str] = {}
     for word in text.split(","):

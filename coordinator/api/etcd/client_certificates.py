@@ -30,7 +30,8 @@ class ClientCertificates:
 
     async def token_id(self, context: Any) -> str:
         """Return the id of the token that the certificate represents, or an empty string for a server's
-        certificate. Raises `IdentityError` or `NotAllowedError`.
+        certificate. Raises `IdentityError` if the certificate belongs to another cluster, and `NotAllowedError`
+        if its server or token is no longer valid.
         """
         if not self.required:
             return ""
@@ -84,7 +85,7 @@ def check_issuer(issuer: str, roots: tuple[bytes, ...], owner: str) -> None:
 def identified(
     pem: bytes, cluster: names.ClusterId, wall: float
 ) -> peers.PeerIdentity | peers.ProgramIdentity:
-    """Return the owner of a certificate. Raises `IdentityError`."""
+    """Return the owner of a certificate. Raises `IdentityError` if the certificate belongs to another cluster."""
     try:
         program = certificates.program(x509.load_pem_x509_certificate(pem))
     except certificates.UNREADABLE:

@@ -30,7 +30,9 @@ _INVALID: Final = grpc.StatusCode.INVALID_ARGUMENT
 
 
 def check(request: Any) -> None:
-    """Check the limits and the form of a transaction. Raises `EtcdError`."""
+    """Check the limits and the form of a transaction. Raises `EtcdError` if the transaction is malformed or too
+    large.
+    """
     if request.ByteSize() > limits.KV_TXN_BYTES:
         raise refusals.refused(_INVALID, refusals.TOO_LARGE)
     _shaped(request, limits.KV_TXN_OPERATIONS)
@@ -134,7 +136,7 @@ def _operations(request: Any) -> Iterator[Any]:
 
 
 def writes(request: Any) -> bool:
-    """Whether any branch can change a key."""
+    """Return whether any branch of the transaction can change a key."""
     return any(item.WhichOneof("request") != "request_range" for item in _operations(request))
 
 

@@ -25,7 +25,9 @@ class UnreadableError(errors.UsageError):
 
 
 def read(body: bytes, make: Any) -> Any:
-    """Parse a complete body. An empty body gives an empty message. Raises `UnreadableError`."""
+    """Parse a complete body. An empty body gives an empty message. Raises `UnreadableError` if the body is not a
+    valid message.
+    """
     try:
         data = json.loads(body) if body.strip() else {}
     except (ValueError, RecursionError):
@@ -35,7 +37,7 @@ def read(body: bytes, make: Any) -> Any:
 
 def message(data: object, make: Any) -> Any:
     """Convert decoded JSON to a message. Field names may also be in camel case, and unknown fields are ignored.
-    Raises `UnreadableError`.
+    Raises `UnreadableError` if the JSON does not match the message type.
     """
     if not isinstance(data, dict):
         raise UnreadableError("the body is not a JSON object")

@@ -136,7 +136,7 @@ class Listener:
 
     async def listen(self, address: str, port: int, given: Callable[[], Tls]) -> int:
         """Start listening and return the port. Each connection uses the TLS settings that `given` returns at that
-        time. Raises `InUseError`.
+        time. Raises `InUseError` if the port cannot be opened.
         """
         try:
             return await self._listen(address, port, given)

@@ -1,4 +1,4 @@
-"""Methods of etcd's API that are not implemented, each with the Tiercast command that does the same. Data only."""
+"""Lists the methods of etcd's API that are not implemented, each with the Tiercast command to use instead."""
 
 from collections.abc import Mapping
 from typing import Final

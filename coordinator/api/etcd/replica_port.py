@@ -33,7 +33,9 @@ class Surroundings(msgspec.Struct, frozen=True):
     """What the port needs from its relay."""
 
     authorize: Callable[[bytes], None]
-    """Checks a client's certificate (PEM). Raises `TiercastError`."""
+    """A function that checks a client's certificate (PEM), and raises `TiercastError` if the client may not
+    connect.
+    """
     coordinators: Callable[[], Sequence[endpoints.Endpoint]]
     is_online: Callable[[], bool]
     server_tls: Callable[[], listener.Tls]
@@ -69,7 +71,7 @@ class Port:
                 )
 
     async def listen(self) -> None:
-        """Start listening. Raises `InUseError`."""
+        """Start listening. Raises `InUseError` if the port cannot be opened."""
         try:
             self._server.add_secure_port(str(self._own), listener.credentials(self._relay.server_tls))
         except RuntimeError as error:
@@ -148,7 +150,7 @@ class Port:
 
     async def _channel(self) -> Any:
         """Return a connection to a coordinator. Any coordinator will do, because a standby forwards requests to
-        the leader. Raises `EtcdError`.
+        the leader. Raises `EtcdError` if no coordinator serves the etcd API.
         """
         targets = self._relay.coordinators()
         if not targets:

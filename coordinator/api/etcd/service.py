@@ -36,7 +36,7 @@ class Call(msgspec.Struct, frozen=True):
     ctx: request_context.RequestContext
     caller: request_context.Caller
     request: Any
-    """The message of the client."""
+    """The protobuf message that the client sent."""
 
 
 _Answer = TypeVar("_Answer")
@@ -60,7 +60,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Service:
-    """Build the gRPC handlers from the rows."""
+    """Builds the gRPC handlers from the table of methods."""
 
     def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
         """Create the service. If `certificates` is false, a token alone authenticates the caller."""

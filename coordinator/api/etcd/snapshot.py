@@ -14,7 +14,9 @@ COMPARED_KEYS: Final = 2000  # by the ranges of one transaction: each becomes a 
 
 
 async def scan(access: operations.Access, wanted: spans.Span, revision: int = 0, limit: int = 0) -> port.Scan:
-    """Read a span that is not empty, and charge the read to the caller's rate limit. Raises `EtcdError`."""
+    """Read a span that is not empty, and charge the read to the caller's rate limit. Raises `EtcdError` if the
+    revision is not available.
+    """
     try:
         page = await access.space.store.scan(keys.KV, limit=limit, revision=revision, between=wanted.bounds)
     except errors.ConflictError as error:
@@ -39,7 +41,9 @@ class Snapshot:
         return cls(access, (await access.space.store.scan(keys.KV, limit=1)).revision)
 
     async def read(self, wanted: spans.Span, revision: int = 0) -> list[port.KeyValue]:
-        """Return the keys of a span, at an older `revision` if one is given. Raises `EtcdError`."""
+        """Return the keys of a span, at an older `revision` if one is given. Raises `EtcdError` if the revision
+        is not available.
+        """
         return list((await self.page(wanted, revision)).items)
 
     async def page(self, wanted: spans.Span, revision: int = 0, limit: int = 0) -> port.Scan:
@@ -54,7 +58,7 @@ class Snapshot:
 
     async def look(self, wanted: spans.Span) -> list[port.KeyValue]:
         """Like `read`, but also record the keys for `conditions`. A write that depends on these keys must include
-        those conditions. Raises `EtcdError`.
+        those conditions. Raises `EtcdError` if the keys cannot be read.
         """
         data = await self.read(wanted)
         if not wanted.end:
@@ -64,8 +68,8 @@ class Snapshot:
 
     @property
     def conditions(self) -> tuple[commands.Compare, ...]:
-        """Return the conditions that a write must include if it depends on the keys in `seen`. Raises
-        `EtcdError`.
+        """Return the conditions that a write must include if it depends on the keys in `seen`. Raises `EtcdError`
+        if there are too many such keys.
         """
         if len(self.seen) > COMPARED_KEYS:
             raise refusals.refused(

@@ -47,7 +47,7 @@ class Span(msgspec.Struct, frozen=True):
 
 
 def stored(key: bytes) -> bytes:
-    """Return the store's key for a client's key. Raises `EtcdError`."""
+    """Return the store's key for a client's key. Raises `EtcdError` if the key is invalid."""
     if len(key) + len(keys.KV) > limits.STORE_KEY_BYTES:
         raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: request is too large")
     return keys.KV + key
@@ -58,7 +58,9 @@ def shown(key: bytes) -> bytes:
 
 
 def span(key: bytes, range_end: bytes) -> Span:
-    """Return the key range that `key` and `range_end` of a request describe. Raises `EtcdError`."""
+    """Return the key range that `key` and `range_end` of a request describe. Raises `EtcdError` if the range is
+    invalid.
+    """
     if not key and not range_end:
         raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_MISSING)
     start = stored(key.removeprefix(b"\0") if key == FROM_KEY else key)

@@ -29,7 +29,7 @@ class Step(msgspec.Struct, frozen=True):
 
 async def made(item: Any, view: snapshot.Snapshot | None) -> Step:
     """Return the step for one operation. `view` is None if the operation needs no earlier read. Raises
-    `EtcdError`.
+    `EtcdError` if the operation is invalid.
     """
     match item.WhichOneof("request"):
         case "request_put":

@@ -180,7 +180,9 @@ class _Watches:
         self._tasks.start_soon(self._follow, made)
 
     def _number(self, request: int) -> int:
-        """Choose or validate the id of a new watch. Raises `UsageError` or `TooLargeError`."""
+        """Choose or validate the id of a new watch. Raises `UsageError` for an invalid id, and `TooLargeError` if
+        the stream has too many watches.
+        """
         if len(self._open) >= limits.KV_ETCD_WATCHES:
             raise errors.TooLargeError(f"too many watches on one stream (limit {limits.KV_ETCD_WATCHES})")
         if not 0 <= request < WATCH_IDS:

@@ -43,7 +43,7 @@ class Answer(msgspec.Struct, frozen=True):
 
     @property
     def header(self) -> str:
-        """The header's value: `<generation>.<revision>, <seconds>`."""
+        """Return the value of the `Tiercast-As-Of` header: `<generation>.<revision>, <seconds>`."""
         return f"{self.version.generation}.{self.version.revision}, {self.age_s:.1f}"
 
 
@@ -63,7 +63,7 @@ def no_own() -> Own | None:
 
 
 class Kept:
-    """The cached answers."""
+    """The cache of the coordinator's responses."""
 
     def __init__(self, own: Callable[[], Own | None]) -> None:
         self._own = own

@@ -101,7 +101,7 @@ class Guest(asyncio.Protocol):
 
 
 class Guests:
-    """All connections of one application."""
+    """Tracks and limits the client connections of one HTTP server."""
 
     def __init__(self, limit: int | None = None, descriptors: int | None = None) -> None:
         """Create the set of connections. `descriptors` limits the total number of open files of all connections;

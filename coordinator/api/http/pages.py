@@ -42,7 +42,7 @@ class Pages:
         }
 
     def answer(self, request: web.Request, name: str) -> web.Response:
-        """Serve one file. Raises `HTTPNotFound`."""
+        """Serve one file of the web UI. Raises `HTTPNotFound` if there is no such file."""
         if name not in self._files:
             raise web.HTTPNotFound
         kind, tag, body, small = self._files[name]

@@ -56,7 +56,7 @@ class Page:
 
     async def targets(self, request: web.Request, request_id: str) -> web.Response:
         """Return the servers of the active revision by site, for Prometheus' `http_sd_configs`. Raises
-        `TiercastError`.
+        `TiercastError` if the coordinator rejects the request or is unreachable.
         """
         asking = forwarding.Asking(session.token(request), request.remote or "", request_id)
         sites: dict[str, list[str]] = {}

@@ -42,7 +42,9 @@ class Budget:
 
     @contextlib.contextmanager
     def held(self, size_bytes: int) -> Iterator[None]:
-        """Reserve memory for a body for the duration of the block. Raises `BusyError`."""
+        """Reserve memory for a body for the duration of the block. Raises `BusyError` if too many bodies are
+        already in memory.
+        """
         if size_bytes > self._left:
             raise BusyError("too many documents are being uploaded", hint="try again shortly")
         self._left -= size_bytes
@@ -53,8 +55,8 @@ class Budget:
 
 
 def announced(request: web.Request, body: routes.Body) -> int:
-    """Return the largest size that the body can have, according to the headers. Raises `TooLargeError` or
-    `MediaTypeError`.
+    """Return the largest size that the body can have, according to the headers. Raises `TooLargeError` if that
+    size exceeds the limit, and `MediaTypeError` if the body is compressed.
     """
     if request.headers.get(hdrs.CONTENT_ENCODING, "identity").lower() != "identity":
         raise parameters.MediaTypeError(
@@ -69,7 +71,9 @@ def announced(request: web.Request, body: routes.Body) -> int:
 
 
 async def read(request: web.Request, body: routes.Body) -> bytes:
-    """Read the whole body. Raises `TooLargeError`, `SlowError`."""
+    """Read the whole request body. Raises `TooLargeError` if it exceeds the limit, and `SlowError` if it does not
+    arrive in time.
+    """
     parts: list[bytes] = []
     size = 0
     if request.headers.get(hdrs.EXPECT, "").lower() == "100-continue":

@@ -13,7 +13,7 @@ TYPE_PREFIX = "urn:tiercast:problem:"
 
 
 class Document(msgspec.Struct, frozen=True, kw_only=True):
-    """The members that the RFC defines, and Tiercast's extension members."""
+    """An RFC 9457 problem document, with the members that the RFC defines and Tiercast's extension members."""
 
     type: str
     title: str

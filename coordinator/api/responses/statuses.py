@@ -9,7 +9,7 @@ RETRY_AFTER_S = 2  # a restarting MIC is back within seconds
 
 
 class Row(msgspec.Struct, frozen=True):
-    """The response for one code."""
+    """The HTTP status and title with which the API reports one error code."""
 
     status: int
     title: str

@@ -55,7 +55,7 @@ class Job:
 
 
 class Depot:
-    """A store and its jobs. `spawn` runs a coroutine function in the background."""
+    """An artifact store together with its background jobs. `spawn` runs a coroutine function in the background."""
 
     def __init__(
         self, artifacts: store.Store, uplink: download.Uplink, spawn: Spawn, work: download.Work = worker.run
@@ -89,7 +89,7 @@ class Depot:
             job.end()
 
     async def perform(self, task: worker.Task) -> content.Summary:
-        """Perform a task on the store once a worker is free. Raises `TiercastError`."""
+        """Perform a task on the store once a worker is free. Raises `TiercastError` if the task fails."""
         async with self._workers:
             return await self._work(self.store, task)
 

@@ -43,7 +43,9 @@ class Uplink(msgspec.Struct, frozen=True):
 
 
 async def connect(uplink: Uplink, address: Address) -> store_stream.Stream:
-    """Open an artifact connection. Raises `UnreachableError` or `IdentityError`."""
+    """Open an artifact connection. Raises `UnreachableError` if the connection fails, and `IdentityError` if the
+    peer does not belong to this cluster.
+    """
     try:
         stream = await store_stream.dial(*address, uplink.own, uplink.local_address, SERVICE)
     except errors.UnreachableError as error:
@@ -87,7 +89,7 @@ class Download:
         self._logged = ""
 
     async def run(self) -> None:
-        """Run until the artifact is stored, or until cancelled."""
+        """Download the artifact, retrying until it is stored or the task is cancelled."""
         outputs = collections.deque(self.machine.begin())
         try:
             while not self.machine.done:

@@ -85,7 +85,9 @@ class Service:
                 self._scopes.discard(scope)
 
     async def _client(self, stream: store_stream.Stream, hello: messages.Request) -> objects.Admission:
-        """Return the membership record of a client that may be served. Raises `NotAllowedError`."""
+        """Return the membership record of a client that may be served. Raises `NotAllowedError` if the client may
+        not be served.
+        """
         if not isinstance(hello, messages.Hello):
             raise errors.NotAllowedError("the client did not send its membership record")
         is_expected = self._policy.serves_unassigned(stream.peer.server_id)
@@ -143,7 +145,9 @@ class Service:
                 await download.send(stream, messages.Data(await _read(file, request)))
 
     async def _prepare(self, stream: store_stream.Stream, want: messages.Want) -> str:
-        """Wait until a pack for the client exists, and return its base. Raises `NotFoundError`."""
+        """Wait until a pack for the client exists, and return its base. Raises `NotFoundError` if the artifact is
+        not available.
+        """
         artifacts, is_suspect = self._depot.store, want.suspect
         while True:
             base = next(filter(artifacts.has, want.bases), "")

@@ -11,7 +11,7 @@ SLACK_BYTES = 1024 * 1024  # the file is rewritten once it exceeds twice its con
 
 
 class Journal:
-    """The file of one relay or server."""
+    """The file in which one relay or server stores its copy of the published keys."""
 
     def __init__(self, directory: pathlib.Path) -> None:
         self._path = directory / FILE
@@ -20,7 +20,9 @@ class Journal:
         self._size_bytes = 0
 
     def load(self, wall_offset: float, past: history.History | None = None) -> snapshot.Snapshot | None:
-        """Return the stored snapshot. Raises `DamagedError` or `OSError`."""
+        """Return the stored snapshot. Raises `DamagedError` if the file is corrupt, and `OSError` if it cannot be
+        read.
+        """
         try:
             data = self._path.read_bytes()
         except FileNotFoundError:

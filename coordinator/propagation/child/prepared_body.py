@@ -48,7 +48,7 @@ class Told(msgspec.Struct, frozen=True):
     revision: int
     digest: str
     stage: str
-    """A value of `Stage`."""
+    """How far the download of the prepared document has come, as a value of `Stage`."""
     troubles: tuple[Trouble, ...] = ()
     progress: str = ""
     """How far the download of the revision's artifacts has come."""

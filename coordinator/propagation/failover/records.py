@@ -25,7 +25,7 @@ Stamp = tuple[int, float]
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
-    """One instance of the set."""
+    """One program instance of a failover set."""
 
     instance: standby.Instance
     address: str
@@ -56,13 +56,13 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     name: str
     era: Era = (0, "")
-    """Increases when an administrator overrides the voters. A record with a later era replaces all records with
-    earlier eras.
+    """The era of the record, which increases when an administrator overrides the voters. A record with a later
+    era replaces all records with earlier eras.
     """
     serial: int = 0
     settings: Settings = Settings()
     terms: int = 0
-    """Rises whenever the voters or the length of the lease change."""
+    """A counter that increases whenever the voters or the length of the lease change."""
     former_lease_s: float = 0.0
     """The length of an earlier, longer lease that the holder may still have. It applies until the holder confirms
     the current length.

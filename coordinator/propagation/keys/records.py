@@ -49,7 +49,7 @@ def decode(
 ) -> tuple[snapshot.Snapshot | None, bool]:
     """Return the last snapshot in a file, and whether the file ends with a complete record.
 
-    Every snapshot is added to `past`. Raises `DamagedError`.
+    Every snapshot is added to `past`. Raises `DamagedError` if an earlier record is corrupt.
     """
     start, last = 0, None
     while (body := _body(data, start)) is not None:

@@ -21,7 +21,7 @@ _OWN_ROW_BYTES = 256  # the size of an expanded row, excluding the shared part o
 _READY, _OK = messages.Level.READY, messages.Outcome.OK
 _Piece = tuple[tuple[messages.Row, ...], tuple[messages.Group, ...]]
 _Entry = messages.Row | messages.SplitAck
-"""A row, or a split ack that represents the row of a connected server without a warning."""
+"""A table entry, which is either a full row or, for a connected server without a warning, just its split ack."""
 
 
 class Table:
@@ -40,7 +40,7 @@ class Table:
 
     @property
     def rows(self) -> dict[names.ServerId, messages.Row]:
-        """Return a copy of all rows."""
+        """Return a copy of the table's rows, one for each server."""
         return {server: _whole(server, entry) for server, entry in self._entries.items()}
 
     def _row(self, server: names.ServerId) -> messages.Row | None:
@@ -157,7 +157,7 @@ class Table:
         return self.deadline is not None and (answered or now >= self.deadline)
 
     def flush(self, now: float, *, answered: bool) -> tuple[messages.Rollup, ...]:
-        """Return the roll-ups that are due."""
+        """Return the reports (roll-ups) that are due to be sent to the coordinator."""
         if not self.is_due(now, answered=answered):
             return ()
         entries = self._entries if self._full else self._changed
@@ -218,9 +218,9 @@ def _size(ack: messages.AckState) -> int:
 
 
 def _grouped(entries: Iterable[tuple[names.ServerId, _Entry]]) -> _Piece:
-    """Return the content of a roll-up: individual rows, and groups of acks that have the same shared part. Ready
-    servers come last, so that the coordinator learns about regressions before it can conclude that the rollout is
-    complete.
+    """Return the content of a report to the coordinator: one row for each of some servers, and groups of acks
+    that have the same shared part. Ready servers come last, so that the coordinator learns about regressions
+    before it can conclude that the rollout is complete.
     """
     rows: list[messages.Row] = []
     groups: dict[messages.AckState, dict[names.ServerId, bytes]] = {}

@@ -24,7 +24,7 @@ class Admit(msgspec.Struct, frozen=True):
 
     scope: permissions.Scope
     server: names.ServerName
-    """Name of the child's server."""
+    """The name of the child's server."""
     expired: bool = False
     """Whether the child's certificate has expired. If so, it may only receive objects, ack them and renew."""
 
@@ -108,20 +108,20 @@ class ChildUp(msgspec.Struct, frozen=True):
 
 
 class ChildRemarked(msgspec.Struct, frozen=True):
-    """Output: the warning about a connected child has changed."""
+    """An output which reports that the warning about a connected child has changed."""
 
     link: names.LinkId
 
 
 class ChildDown(msgspec.Struct, frozen=True):
-    """Output: a child has disconnected. `child` is its last known state."""
+    """An output which reports that a child has disconnected. `child` is its last known state."""
 
     child: Child
     reason: str
 
 
 class ChildRefused(msgspec.Struct, frozen=True):
-    """Output: a child's connection attempt was denied."""
+    """An output which reports that a child's connection attempt was denied."""
 
     peer: names.ServerId
     kind: messages.ChildKind
@@ -129,34 +129,36 @@ class ChildRefused(msgspec.Struct, frozen=True):
 
 
 class ChildAck(msgspec.Struct, frozen=True):
-    """Output: a child's own ack has changed."""
+    """An output which reports that a child's own ack has changed."""
 
     link: names.LinkId
     state: messages.AckState
 
 
 class ChildRollup(msgspec.Struct, frozen=True):
-    """Output: a site relay has reported the state of its servers."""
+    """An output that carries a site relay's report of the state of its servers."""
 
     link: names.LinkId
     rollup: messages.Rollup
 
 
 class ChildSign(msgspec.Struct, frozen=True):
-    """Output: a child has reported a freshness object that it received from the coordinator."""
+    """An output that carries a freshness object, which a child has received from the coordinator and reported
+    back.
+    """
 
     raw: bytes
 
 
 class UpwardOffer(msgspec.Struct, frozen=True):
-    """Output: a child holds newer objects and offers them."""
+    """An output which reports that a child has newer signed objects than this parent, and offers them."""
 
     link: names.LinkId
     offer: messages.Offer
 
 
 class UpwardChunk(msgspec.Struct, frozen=True):
-    """Output: a chunk of a body from a child with newer objects."""
+    """An output that carries a chunk of a document from a child that has newer objects than this parent."""
 
     link: names.LinkId
     chunk: messages.Chunk

@@ -18,7 +18,7 @@ Key = tuple[names.ServerId, messages.ChildKind, str]
 
 
 class Twins:
-    """The connections that were recently replaced."""
+    """Tracks the connections that were recently replaced by another one with the same identity."""
 
     def __init__(self) -> None:
         self._taken: dict[Key, tuple[float, ...]] = {}

@@ -22,7 +22,7 @@ class Sightings:
         self._acks: dict[names.ServerId, messages.AckState] = {}
 
     def rows(self, link: names.LinkId, rows: Iterable[messages.Row], *, full: bool) -> None:
-        """Record the rows about unassigned servers from the relay on `link`. A full report replaces the relay's
+        """Record what the relay on `link` reports about unassigned servers. A full report replaces the relay's
         previous one.
         """
         if full:

@@ -91,8 +91,8 @@ class Owner(msgspec.Struct, frozen=True):
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """Output: a complete request has arrived. Respond with `answer`, or forward it with `ask` as `Owner(link,
-    id)`.
+    """An output which reports that a complete request has arrived. The caller responds with `answer`, or forwards
+    the request with `ask` as `Owner(link, id)`.
     """
 
     link: names.LinkId
@@ -103,7 +103,7 @@ class Asked(msgspec.Struct, frozen=True):
 
 
 class Answered(msgspec.Struct, frozen=True):
-    """Output: a request from this process has finished. `code` is empty on success."""
+    """An output which reports that a request from this process has finished. `code` is empty on success."""
 
     id: int
     code: str

@@ -44,12 +44,14 @@ def fitting_of_node(state: messages.AckState) -> messages.AckState:
 
 
 def fitting_rows(rows: tuple[messages.Row, ...]) -> tuple[messages.Row, ...]:
-    """Return the rows of a roll-up truncated to the limits. An invalid ack is treated as missing."""
+    """Return the per-server rows of a site relay's report, truncated to the limits. An invalid ack is treated as
+    missing.
+    """
     return tuple([_fitting_row(row) for row in rows[: limits.SERVERS]])
 
 
 def fitting_rollup(rollup: messages.Rollup) -> messages.Rollup:
-    """Return the roll-up truncated to `limits.SERVERS` servers, without empty groups."""
+    """Return a site relay's report truncated to `limits.SERVERS` servers, without empty groups."""
     rows, groups = fitting_rows(rollup.rows), []
     room = limits.SERVERS - len(rows)
     for group in rollup.groups:

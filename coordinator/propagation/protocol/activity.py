@@ -26,9 +26,11 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
 
     role: names.RoleName
     mode: str
-    """`active`, `standby` or `stopped`. If empty, the instance continues as it is and only reports its state."""
+    """The mode that the instance must be in: `active`, `standby` or `stopped`. If it is empty, the instance
+    continues as it is and only reports its state.
+    """
     active: str = ""
-    """Address of the active instance, for a standby."""
+    """For a standby, the address of the active instance."""
     lease_s: float = 0.0
     """The length of the lease, counted from `Decisions.heard_s`. If it is 0, the lease lasts until the next
     decision.
@@ -65,12 +67,12 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
 
     role: names.RoleName
     mode: str
-    """`active`, `standby`, `stopped` or `unknown`."""
+    """The current mode of the instance: `active`, `standby`, `stopped` or `unknown`."""
     synced_ago_s: float = -1.0
     """How long ago a standby was last synced; negative if it never was."""
     detail: str = ""
     crashed: bool = False
-    """Whether the holder has crashed and has not been restarted yet."""
+    """Whether the active instance has crashed and has not been restarted yet."""
     stop_problem: str = ""
     """What was wrong with the last stop of an active instance."""
     position: int | None = None
@@ -108,7 +110,9 @@ class Sequence:
         self._last = orders.Number()
 
     def taken(self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int) -> Decisions:
-        """Verify and decode a message. Raises `SignatureError` or `ConflictError`."""
+        """Verify and decode a message. Raises `SignatureError` if it is invalid, and `ConflictError` if it is out
+        of date or meant for another server.
+        """
         payload = keyring.verify(raw, KIND)
         try:
             decisions = msgspec.msgpack.decode(payload, type=Decisions)

@@ -92,7 +92,7 @@ class Leave(msgspec.Struct, frozen=True, array_like=True):
     public: bytes
     signature: bytes
     rehearse: bool
-    """Only report what would happen."""
+    """Whether to only report what would happen, without leaving."""
 
 
 class Left(msgspec.Struct, frozen=True):

@@ -84,19 +84,21 @@ class Orders:
     def taken(
         self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int
     ) -> names.RoleName:
-        """Verify a restart order and return the role to restart. Raises `SignatureError` or `ConflictError`."""
+        """Verify a restart order and return the role to restart. Raises `SignatureError` if the order is invalid,
+        and `ConflictError` if it is out of date or meant for another server.
+        """
         order = _decoded(keyring.verify(raw, KIND), Order)
         self._follow(order, server_id, boot)
         return order.role
 
     def store(self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int) -> StoreOrder:
-        """Verify and return a store order. Raises `SignatureError` or `ConflictError`."""
+        """Verify and return an order about the store. Raises the same errors as `taken`."""
         order = _decoded(keyring.verify(raw, STORE_KIND), StoreOrder)
         self._follow(order, server_id, boot)
         return order
 
     def job(self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int) -> JobOrder:
-        """Verify and return a job order. Raises `SignatureError` or `ConflictError`."""
+        """Verify and return an order to run a job. Raises the same errors as `taken`."""
         order = _decoded(keyring.verify(raw, JOB_KIND), JobOrder)
         self._follow(order, server_id, boot)
         return order

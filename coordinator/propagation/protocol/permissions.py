@@ -12,13 +12,15 @@ class Scope(enum.StrEnum):
 
     EVERYTHING = "everything"
     SERVER = "server"
-    """The target, the revision record, the trust bundle and the server's own membership record."""
+    """The child may read the target, the revision record, the trust bundle and its server's own membership
+    record.
+    """
     PARKED = "parked"
-    """The trust bundle and the server's own membership record."""
+    """The child may read only the trust bundle and its server's own membership record."""
     NODE = "node"
-    """The target, the revision record and the trust bundle."""
+    """The child may read the target, the revision record and the trust bundle."""
     NOTHING = "nothing"
-    """No objects. The child may only send requests."""
+    """The child may read no objects, and may only send requests."""
 
 
 PULLS = frozenset({Scope.EVERYTHING, Scope.SERVER, Scope.NODE})

@@ -58,7 +58,9 @@ def agreed(speaks: int) -> int:
 
 
 def requests_accepted(protocol: int) -> int:
-    """Return how many concurrent requests a coordinator with this protocol accepts from a WS or DC role."""
+    """Return how many concurrent requests a coordinator with this protocol accepts from a web role or a domain
+    centre.
+    """
     return limits.ASKS_UNDER_WAY + (limits.ASKS_WAITING if protocol > 1 else 0)
 
 

@@ -2,7 +2,7 @@
 
 Invariants: `decode(encode(frame)[4:]) == frame`, and any other input raises `errors.ProtocolError`. An unknown
 frame from a newer version raises the subclass `UnknownFrameError`, and the connection stays open. An unreadable
-row or group in a roll-up affects only its own servers.
+entry in a site relay's report affects only the servers that it describes.
 """
 
 import struct
@@ -121,8 +121,8 @@ def shared_of(start: bytes) -> messages.AckState | None:
 
 
 def decode(payload: bytes | memoryview) -> messages.AnyFrame:
-    """Decode a frame from the bytes after its length prefix. Raises `errors.ProtocolError` or
-    `UnknownFrameError`.
+    """Decode a frame from the bytes after its length prefix. Raises `UnknownFrameError` for a frame of a newer
+    version, and `errors.ProtocolError` for any other invalid data.
     """
     try:
         return _DECODER.decode(payload)
@@ -166,7 +166,9 @@ def _unreadable(group: msgspec.Raw, most: int) -> list[messages.Row]:
 
 
 def _row(raw: msgspec.Raw) -> messages.Row | None:
-    """Decode a row. If only the server id and connection state are readable, return those; otherwise return None."""
+    """Decode one server's row of a site relay's report. If only the server id and the connection state are
+    readable, return those. If not even those are, return None.
+    """
     try:
         return _ROW.decode(raw)
     except (msgspec.DecodeError, ValueError, RecursionError):

@@ -16,7 +16,7 @@ _ENCODED_KEPT = 4  # a MiB of a body: the children of one parent pull the same c
 
 
 class _Pull(msgspec.Struct, frozen=True):
-    """A request of a child."""
+    """A child's request for one chunk of a document."""
 
     digest: names.Digest
     base: str

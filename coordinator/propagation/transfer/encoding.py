@@ -60,7 +60,9 @@ def encode(body: bytes, base: bytes | None) -> bytes:
 
 
 def decode(data: bytes, base: bytes | None, size_bytes: int) -> bytes:
-    """Decode a body of exactly `size_bytes`. Raises `errors.ProtocolError`."""
+    """Decode a body of exactly `size_bytes`. Raises `errors.ProtocolError` if the data is corrupt or has another
+    size.
+    """
     if len(data) == size_bytes and base is None:
         return data
     window_log = _window_log(

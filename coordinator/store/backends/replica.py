@@ -54,7 +54,9 @@ class Replica:
             self._watches[watcher].wake()
 
     def scan(self, wanted: watch.Wanted, revision: int) -> port.Scan:
-        """Read keys from the local state. The caller must ensure linearizability. Raises `ConflictError`."""
+        """Read keys from the local state. The caller must ensure linearizability. Raises `ConflictError` if the
+        revision is compacted or in the future.
+        """
         if revision in (0, self.state.revision):
             return watch.scan(self.state, wanted)
         keys = self.hub.history.keys_at(revision)
@@ -111,7 +113,7 @@ class LiveWatch:
         self._woken.set()
 
     async def next(self) -> port.Batch:
-        """Wait for the next batch; raises NoQuorumError once the store has closed."""
+        """Wait for the next batch of changes. Raises `NoQuorumError` once the store has closed."""
         while not self._watcher.waiting:
             if self._closed or self._replica.closed:
                 raise errors.NoQuorumError("the watch has ended: the store was closed")

@@ -54,7 +54,7 @@ class Access(msgspec.Struct, frozen=True):
 
 
 def parse_address(text: str) -> Address:
-    """Parse an `etcd://` address. Raises `UsageError`."""
+    """Parse an `etcd://` address. Raises `UsageError` if the address is invalid."""
     hint = "an address looks like etcd://10.1.0.1:2379,10.1.0.2:2379/tiercast"
     scheme, hosts, path = endpoints.split_url(text)
     if scheme != SCHEME or any(item in text for item in "@?# "):

@@ -149,7 +149,8 @@ async def put_in_force(
     through: gateway.Gateway, ours: transactions.Ours, cluster: names.ClusterId, level: int
 ) -> None:
     """Make this history the current one, by writing its root and feature level to the guard key. Raises
-    `ConflictError` or `UnknownOutcomeError`.
+    `ConflictError` if another process has changed the guard key, and `UnknownOutcomeError` if etcd does not
+    confirm the write.
     """
     guard = keys.guard(ours.prefix)
     made = msgspec.json.encode(keys.Guard(keys.format_of(level), cluster, ours.root))

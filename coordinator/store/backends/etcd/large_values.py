@@ -55,7 +55,7 @@ def sealed(value: bytes) -> bytes:
 
 
 def opened(value: bytes) -> bytes | Reference:
-    """Decode a stored value. Raises `DamagedError`."""
+    """Decode a stored value. Raises `DamagedError` if Tiercast did not write the value."""
     if not value.startswith(_MARK):
         return value
     if value.startswith(_PLAIN):
@@ -69,7 +69,7 @@ def opened(value: bytes) -> bytes | Reference:
 
 def part(txn: commands.Txn, group: bytes) -> Parted:
     """Prepare a transaction for etcd. If it is too large, move its large values into chunks with the id `group`.
-    Raises `TooLargeError`.
+    Raises `TooLargeError` if it is too large even without those values.
     """
     operations = txn.success + txn.failure
     if _size(txn, operations, INLINE_BYTES) <= INLINE_BYTES:

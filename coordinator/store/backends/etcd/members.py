@@ -135,8 +135,8 @@ class Members:
     async def send(
         self, member: Member, path: str, body: bytes, headers: dict[str, str], *, connect_s: float
     ) -> aiohttp.ClientResponse:
-        """Send a request and wait for the response headers. Raises `NotSentError`, `aiohttp.ClientError` or
-        `TimeoutError`.
+        """Send a request and wait for the response headers. Raises `NotSentError` if no connection could be made,
+        and `aiohttp.ClientError` or `TimeoutError` if the request may have been sent.
         """
         url = f"{self._access.scheme}://{member.endpoint}{path}"
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=connect_s * 0.9)
@@ -256,7 +256,7 @@ def _decoded(member: Member, path: str, status: int, data: bytearray, answer: ty
 
 def _context(used: access.Access) -> ssl.SSLContext:
     """Build a TLS context that trusts only the configured CA and verifies the host name or address. Raises
-    `UsageError`.
+    `UsageError` if the CA or the client certificate is unusable.
     """
     made = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     made.minimum_version = ssl.TLSVersion.TLSv1_2

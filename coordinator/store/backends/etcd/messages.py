@@ -196,5 +196,5 @@ _WATCH_LINE = msgspec.json.Decoder(WatchLine, strict=False)
 
 
 def watch_line(line: bytes) -> WatchLine:
-    """Decode one line of a watch stream. Raises `msgspec.MsgspecError`."""
+    """Decode one line of a watch stream. Raises `msgspec.MsgspecError` if the line is malformed."""
     return _WATCH_LINE.decode(line)

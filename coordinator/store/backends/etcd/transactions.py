@@ -66,7 +66,7 @@ class Ours(msgspec.Struct, frozen=True):
 
 
 def encoded(parted: large_values.Parted, ours: Ours) -> messages.Message:
-    """Encode a transaction as an etcd request. Raises `TooLargeError`."""
+    """Encode a transaction as an etcd request. Raises `TooLargeError` if the transaction exceeds etcd's limits."""
     txn, root = parted.txn, ours.keys
     if len(txn.compare) > COMPARES:
         raise errors.TooLargeError(
@@ -111,7 +111,8 @@ def outermost(operations: list[messages.Message], room: int) -> list[messages.Me
 def nested(operations: list[messages.Message], room: int) -> list[messages.Message]:
     """Fit the operations into `room` slots, using nested transactions if necessary. The order is kept.
 
-    The operations at one level reduce the slots available to the levels below it. Raises `TooLargeError`.
+    The operations at one level reduce the slots available to the levels below it. Raises `TooLargeError` if the
+    operations do not fit.
     """
     if len(operations) <= room:
         return operations

@@ -51,7 +51,7 @@ def mark(directory: files.Files, end: log.Position | None = None) -> None:
 
 
 def unmark(directory: files.Files) -> None:
-    """Durably remove the marker. Raises `OSError`."""
+    """Durably remove the marker file, which records that the member has caught up. Raises `OSError` on failure."""
     files.forget(directory, MARK)
     directory.sync_directory()
 

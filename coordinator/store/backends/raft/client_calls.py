@@ -27,7 +27,9 @@ class Calls(Protocol):
         ...
 
     async def barrier(self) -> None:
-        """Return once the local state contains everything acknowledged before the call. Raises NoQuorumError."""
+        """Return once the local state contains everything that was acknowledged before the call. Raises
+        `NoQuorumError` if no leader can confirm that.
+        """
         ...
 
 

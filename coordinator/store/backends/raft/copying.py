@@ -126,7 +126,9 @@ class Taker:
         return () if self.state is None else self.state.sealed
 
     def take(self, frame: Frame) -> None:
-        """Apply a frame to the copy. Raises `DamagedError`, `ProtocolError` or `AboveLevelError`."""
+        """Apply a frame to the copy. Raises `DamagedError` for corrupt data, `ProtocolError` for a frame that is
+        out of order, and `AboveLevelError` for data from a newer version.
+        """
         match frame:
             case Begin():
                 self._begun, self._parts, self.state, self.have = frame, [], None, Have()

@@ -58,8 +58,8 @@ class Raising:
             self._begin(self._rise_quietly())
 
     async def now(self) -> commands.RaiseLevel:
-        """Save a copy of the state, and return the command that raises the level. Raises `RefusedError` or
-        `OSError`.
+        """Save a copy of the state, and return the command that raises the level. Raises `RefusedError` if the
+        level cannot be raised now, and `OSError` if the copy cannot be written.
         """
         common, present = self._machine.levels.common, self._machine.replica.state
         if present.level >= commands.LEVEL:

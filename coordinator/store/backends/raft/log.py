@@ -17,7 +17,7 @@ TERMS: Final = 128  # an election each; they must fit into the header of a snaps
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
-    """An index, and the term of its entry."""
+    """A position in the Raft log, which consists of an index and the term of the entry at that index."""
 
     index: int
     term: int

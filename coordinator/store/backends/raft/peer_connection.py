@@ -38,11 +38,13 @@ class Host(Protocol):
         ...
 
     def identify(self, certificate: bytes | None) -> str:
-        """Return the member to which a certificate belongs. Raises `IdentityError`."""
+        """Return the member to which a certificate belongs. Raises `IdentityError` if it belongs to no member."""
         ...
 
     def greeted(self, sender: str, greeting: bytes) -> None:
-        """Handle the peer's first message. Raises `IdentityError` or `MsgspecError`."""
+        """Handle the peer's first message. Raises `IdentityError` if the greeting does not match the certificate,
+        and `MsgspecError` if it is malformed.
+        """
         ...
 
     def received(self, sender: str, frame: messages.Frame) -> None: ...

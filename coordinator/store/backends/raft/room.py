@@ -61,7 +61,7 @@ class Room:
         return now >= self.at if self.full else not self._writer.room(size_bytes + self._ahead)
 
     def ask(self, size_bytes: int, now: float) -> None:
-        """Reserve disk space. Blocking; raises `OSError` if the disk has failed."""
+        """Reserve disk space. The call blocks, and raises `OSError` if the disk has failed."""
         try:
             self._writer.reserve(size_bytes + self._ahead)
         except errors.NoSpaceError as cause:

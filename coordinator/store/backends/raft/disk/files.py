@@ -45,7 +45,9 @@ class Appender(Protocol):
     def sync(self) -> None: ...
 
     def reserve(self, size_bytes: int) -> None:
-        """Reserve disk space up to `size_bytes`; unwritten parts read as zeros. Raises OSError."""
+        """Reserve disk space up to `size_bytes`. The unwritten parts read as zeros. Raises `OSError` if the space
+        cannot be reserved.
+        """
         ...
 
     def cut(self, offset: int) -> None:
@@ -70,7 +72,7 @@ class Reader(Protocol):
 
 
 class Files(Protocol):
-    """One directory without subdirectories."""
+    """The interface to the files of one directory, which has no subdirectories."""
 
     def names(self) -> Sequence[str]: ...
 

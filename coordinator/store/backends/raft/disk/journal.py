@@ -81,7 +81,7 @@ def exists(directory: files.Files) -> bool:
 
 def identity(directory: files.Files) -> Identity | None:
     """Return the journal's owner from the header of its first file, or None if there is no journal. Raises
-    `DamagedError`.
+    `DamagedError` if the header is corrupt.
     """
     segments = _segments(directory)
     if not segments:
@@ -306,7 +306,7 @@ def create(
 
 
 def open_journal(directory: files.Files, random: effects.Random) -> tuple[Journal, Recovered]:
-    """Read the whole journal and open it for appending. Raises `DamagedError`."""
+    """Read the whole journal and open it for appending. Raises `DamagedError` if acknowledged data is corrupt."""
     reader = _read_all(directory)
     header = reader.header
     assert header is not None, "the caller saw that there is a journal"
@@ -319,12 +319,14 @@ def open_journal(directory: files.Files, random: effects.Random) -> tuple[Journa
 
 
 def check(directory: files.Files) -> Recovered:
-    """Read and verify the whole journal without changing it. Raises `DamagedError`."""
+    """Read and verify the whole journal without changing it. Raises `DamagedError` if acknowledged data is
+    corrupt.
+    """
     return _read_all(directory).recovered()
 
 
 class _Reader:
-    """Replays files in order."""
+    """Replays the records of the journal's files in order."""
 
     def __init__(self) -> None:
         self.header: Header | None = None

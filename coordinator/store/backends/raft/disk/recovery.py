@@ -30,7 +30,9 @@ class Opened(msgspec.Struct, frozen=True):
 
 
 def begin(directory: files.Files, identity: journal.Identity, random: effects.Random) -> None:
-    """Create a member in an empty directory. Raises `InUseError` or `DamagedError`."""
+    """Create a member in an empty directory. Raises `InUseError` if the directory already contains a store, and
+    `DamagedError` if existing files are corrupt.
+    """
     if journal.exists(directory):
         raise errors.InUseError("this directory already contains a store")
     _refuse_strays(directory)
@@ -43,7 +45,8 @@ def begin_from(
     """Create a member of a new Raft group from a snapshot. The snapshot may come from a group that was sealed
     (permanently closed).
 
-    All members of the new group must start from the same snapshot. Raises `InUseError` or `DamagedError`.
+    All members of the new group must start from the same snapshot. Raises `InUseError` if the directory already
+    contains a store, and `DamagedError` if the snapshot is corrupt.
     """
     if directory.names():
         raise errors.InUseError(
@@ -58,8 +61,9 @@ def begin_from(
 
 
 def resume(directory: files.Files, cluster: names.ClusterId, random: effects.Random) -> Opened:
-    """Load an existing member from its snapshot and journal. Raises `NotFoundError`, `DamagedError`,
-    `IdentityError` or `NoSpaceError`.
+    """Load an existing member from its snapshot and journal. Raises `NotFoundError` if there is no store,
+    `DamagedError` if it is corrupt, `IdentityError` if it belongs to another cluster, and `NoSpaceError` if the
+    disk is full.
     """
     if not journal.exists(directory):
         _refuse_strays(directory)
@@ -97,7 +101,9 @@ def resume(directory: files.Files, cluster: names.ClusterId, random: effects.Ran
 
 
 def load(directory: files.Files) -> snapshot.Loaded | None:
-    """Load the newest snapshot, or return None if there is none. Raises `DamagedError`."""
+    """Load the newest snapshot, or return None if there is none. Raises `DamagedError` if the snapshot is
+    corrupt.
+    """
     name = snapshot.newest(directory)
     return snapshot.decode(name, directory.read(name)) if name else None
 
@@ -118,7 +124,7 @@ def join(recovered: journal.Recovered, end: log.Position) -> log.Log:
 
 
 def lock(path: Path) -> files.DiskFiles:
-    """Lock the directory; raises InUseError."""
+    """Lock the member's directory. Raises `InUseError` if another process has locked it."""
     return files.DiskFiles(path)
 
 

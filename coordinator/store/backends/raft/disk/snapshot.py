@@ -60,13 +60,13 @@ def encode(header: Header, state: mvcc.State) -> Iterator[bytes]:
 
 def end_of(name: str, start: bytes) -> log.Position:
     """Return the position of a snapshot's last entry, given the first `HEADER_BYTES` of the file. Raises
-    `DamagedError`.
+    `DamagedError` if the header is corrupt.
     """
     return _header(name, start)[0].end
 
 
 def decode(name: str, data: bytes) -> Loaded:
-    """Decode a snapshot file. Raises `DamagedError`."""
+    """Decode a snapshot file. Raises `DamagedError` if a checksum or the digest is wrong."""
     header, offset = _header(name, data)
     chunks = list(_chunks(name, data, offset))
     return Loaded(header, image.decode(chunks), len(chunks))
