@@ -1,14 +1,13 @@
 """Measures published keys on a real coordinator and real site relays, each relay on a real server.
 
-The other servers are minimal clients in this process, like those of the compared systems. They use mutual TLS and
-acknowledge every update, but they neither verify nor store it. Local watchers connect to the real servers.
+The other servers are minimal clients in this process, like those of the compared systems. They use mutual TLS, and
+store nothing. In one case, each of them also verifies every update on its own. Local watchers connect to the real servers.
 """
 
 import asyncio
 import contextlib
 import functools
 import itertools
-import socket
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any
@@ -20,12 +19,12 @@ from bench import measures
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.kv import fan_out, load, systems
 from coordinator import limits, names
-from coordinator.hop import credentials, tls_transport
+from coordinator.hop import credentials
 from coordinator.hop.keys import connection
 from coordinator.host import clock, contexts, disk
-from coordinator.propagation.keys import messages
+from coordinator.propagation.keys import messages, receiver
 from coordinator.propagation.protocol import objects
-from coordinator.trust import authority
+from coordinator.trust import authority, signing
 from tiercast import aio
 
 KEY = "flag"
@@ -86,6 +85,7 @@ class _Tree:
     def __init__(self, world: cluster.World, relays: Sequence[addresses.Place], http: systems.Http) -> None:
         self._world, self._relays, self._http = world, relays, http
         self._authority = authority.Authority.load(disk.DirectoryDisk(world.directory("c1")))
+        self._trust = signing.TrustBody(1, 1, (self._authority.signer().unendorsed(),), ())
         self._on_value: Callable[[bytes], None] = lambda _value: None
         self._pids = {
             "coordinator": [observe.holder((systems.C1.address, limits.PORT_MIC)).pid],
@@ -95,7 +95,7 @@ class _Tree:
             ],
         }
 
-    async def _server(self, number: int, connected: asyncio.Event) -> None:
+    async def _server(self, number: int, verifies: bool, connected: asyncio.Event) -> None:
         relay, name = self._relays[number % len(self._relays)], f"bench{number}"
         identity = authority.enrolled(self._authority, names.ServerId(name), time.time())
         member = objects.Admission(
@@ -106,17 +106,22 @@ class _Tree:
         own = credentials.Credentials(identity, clock.SystemClock())
         ack = msgspec.msgpack.encode(messages.Ack((0, 0)))
 
+        verifier = receiver.Receiver(None)
+        keyring = signing.Keyring(self._authority.signer().cluster, self._trust)
+
         def take(message: bytes) -> None:
-            for patch in messages.UPDATE.decode(message).patches:
+            update = messages.UPDATE.decode(message)
+            if verifies:
+                verifier.current = verifier.take(update, keyring, member.site, 0.0) or verifier.current
+            for patch in update.patches:
                 for entry in patch.puts:
                     self._on_value(entry.value)
-            line.send(ack)
-            connected.set()
+            if update.wants_ack:
+                line.send(ack)
+                connected.set()
 
-        line, plain = connection.Connection(take), socket.create_connection((relay.address, limits.PORT_IC))
-        plain.sendall(messages.PREFACE)
-        plain.setblocking(False)
-        await tls_transport.start(plain, own.client, line, server_side=False)
+        line = connection.Connection(take)
+        await line.dial((relay.address, limits.PORT_IC), own)
         try:
             line.send(msgspec.msgpack.encode(messages.Hello(signed, False, messages.NOWHERE, {})))
             await asyncio.Event().wait()
@@ -137,9 +142,13 @@ class _Tree:
         return await fan_out.measure(f"tiercast, {case}", put, arrivals, self._pids, changes)
 
     async def servers(self, count: int, changes: int) -> list[measures.Measure]:
-        async with _watching([functools.partial(self._server, number) for number in range(count)]):
+        async with _watching([functools.partial(self._server, number, False) for number in range(count)]):
             case = f"one key to {count} servers on {len(self._relays)} sites"
             return [*await self._measure(case, KEY, count, changes), *await self._burst(f"{count} servers")]
+
+    async def verifying_servers(self, count: int, changes: int) -> list[measures.Measure]:
+        async with _watching([functools.partial(self._server, number, True) for number in range(count)]):
+            return await self._measure(f"one key to {count} servers that verify it", KEY, count, changes)
 
     async def _burst(self, watchers: str) -> list[measures.Measure]:
         """Measure the age of the values that arrive, and the memory, in each half of a burst of changes."""
@@ -194,6 +203,7 @@ async def measure(servers: int, sites: int, changes: int) -> list[measures.Measu
         async with systems.Http.made(world) as http:
             tree = _Tree(world, relays, http)
             results = [*await tree.servers(servers, changes), *await tree.burst()]
+            results += await tree.verifying_servers(servers, changes)
             for watchers in (servers, min(10 * servers, sites * limits.LOCAL_WATCHERS)):
                 results += await tree.programs(watchers, changes)
             for keys in (100, min(100 * servers, limits.PUBLISHED_KEYS)):

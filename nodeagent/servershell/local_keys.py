@@ -2,11 +2,13 @@
 
 import base64
 import contextlib
+import functools
 import pwd
-from collections.abc import AsyncGenerator, Callable, Iterable
-from typing import Protocol
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from typing import Protocol, TypeVar
 
 import anyio
+import anyio.to_thread
 import msgspec
 
 from coordinator import errors, limits
@@ -19,6 +21,8 @@ from coordinator.propagation.keys import hash_tree, snapshot
 from nodeagent.servershell import core
 
 FIRST_COPY_S = 3.0  # how long a read waits for keys that were published a moment ago
+INLINE_KEYS = 1000  # a larger response is built in a thread
+_T = TypeVar("_T")
 _AFTER_EVERY_KEY = b"\xff" * limits.STORE_KEY_BYTES
 
 
@@ -35,8 +39,10 @@ class Selection(msgspec.Struct, frozen=True):
             self.key.startswith(other) or (self.prefix and other.startswith(self.key)) for other in prefixes
         )
 
-    def has(self, key: bytes) -> bool:
-        return key.startswith(self.key) if self.prefix else key == self.key
+    @property
+    def bounds(self) -> tuple[bytes, bytes]:
+        """Return the first selected key, and the first key after the selection."""
+        return self.key, self.key + (_AFTER_EVERY_KEY if self.prefix else b"\0")
 
 
 class Reader:
@@ -49,18 +55,18 @@ class Reader:
     async def read(self, selection: Selection) -> kv.LocalKeys:
         """Return the selected keys. Raises `UsageError`, `NotAllowedError` or `UnreachableError`."""
         await self._copy.loaded.wait()
+        current = None
         with anyio.move_on_after(FIRST_COPY_S):
             current = await self._ready(selection)
-            items = tuple(map(_item, self._entries(selection, current)))
-            return kv.LocalKeys(
-                generation=current.generation,
-                revision=current.revision,
-                age_s=self._age_s(current),
-                items=items,
+        if current is None:
+            raise errors.UnreachableError(
+                "this server has no copy of these published keys yet",
+                hint="it receives them when it can reach its site relay or the coordinator; check `tiercast status`",
             )
-        raise errors.UnreachableError(
-            "this server has no copy of these published keys yet",
-            hint="it receives them when it can reach its site relay or the coordinator; check `tiercast status`",
+        keys, allowed = self._copy.keys(self._copy.span(*selection.bounds)), selection.allowed()
+        items = await _build(len(keys), lambda: tuple(map(_item, _entries(current, keys, allowed))))
+        return kv.LocalKeys(
+            generation=current.generation, revision=current.revision, age_s=self._age_s(current), items=items
         )
 
     async def watch(self, selection: Selection) -> AsyncGenerator[kv.LocalChanges]:
@@ -72,14 +78,18 @@ class Reader:
             current, changed = await self._ready(selection), self._copy.changed
             before, allowed = allowed, selection.allowed()
             if seen is None or before != allowed or seen.generation != current.generation:
-                entries = self._entries(selection, current)
-                yield self._changes(current, [(entry.key, entry) for entry in entries], reset=True)
-            elif changes := [
-                change
-                for change in self._copy.since(seen)
-                if selection.has(change[0]) and change[0].startswith(allowed)
-            ]:
-                yield self._changes(current, changes, reset=False)
+                keys = self._copy.keys(self._copy.span(*selection.bounds))
+                present = ((entry.key, entry) for entry in _entries(current, keys, allowed))
+                events = await _build(
+                    len(keys), functools.partial(_events, present, allowed, current.revision)
+                )
+                yield self._changes(current, events, reset=True)
+            elif changes := await self._copy.between(seen, current, *selection.bounds):
+                events = await _build(
+                    len(changes), functools.partial(_events, changes, allowed, current.revision)
+                )
+                if events:
+                    yield self._changes(current, events, reset=False)
             seen = current
             await changed.wait()
 
@@ -102,27 +112,12 @@ class Reader:
                 )
             await self._copy.changed.wait()
 
-    def _entries(self, selection: Selection, current: snapshot.Snapshot) -> list[hash_tree.Entry]:
-        if selection.prefix:
-            found = self._copy.entries(self._copy.span(selection.key, selection.key + _AFTER_EVERY_KEY))
-        else:
-            found = [entry] if (entry := current.get(selection.key)) is not None else []
-        allowed = selection.allowed()
-        return [entry for entry in found if entry.key.startswith(allowed)]
-
     def _age_s(self, current: snapshot.Snapshot) -> float:
         return round(current.age_s(self._copy.clock.monotonic()), 3)
 
     def _changes(
-        self, current: snapshot.Snapshot, changes: list[snapshot.Change], *, reset: bool
+        self, current: snapshot.Snapshot, events: tuple[kv.Event, ...], *, reset: bool
     ) -> kv.LocalChanges:
-        events = tuple(
-            kv.Event(
-                type="delete" if entry is None else "put",
-                item=_item(entry or hash_tree.Entry(key, b"", 0, current.revision, 0)),
-            )
-            for key, entry in changes
-        )
         return kv.LocalChanges(
             generation=current.generation,
             revision=current.revision,
@@ -200,6 +195,30 @@ class LocalKeys:
                 for prefix in placed.params.get("keys", ())
             )
         return self._granted[uid]
+
+
+async def _build(keys: int, build: Callable[[], _T]) -> _T:
+    """Build a response with this many keys, in a thread if that would block the event loop for long."""
+    return build() if keys <= INLINE_KEYS else await anyio.to_thread.run_sync(build)
+
+
+def _entries(
+    current: snapshot.Snapshot, keys: list[bytes], allowed: tuple[bytes, ...]
+) -> Iterator[hash_tree.Entry]:
+    return (entry for key in keys if key.startswith(allowed) and (entry := current.get(key)) is not None)
+
+
+def _events(
+    changes: Iterable[snapshot.Change], allowed: tuple[bytes, ...], revision: int
+) -> tuple[kv.Event, ...]:
+    return tuple(
+        kv.Event(
+            type="delete" if entry is None else "put",
+            item=_item(entry or hash_tree.Entry(key, b"", 0, revision, 0)),
+        )
+        for key, entry in changes
+        if key.startswith(allowed)
+    )
 
 
 def _uid(user: object) -> int | None:

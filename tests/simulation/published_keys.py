@@ -57,6 +57,8 @@ class Holder:
         self.offline_until = self.full_until = 0.0
         self.loses_power = False
         self.seen = (0, 0)
+        self.stored = None
+        """The snapshot that readers see. A relay forwards the newest one, which may not be on disk yet."""
         self.receiver = receiver.Receiver(None)
         self.sender = self.parent = self.parts = None
 
@@ -67,6 +69,8 @@ class Holder:
         """Exchange one message with the parent."""
         world = self.world
         world.engine.after(world.random.uniform(0.01, 0.2), self.step)
+        if self.stored is not self.receiver.current and world.random.random() < 0.7:
+            self.store(self.receiver.current)
         if world.engine.now < self.offline_until or world.random.random() < world.reconnections:
             self.sender = None
             return
@@ -91,33 +95,32 @@ class Holder:
             self.world.rejected += 1
             self.sender = None
             return
-        if new is not None and self.store(new):
-            self.receiver.current = new
-            self.check()
+        self.receiver.current = new or self.receiver.current
 
     def store(self, new):
         is_rewrite = self.needs_rewrite or self.world.random.random() < 0.05
-        record = records.encode({} if is_rewrite else self.receiver.current.trees, new, 0.0)
+        record = records.encode({} if is_rewrite else self.stored.trees, new, 0.0)
         if not self.loses_power and self.world.engine.now >= self.full_until:
             self.file, self.needs_rewrite = (b"" if is_rewrite else self.file) + record, False
-            return True
+            self.stored = new
+            self.check()
+            return
         if not is_rewrite:
             written = record[: self.world.random.randint(0, len(record))]
             self.file += self.world.random.choice((written, written.ljust(len(record), b"\0")))
-        self.needs_rewrite, self.sender = True, None
+        self.needs_rewrite = True
         if self.loses_power:
             self.boot()
-        return False
 
     def boot(self):
         stored, is_complete = records.decode(self.file, 0.0)
-        self.receiver, self.sender = receiver.Receiver(stored), None
+        self.stored, self.receiver, self.sender = stored, receiver.Receiver(stored), None
         self.needs_rewrite, self.loses_power = stored is None or not is_complete, False
         self.check()
 
     def check(self):
         """The invariants for a local reader."""
-        current = self.receiver.current
+        current = self.stored
         stored = (0, 0) if current is None else current.stored
         assert stored >= self.seen, "a reader went backwards"
         self.seen = stored
@@ -236,9 +239,7 @@ class World:
 
     def _has_converged(self):
         return all(
-            holder.receiver.current is not None
-            and not snapshot.changes(
-                holder.receiver.current.trees, self.coordinators[-1].snapshot(holder.site).trees
-            )
+            holder.stored is not None
+            and not snapshot.changes(holder.stored.trees, self.coordinators[-1].snapshot(holder.site).trees)
             for holder in self.holders
         )

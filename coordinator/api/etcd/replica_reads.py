@@ -173,7 +173,10 @@ class WatchStream:
                     0, watch_id=number, canceled=True, compact_revision=self._reads.history.oldest
                 )
                 continue
-            changes = sorted(self._changes(watch, current), key=lambda change: change.event.item.mod_revision)
+            differences = await self._reads.copy.between(watch.seen, current, *watch.wanted.bounds)
+            changes = sorted(
+                _events(watch, current, differences), key=lambda change: change.event.item.mod_revision
+            )
             watch.seen = current
             for part in watches.parts(changes):
                 revision = current.revision if part[-1] is changes[-1] else part[-1].event.item.mod_revision
@@ -181,11 +184,13 @@ class WatchStream:
                     revision, watch_id=number, events=[watches.encoded(change) for change in part]
                 )
 
-    def _changes(self, watch: _Watch, current: snapshot.Snapshot) -> Iterator[watches.Change]:
-        for key, entry in self._reads.copy.since(watch.seen):
-            item = port.KeyValue(key, b"", 0, current.revision, 0) if entry is None else _stored(entry)
-            event = port.Event(item, deleted=entry is None)
-            is_filtered = watches.kind(event) in watch.request.filters
-            if watch.wanted.has(key) and current.revision >= watch.start and not is_filtered:
-                before = watch.seen.get(key) if watch.request.prev_kv else None
-                yield watches.Change(event, None if before is None else _stored(before))
+
+def _events(
+    watch: _Watch, current: snapshot.Snapshot, differences: list[snapshot.Change]
+) -> Iterator[watches.Change]:
+    for key, entry in differences:
+        item = port.KeyValue(key, b"", 0, current.revision, 0) if entry is None else _stored(entry)
+        event = port.Event(item, deleted=entry is None)
+        if current.revision >= watch.start and watches.kind(event) not in watch.request.filters:
+            before = watch.seen.get(key) if watch.request.prev_kv else None
+            yield watches.Change(event, None if before is None else _stored(before))

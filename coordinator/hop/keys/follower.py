@@ -2,29 +2,30 @@
 decisions.
 """
 
+import asyncio
+import contextlib
 import itertools
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import anyio
 import msgspec
 
-from coordinator import errors, limits, names
-from coordinator.hop import driver, store_stream
-from coordinator.hop.keys import replica
+from coordinator import errors, names
+from coordinator.hop import driver
+from coordinator.hop.keys import connection, replica
 from coordinator.host import logs
 from coordinator.propagation import mirror
 from coordinator.propagation.keys import messages, receiver
 from coordinator.support import backoff, redaction
 from coordinator.trust import signing
 
-SERVICE: Final = store_stream.Service(messages.PREFACE, 4 * limits.STORE_VALUE_BYTES, 20.0)
 RETRY_FIRST_S, RETRY_LIMIT_S = 0.1, 3.0
 RECONSIDER_S = 30.0  # how long a child stays with the coordinator, or with a relay that has no fresh keys
 
 _LOG = logs.Log("keys")
+_FAILURES = (errors.TiercastError, OSError, msgspec.DecodeError, UnicodeDecodeError)
 
-Address = tuple[str, int]
+Address = connection.Address
 
 
 class Route(msgspec.Struct, frozen=True):
@@ -44,7 +45,7 @@ class Follower:
         copy: replica.Replica,
         ground: driver.DriverEnv,
         cluster: names.ClusterId,
-        servers: Callable[[], Mapping[names.ServerName, messages.Stored]] | None = None,
+        servers: Callable[[], Awaitable[Mapping[names.ServerName, messages.Stored]]] | None = None,
     ) -> None:
         """Create a follower. A relay passes `servers`, a function that returns the revision that each of its
         servers has stored.
@@ -72,12 +73,18 @@ class Follower:
         """Run until cancelled."""
         await self._copy.load()
         self._receiver = receiver.Receiver(self._copy.current)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._copy.keep_stored)
+            await self._follow_routes()
+
+    async def _follow_routes(self) -> None:
         while True:
             with anyio.CancelScope() as self._scope:
                 if self._route is not None:
                     await self._search(self._route)
                 elif self._is_configured:
-                    await self._clear()
+                    self._receiver = receiver.Receiver(None)
+                    self._copy.offer(None)
                 await anyio.sleep_forever()
 
     async def adopt(self, whole_update: bytes, created: float) -> bool:
@@ -96,17 +103,9 @@ class Follower:
         if new is not None and new.head.position > self._receiver.position:
             self._receiver = receiver.Receiver(new)
             self._scope.cancel()  # a parent must learn what the copy now has
-            await self._copy.accept(new)
+            self._copy.offer(new)
+        await self._copy.store()
         return True
-
-    async def _clear(self) -> None:
-        self._receiver = receiver.Receiver(None)
-        try:
-            await self._copy.clear()
-        except OSError as error:
-            _LOG.warning(
-                "cannot remove the keys that are no longer published", reason=redaction.reason(error)
-            )
 
     async def _search(self, route: Route) -> None:
         for attempt in itertools.count():
@@ -115,7 +114,7 @@ class Follower:
                 try:
                     await self._session(address, route)
                     break
-                except (errors.TiercastError, OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
+                except _FAILURES as error:
                     self._report(error)
             delay_s = backoff.delay_s(self._failures, RETRY_FIRST_S, RETRY_LIMIT_S)
             self._failures += 1
@@ -134,24 +133,40 @@ class Follower:
         """Receive updates from one parent, and return when it is time to try a better parent."""
         assert self._ground.own is not None
         assert self._route is not None
-        stream = await store_stream.dial(*address, self._ground.own, self._ground.local_address, SERVICE)
-        clock = self._ground.clock
+        clock, scope = self._ground.clock, self._scope
+        questions: asyncio.Queue[messages.Update | Exception] = asyncio.Queue()
+
+        def take(message: bytes) -> None:
+            try:
+                if not scope.cancel_called and (update := self._take(message, route)).wants_ack:
+                    questions.put_nowait(update)
+            except _FAILURES as error:
+                questions.put_nowait(error)
+                line.transport.abort()
+            if questions.qsize() > 1:  # the parent did not wait for an ack
+                line.transport.abort()
+
+        line = connection.Connection(take)
+        line.on_lost = lambda: questions.put_nowait(errors.UnreachableError("the connection was lost"))
+        await line.dial(address, self._ground.own, self._ground.local_address)
         try:
             hello = self._receiver.hello(self._route.admission.raw, is_relay=self._servers is not None)
-            await stream.send(msgspec.msgpack.encode(hello))
+            line.send(msgspec.msgpack.encode(hello))
             reconsider_at = clock.monotonic() + RECONSIDER_S
             while True:
-                update = messages.UPDATE.decode(await stream.receive())
-                await stream.send(msgspec.msgpack.encode(await self._take(update, route)))
+                update = await _next_question(line, questions)
                 self.is_connected = True
+                line.send(msgspec.msgpack.encode(await self._ack(update)))
                 is_complete = bool(update.head) or not update.patches
                 if is_complete and clock.monotonic() > reconsider_at and self._may_improve(address, route):
                     return
         finally:
             self.is_connected = False
-            stream.close()
+            line.transport.abort()
 
-    async def _take(self, update: messages.Update, route: Route) -> messages.Ack:
+    def _take(self, message: bytes, route: Route) -> messages.Update:
+        """Verify an update, and pass the snapshot that it completes to the replica."""
+        update = messages.UPDATE.decode(message)
         if update.refusal:
             raise errors.UnreachableError(f"the parent denied the connection: {update.refusal[:200]}")
         trust, now = route.trust(), self._ground.clock.monotonic()
@@ -159,18 +174,41 @@ class Follower:
             self._keyring = signing.Keyring(self._cluster, trust)
         new = self._receiver.take(update, self._keyring, route.admission.content.site, now)
         if new is not None:
-            await self._copy.accept(new)
             self._receiver.current = new
             self._failures, self._problem = 0, ""
-        servers = self._servers() if update.wants_servers and self._servers is not None else {}
-        return messages.Ack(self._receiver.position[:2], servers)
+            self._copy.offer(new)
+        return update
+
+    async def _ack(self, update: messages.Update) -> messages.Ack:
+        """Return what is on disk. If a client may be waiting for the response, store the newest snapshot first."""
+        if (self._servers is None or update.wants_servers) and not self._copy.problem:
+            with contextlib.suppress(OSError):  # the ack then reports the older revision
+                await self._copy.store()
+        servers = await self._servers() if update.wants_servers and self._servers else {}
+        return messages.Ack((0, 0) if self._copy.current is None else self._copy.current.stored, servers)
 
     def _may_improve(self, address: Address, route: Route) -> bool:
         if address not in route.preferred:
             return bool(route.preferred)
-        current = self._copy.current
+        current = self._copy.verified
         is_stale = current is None or current.age_s(self._ground.clock.monotonic()) > RECONSIDER_S
         return is_stale and len(route.preferred) > 1
+
+
+async def _next_question(
+    line: connection.Connection, questions: asyncio.Queue[messages.Update | Exception]
+) -> messages.Update:
+    """Return the next update that asks for an ack. Raises the error that ends the connection."""
+    while (left_s := connection.SERVICE.silent_s - line.silent_s) > 0 or not questions.empty():
+        try:
+            async with asyncio.timeout(left_s):
+                question = await questions.get()
+        except TimeoutError:
+            continue
+        if isinstance(question, Exception):
+            raise question
+        return question
+    raise errors.UnreachableError("the connection was lost: the parent is silent")
 
 
 def _places(route: Route | None) -> object:

@@ -1,45 +1,80 @@
 """The copy of the published keys that a relay or server offers to its readers.
 
 Invariant: a snapshot is on disk before any reader sees its revision, so no reader goes backwards after a restart.
+Work that grows with the number of keys runs in a thread, so that it does not delay a configuration change.
 """
 
+import asyncio
 import bisect
+import contextlib
+import heapq
 import math
+import operator
 import pathlib
 from collections.abc import Callable
 
 import anyio
 import anyio.to_thread
+import msgspec
 
 from coordinator import effects, errors
 from coordinator.hop.keys import journal
 from coordinator.host import logs
 from coordinator.propagation.keys import hash_tree, history, snapshot
-from coordinator.support import redaction
+from coordinator.support import backoff, redaction
 
 CONFIRMATION_SAVED_S = 60.0  # after a restart, the reported age is too high by at most this much
-RESORT_CHANGES = 1000  # above this, sorting all keys is faster than inserting each one
+RETRY_FIRST_S, RETRY_LIMIT_S = 0.5, 5.0  # after a write has failed
+RESORT_CHANGES = 1000  # above this, rebuilding the list of keys is faster than inserting each one
 
 _LOG = logs.Log("keys")
+
+
+class _Step(msgspec.Struct, frozen=True):
+    """The difference between two consecutive snapshots."""
+
+    base: snapshot.Trees
+    changes: list[snapshot.Change]
+    replaced_bytes: int = 0
+    keys: list[bytes] | None = None
+    """All keys of the new snapshot in order, or None if there are few enough changes to update the old list."""
 
 
 class Replica:
     """The current snapshot, with its keys in order."""
 
-    def __init__(self, directory: pathlib.Path, clock: effects.Clock, *, keeps_history: bool = False) -> None:
+    def __init__(
+        self,
+        directory: pathlib.Path,
+        clock: effects.Clock,
+        *,
+        keeps_history: bool = False,
+        store_after_s: float = 0.0,
+    ) -> None:
+        """Create a replica. If it has no readers, `store_after_s` can postpone its writes to combine them."""
+        self._store_after_s = store_after_s
         self.history = history.History() if keeps_history else None
         self.clock = clock
         self.current: snapshot.Snapshot | None = None
-        self.cannot_store = False
-        """Whether the last attempt to store a snapshot failed, as it does on a full disk."""
+        """The snapshot that readers see. It is on disk."""
+        self.verified: snapshot.Snapshot | None = None
+        """The newest snapshot, which may not be on disk yet. A relay forwards it, because each server stores the
+        snapshot itself before showing it to readers.
+        """
+        self.problem: OSError | None = None
+        """The error of the last attempt to store a snapshot, such as a full disk, or None if it succeeded."""
+        self.on_problem: Callable[[], None] = lambda: None
+        """Called when storing starts to fail, and when it succeeds again."""
         self.loaded = anyio.Event()
         self.listeners: list[Callable[[], None]] = []
-        """Called after each new snapshot, including one that only confirms the same keys."""
+        """Called when `verified` is replaced, even by a snapshot that only confirms the same keys."""
         self._journal = journal.Journal(directory)
         self._keys: list[bytes] = []
         self._saved_at = -math.inf
+        self._writing = asyncio.Lock()
+        self._offered = asyncio.Event()
         self._changed = anyio.Event()
-        self._last_step: tuple[snapshot.Trees, list[snapshot.Change]] = {}, []
+        self._last_step = _Step({}, [])
 
     @property
     def _wall_offset(self) -> float:
@@ -48,57 +83,116 @@ class Replica:
     async def load(self) -> None:
         """Read the copy from disk. A copy that cannot be read counts as missing, and is fetched again."""
         try:
-            self._show(await anyio.to_thread.run_sync(self._journal.load, self._wall_offset, self.history))
+            stored = await anyio.to_thread.run_sync(self._journal.load, self._wall_offset, self.history)
         except (errors.DamagedError, OSError) as error:
             _LOG.error("cannot read the stored copy of the published keys", reason=redaction.reason(error))
-            self._show(None)
+            stored = None
+        self._show(stored, await anyio.to_thread.run_sync(self._step_to, stored))
+        self.offer(stored)
         self.loaded.set()
 
-    async def accept(self, new: snapshot.Snapshot) -> None:
-        """Store a verified snapshot, and then show it to the readers. Raises `OSError`."""
-        with anyio.CancelScope(shield=True):
-            if not self._has_keys_of(new) or new.confirmed - self._saved_at > CONFIRMATION_SAVED_S:
-                try:
-                    await anyio.to_thread.run_sync(self._journal.store, new, self._wall_offset)
-                except OSError:
-                    self.cannot_store = True
-                    raise
-                self._saved_at, self.cannot_store = new.confirmed, False
-            self._show(new)
+    def offer(self, new: snapshot.Snapshot | None) -> None:
+        """Take a verified snapshot, or None if nothing is published any more. Readers see it once it is stored."""
+        self.verified = new
+        for listener in self.listeners:
+            listener()
+        self._offered.set()
 
-    async def clear(self) -> None:
-        """Remove the copy, because nothing is published any more. Raises `OSError`."""
-        if self.current is not None:
-            self._show(None)
-            await anyio.to_thread.run_sync(self._journal.remove)
+    async def keep_stored(self) -> None:
+        """Store the newest snapshot whenever there is one, until cancelled. A slow disk skips snapshots."""
+        failures = 0
+        try:
+            while True:
+                await self._offered.wait()
+                if self._store_after_s:
+                    await asyncio.sleep(self._store_after_s)
+                self._offered.clear()
+                try:
+                    await self.store()
+                    failures = 0
+                except OSError:
+                    await asyncio.sleep(backoff.delay_s(failures, RETRY_FIRST_S, RETRY_LIMIT_S))
+                    failures += 1
+                    self._offered.set()
+        finally:
+            with anyio.CancelScope(shield=True), contextlib.suppress(OSError):
+                await self.store()
+
+    async def store(self) -> None:
+        """Store the newest snapshot, and then show it to the readers. Raises `OSError`."""
+        async with self._writing:
+            new = self.verified
+            if new is self.current and self.problem is None:
+                return
+            if new is None:
+                self._show(None, _Step({}, [], keys=[]))
+            elif self._is_saved(new):
+                self.current = new
+                return
+            try:
+                with anyio.CancelScope(shield=True):
+                    step = await asyncio.get_running_loop().run_in_executor(None, self._write, new)
+            except OSError as error:
+                self._report(error)
+                raise
+            self._report(None)
+            if new is not None:
+                self._saved_at = new.confirmed
+                self._show(new, step)
+
+    def _is_saved(self, new: snapshot.Snapshot) -> bool:
+        is_recent = new.confirmed - self._saved_at <= CONFIRMATION_SAVED_S
+        return is_recent and self.problem is None and self._has_keys_of(new)
+
+    def _report(self, problem: OSError | None) -> None:
+        had_problem, self.problem = self.problem is not None, problem
+        if problem is not None and not had_problem:
+            _LOG.warning("cannot store the published keys", reason=redaction.reason(problem))
+            self.on_problem()
+        elif problem is None and had_problem:
+            _LOG.info("the published keys are stored again")
+            self.on_problem()
 
     def _has_keys_of(self, new: snapshot.Snapshot) -> bool:
         old = self.current
         return old is not None and (old.stored, old.head.digests) == (new.stored, new.head.digests)
 
-    def _show(self, new: snapshot.Snapshot | None) -> None:
-        is_confirmation = new is not None and self._has_keys_of(new)
-        old, self.current = self._trees, new
-        if not is_confirmation:
-            if self.history is not None:
-                self.history.add(new)
-            self._last_step = old, snapshot.changes(old, self._trees)
-            self._index(self._last_step[1])
-            self._changed.set()
-            self._changed = anyio.Event()
-        for listener in self.listeners:
-            listener()
+    def _write(self, new: snapshot.Snapshot | None) -> _Step:
+        if new is None:
+            self._journal.remove()
+        else:
+            self._journal.store(new, self._wall_offset)
+        return self._step_to(new)
 
-    @property
-    def _trees(self) -> snapshot.Trees:
-        return {} if self.current is None else self.current.trees
+    def _step_to(self, new: snapshot.Snapshot | None) -> _Step:
+        """Compare a snapshot with the current one. This method changes nothing, so it can run in a thread."""
+        old = self.current
+        base = {} if old is None else old.trees
+        changes = snapshot.changes(base, {} if new is None else new.trees)
+        replaced_bytes = 0 if old is None or self.history is None else history.replaced_size(old, changes)
+        if len(changes) <= RESORT_CHANGES:
+            return _Step(base, changes, replaced_bytes)
+        touched = {key for key, _ in changes}
+        kept = (key for key in self._keys if key not in touched)
+        put = (key for key, entry in changes if entry is not None)
+        return _Step(base, changes, replaced_bytes, list(heapq.merge(kept, put)))
+
+    def _show(self, new: snapshot.Snapshot | None, step: _Step) -> None:
+        is_confirmation = new is not None and self._has_keys_of(new)
+        self.current = new
+        if is_confirmation:
+            return
+        if self.history is not None:
+            self.history.add(new, step.replaced_bytes)
+        self._last_step = step
+        if step.keys is None:
+            self._index(step.changes)
+        else:
+            self._keys = step.keys
+        self._changed.set()
+        self._changed = anyio.Event()
 
     def _index(self, changes: list[snapshot.Change]) -> None:
-        if len(changes) > RESORT_CHANGES:
-            touched = {key for key, _ in changes}
-            kept = [key for key in self._keys if key not in touched]
-            self._keys = sorted(kept + [key for key, entry in changes if entry is not None])
-            return
         for key, entry in changes:
             index = bisect.bisect_left(self._keys, key)
             is_listed = self._keys[index : index + 1] == [key]
@@ -112,17 +206,28 @@ class Replica:
         """Return an event that is set when the current revision is replaced."""
         return self._changed
 
-    def since(self, earlier: snapshot.Snapshot) -> list[snapshot.Change]:
-        """Return the changes between an earlier snapshot and the current one."""
-        base, changes = self._last_step
-        return changes if earlier.trees == base else snapshot.changes(earlier.trees, self._trees)
+    async def between(
+        self, old: snapshot.Snapshot, new: snapshot.Snapshot, start: bytes, end: bytes
+    ) -> list[snapshot.Change]:
+        """Return the changes between two snapshots, for the keys from `start` up to, but not including, `end`."""
+        if old.trees == new.trees:
+            return []
+        if new is self.current and old.trees == self._last_step.base:
+            changes = self._last_step.changes
+        else:
+            changes = await anyio.to_thread.run_sync(snapshot.changes, old.trees, new.trees)
+        first, last = (bisect.bisect_left(changes, key, key=operator.itemgetter(0)) for key in (start, end))
+        return changes[first:last]
 
     def span(self, start: bytes, end: bytes) -> range:
         """Return the positions of the keys from `start` up to, but not including, `end`."""
         return range(bisect.bisect_left(self._keys, start), bisect.bisect_left(self._keys, end))
 
+    def keys(self, positions: range) -> list[bytes]:
+        """Return the keys at these positions."""
+        return self._keys[positions.start : positions.stop]
+
     def entries(self, positions: range) -> list[hash_tree.Entry]:
         """Return the entries at these positions."""
-        current = self.current
-        found = () if current is None else map(current.get, self._keys[positions.start : positions.stop])
+        found = () if self.current is None else map(self.current.get, self.keys(positions))
         return [entry for entry in found if entry is not None]

@@ -2,7 +2,7 @@
 ports.
 
 Invariants: a server receives only the keys of the site in its membership record, and only while that record is
-valid. Each connection has one small update in flight, so keys never fill the network queues ahead of
+valid. Each connection has little data in flight, so keys never fill the network queues ahead of
 configuration traffic.
 """
 
@@ -17,17 +17,19 @@ import msgspec
 
 from coordinator import effects, errors, limits, names
 from coordinator.hop import link, serve, side_streams, store_stream, tls_transport
-from coordinator.hop.keys import connection, follower
+from coordinator.hop.keys import connection
 from coordinator.host import logs
 from coordinator.propagation import mirror
-from coordinator.propagation.keys import messages, sender, snapshot
+from coordinator.propagation.keys import flow, messages, sender, snapshot
 from coordinator.propagation.protocol import objects
 from coordinator.support import redaction
 from coordinator.trust import peers
 
 TICK_S = 1.0
+KEEPALIVE_S = 2 * limits.PUBLISHED_CONFIRM_S
 HELLO_S = 120.0  # a summary of all buckets has up to 1.6 MB
 SLOWEST_BYTES_PER_S = 4000
+REPORT_S, REPORT_CHECK_S = 0.05, 0.002  # how long a relay waits for its servers' acks before it reports them
 
 _ENCODE = msgspec.msgpack.Encoder().encode
 _LOG = logs.Log("keys")
@@ -60,11 +62,12 @@ class _Child:
         self.parts: Iterator[messages.Update] = iter(())
         """The remaining parts of the change to `target`."""
         self.target: snapshot.Snapshot | None = None
-        self.wants_servers = False
-        self.awaits_ack = False
+        self.window = flow.Window()
+        self.is_asked = False
+        """Whether the next update must ask what the child has stored."""
         self.due = 0.0
-        """A monotonic deadline. If an ack is outstanding, the ack must arrive by then; otherwise the next update
-        must be sent by then.
+        """A monotonic deadline. If an ack is outstanding, the ack must arrive by then. Otherwise the parent must
+        ask for an ack then, which shows both ends that the connection is alive.
         """
 
 
@@ -76,6 +79,8 @@ class Service:
         self._children: dict[names.SiteName, dict[tuple[names.ServerId, bool], _Child]] = {}
         self._is_closed = False
         self._shared: dict[names.SiteName, sender.Shared] = collections.defaultdict(sender.Shared)
+        self._paces: dict[names.SiteName, flow.Pace] = collections.defaultdict(flow.Pace)
+        self._postponed: dict[names.SiteName, asyncio.TimerHandle] = {}
         self._checked: mirror.Content | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.stored: dict[names.ServerName, messages.Stored] = {}
@@ -88,16 +93,50 @@ class Service:
     def notify(self, site: names.SiteName) -> None:
         """Send a site's current snapshot to its children."""
         self._recheck()
-        for child in tuple(self._children.get(site, {}).values()):
-            self._send_next(child)
+        children = self._children.get(site)
+        current = self._source.current(site) if children else None
+        if not children or current is None:
+            return
+        now, known = self._clock.monotonic(), self._shared[site].towards(current)
+        frames: dict[messages.Position, tuple[bytes, bytes]] = {}
+        for child in tuple(children.values()):
+            start = child.sender.position
+            if child.window.awaits_ack or start not in known or not child.sender.skip_to(current):
+                self._send(child, current, now, must_ack=False)
+                continue
+            if start not in frames:  # most children need the same update, so it is encoded only once
+                age_s = current.age_s(now)
+                frames[start] = _frame(known[start], age_s), _frame(known[start], age_s, wants_ack=True)
+            frame, frame_for_ack = frames[start]
+            if child.window.add(len(frame), must_ack=False):
+                frame, child.due = frame_for_ack, _ack_deadline(now, frame)
+            child.line.transport.write(frame)
 
-    def ask_relays(self, site: names.SiteName) -> None:
-        """Ask a site's relays which revision each of their servers has stored. `stored` is updated when the
-        relays respond.
+    def notify_paced(self, site: names.SiteName) -> None:
+        """Send a site's changes now, or together with later changes if the site has just had many updates."""
+        if site in self._postponed or not self._children.get(site):
+            return
+        if delay_s := self._paces[site].reserve(self._clock.monotonic()):
+            self._postponed[site] = asyncio.get_running_loop().call_later(delay_s, self._notify_late, site)
+        else:
+            self.notify(site)
+
+    def _notify_late(self, site: names.SiteName) -> None:
+        del self._postponed[site]
+        self.notify(site)
+
+    def ask(self, site: names.SiteName) -> None:
+        """Ask a site's children which revision they, or the servers of a relay, have stored. `stored` is updated
+        when the children respond.
         """
-        for child in self._children.get(site, {}).values():
-            if child.is_relay:
-                child.wants_servers = True
+        current = self._source.current(site)
+        for child in tuple(self._children.get(site, {}).values()):
+            if (
+                child.is_relay
+                or current is None
+                or self.stored.get(child.member.name, (0, 0)) < current.stored
+            ):
+                child.is_asked = True
                 self._send_next(child)
 
     def close(self) -> None:
@@ -105,6 +144,8 @@ class Service:
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
+        for timer in self._postponed.values():
+            timer.cancel()
         for child in self._all():
             child.line.transport.abort()
 
@@ -123,7 +164,7 @@ class Service:
         try:
             with contextlib.ExitStack() as on_failure:
                 async with asyncio.timeout_at(until):
-                    await store_stream.read_preface(connected, follower.SERVICE)
+                    await store_stream.read_preface(connected, connection.SERVICE)
                     await tls_transport.start(connected.dup(), self._own.server, line, server_side=True)
                 on_failure.callback(line.transport.abort)
                 peer = self._own.peer(line.transport)
@@ -158,7 +199,7 @@ class Service:
                 del children[identity]
 
         child.line.on_lost, child.line.on_message = forget, functools.partial(self._take_ack, child)
-        self._send_next(child, always=True)
+        self._send_next(child, must_ack=True)
         if self._timer is None:
             self._tick()
 
@@ -167,12 +208,12 @@ class Service:
         self._recheck()
         now, children = self._clock.monotonic(), self._all()
         for child in children:
-            if (child.awaits_ack and now > child.due) or not self._source.accepts(
+            if (child.window.awaits_ack and now > child.due) or not self._source.accepts(
                 child.member, child.is_relay
             ):
                 child.line.transport.abort()
             elif now > child.due:
-                self._send_next(child, always=True)
+                self._send_next(child, must_ack=True)
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick) if children else None
 
     def _recheck(self) -> None:
@@ -189,35 +230,40 @@ class Service:
             if member is None or (member.site, member.name) != (child.member.site, child.member.name):
                 child.line.transport.abort()
 
-    def _send_next(self, child: _Child, *, always: bool = False) -> None:
-        """Send the child's next update, unless an update is already in flight. If `always` is set and nothing has
-        changed, send an empty update.
+    def _send_next(self, child: _Child, *, must_ack: bool = False) -> None:
+        self._send(child, self._source.current(child.member.site), self._clock.monotonic(), must_ack=must_ack)
+
+    def _send(self, child: _Child, current: snapshot.Snapshot | None, now: float, *, must_ack: bool) -> None:
+        """Send the child's next update, unless an ack is outstanding. If an ack is needed and nothing has changed,
+        send an empty update.
         """
-        if child.awaits_ack:
+        if child.window.awaits_ack:
             return
+        must_ack = must_ack or child.is_asked
         update = next(child.parts, None)
         if update is None:
-            child.target = target = self._source.current(child.member.site)
-            if target is not None and child.sender.is_behind(target):
-                child.parts = child.sender.updates(target, shared=self._shared[child.member.site])
+            child.target = current
+            if current is not None and child.sender.is_behind(current):
+                child.parts = child.sender.updates(current, shared=self._shared[child.member.site])
                 update = next(child.parts)
-            elif always or child.wants_servers:
+            elif must_ack:
                 update = messages.Update()
             else:
                 return
-        now = self._clock.monotonic()
         age_s = 0.0 if child.target is None else child.target.age_s(now)
-        data = _ENCODE(messages.Update(update.patches, update.head, age_s, child.wants_servers))
-        child.awaits_ack, child.wants_servers = True, False
-        child.due = now + follower.SERVICE.silent_s + len(data) / SLOWEST_BYTES_PER_S
-        child.line.send(data)
+        frame = _frame(update, age_s)
+        # The ack of a part without a head triggers the next part.
+        if child.window.add(len(frame), must_ack=must_ack or not update.head):
+            frame = _frame(update, age_s, wants_ack=True, wants_servers=child.is_asked and child.is_relay)
+            child.is_asked, child.due = False, _ack_deadline(now, frame)
+        child.line.transport.write(frame)
 
     def _take_ack(self, child: _Child, data: bytes) -> None:
         try:
             ack = messages.ACK.decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError):
             ack = None
-        if ack is None or not child.awaits_ack:
+        if ack is None or not child.window.awaits_ack:
             child.line.transport.abort()
             return
         if not child.is_relay:
@@ -227,10 +273,32 @@ class Service:
             of_site = {member.content.name for member in members if member.content.site == child.member.site}
             for name in of_site & ack.servers.keys():
                 self.stored[name] = ack.servers[name]
-        child.awaits_ack, child.due = False, self._clock.monotonic() + limits.PUBLISHED_CONFIRM_S + TICK_S
+        child.window.acknowledge()
+        child.due = self._clock.monotonic() + KEEPALIVE_S
         self._send_next(child)
 
-    def connected(self, site: names.SiteName) -> dict[names.ServerName, messages.Stored]:
-        """Return the generation and revision that each connected server of a site has stored."""
-        servers = (child.member.name for child in self._children.get(site, {}).values())
+    async def report(self, site: names.SiteName) -> dict[names.ServerName, messages.Stored]:
+        """Ask the connected servers of a site what they have stored, and return each server's latest response.
+
+        A server that does not respond within `REPORT_S` is listed with its previous response.
+        """
+        children = self._children.get(site, {})
+        idle = [child for child in children.values() if not child.window.awaits_ack]
+        self.ask(site)
+        deadline = self._clock.monotonic() + REPORT_S
+        while any(child.window.awaits_ack for child in idle) and self._clock.monotonic() < deadline:  # noqa: ASYNC110 acks arrive through callbacks
+            await asyncio.sleep(REPORT_CHECK_S)
+        servers = (child.member.name for child in children.values())
         return {name: self.stored[name] for name in servers if name in self.stored}
+
+
+def _frame(
+    update: messages.Update, age_s: float, *, wants_ack: bool = False, wants_servers: bool = False
+) -> bytes:
+    return connection.framed(
+        _ENCODE(messages.Update(update.patches, update.head, age_s, wants_servers, "", wants_ack))
+    )
+
+
+def _ack_deadline(now: float, frame: bytes) -> float:
+    return now + connection.SERVICE.silent_s + len(frame) / SLOWEST_BYTES_PER_S

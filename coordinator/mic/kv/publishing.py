@@ -78,7 +78,7 @@ class Publisher:
         return msgspec.msgpack.encode(update)
 
     def ask_relays(self, site: names.SiteName) -> None:
-        self.service.ask_relays(site)
+        self.service.ask(site)
 
     def _accepts(self, member: objects.Admission, is_relay: bool) -> bool:
         roles = self._ctx.state.expanded.by_server.get(member.name, ())
@@ -135,7 +135,7 @@ class Publisher:
                     return
                 affected = self.origin.apply(_changes(batch), batch.revision)
                 for site in affected if batch.reset is None else sites:
-                    self.service.notify(site)
+                    self.service.notify_paced(site)
 
 
 def _entry(item: port.KeyValue) -> hash_tree.Entry:

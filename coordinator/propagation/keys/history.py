@@ -11,6 +11,11 @@ SNAPSHOTS_KEPT = 1024
 REPLACED_BYTES_KEPT = limits.PUBLISHED_BYTES
 
 
+def replaced_size(old: snapshot.Snapshot, changes: list[snapshot.Change]) -> int:
+    """Return the size of the entries of `old` that the changes replace or delete."""
+    return sum(hash_tree.size_of(entry) for key, _ in changes if (entry := old.get(key)) is not None)
+
+
 class History:
     """Snapshots of one generation. They share their unchanged keys."""
 
@@ -19,16 +24,19 @@ class History:
         """Each snapshot, with the size of the entries that it replaced."""
         self._replaced_bytes = 0
 
-    def add(self, new: snapshot.Snapshot | None) -> None:
-        """Add the next snapshot. If `new` is None, forget all snapshots."""
+    def add(self, new: snapshot.Snapshot | None, replaced_bytes: int | None = None) -> None:
+        """Add the next snapshot. If `new` is None, forget all snapshots. A caller that has already compared the
+        snapshots passes the size of the entries that `new` replaces.
+        """
         last = self._recent[-1][0] if self._recent else None
         if new is None or last is None or new.generation != last.generation:
             self._recent, self._replaced_bytes = collections.deque([] if new is None else [(new, 0)]), 0
             return
         if new.revision == last.revision and new.head.digests == last.head.digests:
             return
-        replaced = (entry for _, entry in snapshot.changes(new.trees, last.trees) if entry is not None)
-        self._recent.append((new, sum(map(hash_tree.size_of, replaced))))
+        if replaced_bytes is None:
+            replaced_bytes = replaced_size(last, snapshot.changes(last.trees, new.trees))
+        self._recent.append((new, replaced_bytes))
         self._replaced_bytes += self._recent[-1][1]
         while len(self._recent) > 1 and (
             len(self._recent) > SNAPSHOTS_KEPT or self._replaced_bytes > REPLACED_BYTES_KEPT

@@ -1,6 +1,7 @@
 """The messages of a connection for published keys.
 
-The child sends `Hello`. From then on the parent sends one `Update` at a time, and the child responds with an `Ack`.
+The child sends `Hello`. From then on the parent sends updates. If an `Update` asks for an `Ack`, the parent waits for
+the ack before it sends the next update.
 """
 
 from collections.abc import Mapping
@@ -61,6 +62,7 @@ class Update(msgspec.Struct, frozen=True, array_like=True):
     """The time since the coordinator confirmed the head. It is a duration, so the clocks need not agree."""
     wants_servers: bool = False
     refusal: str = ""
+    wants_ack: bool = True
 
 
 class Ack(msgspec.Struct, frozen=True, array_like=True):

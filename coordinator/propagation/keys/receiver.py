@@ -19,7 +19,7 @@ class Receiver:
 
     def __init__(self, current: snapshot.Snapshot | None) -> None:
         self.current = current
-        """The snapshot that is on disk. The caller sets it after storing the result of `take`."""
+        """The newest verified snapshot. The caller sets it to the result of `take`."""
         self._draft: snapshot.Trees = {} if current is None else current.trees
 
     def hello(self, admission: bytes, *, is_relay: bool) -> messages.Hello:

@@ -33,12 +33,23 @@ class Sender:
     """Tracks which keys one child has, and builds the child's updates."""
 
     def __init__(self, hello: messages.Hello) -> None:
-        self._position = hello.position
+        self.position = hello.position
+        """The position that the child has once it has received everything that was sent."""
         self._summary = hello.summary
         self._trees: snapshot.Trees = {}
 
     def is_behind(self, target: snapshot.Snapshot) -> bool:
-        return self._position < target.head.position
+        return self.position < target.head.position
+
+    def skip_to(self, target: snapshot.Snapshot) -> bool:
+        """Record that the child receives the `Shared` update from its position to `target`. Return False if the
+        child cannot use shared updates yet.
+        """
+        # A child that has just connected may have a draft, so its position does not determine its keys.
+        if not self._trees:
+            return False
+        self.position, self._trees = target.head.position, target.trees
+        return True
 
     def updates(
         self,
@@ -49,11 +60,9 @@ class Sender:
         """Yield the updates that bring the child to `target`. The last update carries the signed head, and the
         caller adds the age to that update.
         """
-        # A child that has just connected may have a draft, so its position does not determine its keys.
         known = shared.towards(target) if shared is not None and self._trees else {}
-        start = self._position
-        if start in known:
-            self._position, self._trees = target.head.position, target.trees
+        start = self.position
+        if start in known and self.skip_to(target):
             yield known[start]
             return
         patches: dict[bytes, messages.Patch] = {}
@@ -66,7 +75,7 @@ class Sender:
                 if prefix not in patches:
                     patches[prefix] = messages.Patch(prefix, [], [], [])
                 size_bytes += _add(patches[prefix], step)
-        self._position, self._trees, self._summary = target.head.position, target.trees, {}
+        self.position, self._trees, self._summary = target.head.position, target.trees, {}
         known[start] = messages.Update(tuple(patches.values()), target.signed)
         yield known[start]
 

@@ -1,6 +1,7 @@
 """The published keys of one site at one store revision, as an immutable value."""
 
-from collections.abc import Iterable, Iterator, Mapping
+import heapq
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -9,6 +10,7 @@ from coordinator.propagation.keys import hash_tree, messages
 Trees = Mapping[bytes, hash_tree.Node]
 """The keys under each prefix. No prefix lies inside another."""
 Change = tuple[bytes, hash_tree.Entry | None]
+_SORT_RUN = 10_000
 
 
 class Snapshot(msgspec.Struct, frozen=True, eq=False):
@@ -36,10 +38,7 @@ class Snapshot(msgspec.Struct, frozen=True, eq=False):
         return max(0.0, now - self.confirmed)
 
     def get(self, key: bytes) -> hash_tree.Entry | None:
-        for prefix, tree in self.trees.items():
-            if key.startswith(prefix):
-                return hash_tree.get(tree, key)
-        return None
+        return _get(self.trees, key)
 
 
 def size_bytes(trees: Trees) -> int:
@@ -68,18 +67,30 @@ def patched(trees: Trees, patches: Iterable[messages.Patch]) -> Trees:
 
 def changes(old: Trees, new: Trees) -> list[Change]:
     """Return every key that differs, in order, with its new entry or None."""
-    if old.keys() == new.keys():
-        found = [change for prefix in new for change in hash_tree.difference(old[prefix], new[prefix])]
-        return sorted(found, key=lambda change: change[0])
-    before, after = dict(_entries(old)), dict(_entries(new))  # a key may have moved to another prefix
-    return [
-        (key, after.get(key)) for key in sorted(before.keys() | after) if before.get(key) != after.get(key)
-    ]
+    found: dict[bytes, hash_tree.Entry | None] = {}
+    for prefix in old.keys() - new.keys():
+        found.update(hash_tree.difference(old[prefix], hash_tree.EMPTY))
+    for prefix, tree in new.items():
+        for key, entry in hash_tree.difference(old.get(prefix, hash_tree.EMPTY), tree):
+            if key in found and entry == _get(old, key):  # the key has only moved to another prefix
+                del found[key]
+            else:
+                found[key] = entry
+    return [(key, found[key]) for key in _in_order(list(found))]
 
 
-def _entries(trees: Trees) -> Iterator[Change]:
-    for tree in trees.values():
-        yield from hash_tree.difference(hash_tree.EMPTY, tree)
+def _in_order(keys: list[bytes]) -> Iterable[bytes]:
+    """Sort keys. Many keys are sorted in short runs, because no other thread can run during one call of `sorted`."""
+    if len(keys) <= _SORT_RUN:
+        return sorted(keys)
+    return heapq.merge(*[sorted(keys[start : start + _SORT_RUN]) for start in range(0, len(keys), _SORT_RUN)])
+
+
+def _get(trees: Trees, key: bytes) -> hash_tree.Entry | None:
+    for prefix, tree in trees.items():
+        if key.startswith(prefix):
+            return hash_tree.get(tree, key)
+    return None
 
 
 def summary(trees: Trees) -> messages.Summary:

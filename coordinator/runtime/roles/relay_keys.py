@@ -3,7 +3,7 @@
 import pathlib
 from collections.abc import Callable
 
-from coordinator import names, role
+from coordinator import errors, names, role
 from coordinator.config import published_keys
 from coordinator.hop.keys import follower, replica, service
 from coordinator.propagation import mirror
@@ -12,8 +12,10 @@ from coordinator.propagation.parent import authorization
 from coordinator.propagation.protocol import objects
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import server_state
+from coordinator.support import redaction
 
 FOLDER = "published"
+STORE_AFTER_S = 1.0  # without an etcd port, nothing reads the stored copy before the next start
 
 
 class RelayKeys:
@@ -30,16 +32,30 @@ class RelayKeys:
         self._context, self._home, self._content = context, home, content
         self._site = names.SiteName("")
         self.copy = replica.Replica(
-            pathlib.Path(context.state_directory, FOLDER), context.clock, keeps_history=keeps_history
+            pathlib.Path(context.state_directory, FOLDER),
+            context.clock,
+            keeps_history=keeps_history,
+            store_after_s=0.0 if keeps_history else STORE_AFTER_S,
         )
         self.service = service.Service(
             service.Source(content, self._accepts, self._current), home.own, context.clock
         )
         self.follower = follower.Follower(
-            self.copy, home.ground(context), home.identity.cluster, lambda: self.service.connected(self._site)
+            self.copy, home.ground(context), home.identity.cluster, lambda: self.service.report(self._site)
         )
         self.copy.listeners.append(lambda: self.service.notify(self._site))
+        self.copy.on_problem = context.changed
         context.background(self._run)
+
+    @property
+    def trouble(self) -> role.Report | None:
+        """Return the relay's health while it cannot store the keys, and None otherwise."""
+        if (problem := self.copy.problem) is None:
+            return None
+        detail = (
+            f"the relay forwards published keys, but its own copy is out of date: {redaction.reason(problem)}"
+        )
+        return role.Report(role.Health.DEGRADED, errors.lacking(problem) or "cannot_store", detail)
 
     async def _run(self) -> None:
         try:
@@ -62,8 +78,8 @@ class RelayKeys:
         self.follower.follow(follower.Route(own, lambda: self._content().trust.content, parents))
 
     def _accepts(self, member: objects.Admission, is_relay: bool) -> bool:
-        return member.site == self._site and not is_relay and not self.copy.cannot_store
+        return member.site == self._site and not is_relay
 
     def _current(self, site: names.SiteName) -> snapshot.Snapshot | None:
-        current = self.copy.current
-        return current if current is not None and current.head.site == site else None
+        newest = self.copy.verified
+        return newest if newest is not None and newest.head.site == site else None

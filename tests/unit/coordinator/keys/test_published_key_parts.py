@@ -77,7 +77,8 @@ async def test_the_relay_pages_through_one_revision_and_resumes_watches(tmp_path
     store, copy = Store(4), replica.Replica(tmp_path, clock.SystemClock(), keeps_history=True)
     reads = replica_reads.Reads(copy, 1, 1)
     for snapshot in (store.snapshot(), store.write(2, None), store.write(3, b"new")):
-        await copy.accept(snapshot)
+        copy.offer(snapshot)
+        await copy.store()
     span = {"key": b"flags/0001", "range_end": b"flags0"}
     page = reads.range_(rpc_pb2.RangeRequest(**span, limit=2, revision=1))
     assert ([pair.key for pair in page.kvs], page.more, page.count) == (

@@ -1,0 +1,48 @@
+"""Decides how often a parent sends updates, and which updates a child must acknowledge.
+
+Both decisions keep the cost of a change low: a parent combines changes that follow each other closely, and most
+updates need no response.
+"""
+
+from coordinator import limits
+
+UNACKNOWLEDGED_UPDATES = 8  # a child with a slow disk is never more than this many writes behind
+UNACKNOWLEDGED_BYTES = limits.PUBLISHED_PART_BYTES // 8
+BURST_UPDATES = 5
+INTERVAL_S = 0.05
+
+
+class Window:
+    """Counts what a parent has sent to one child since the child's last ack."""
+
+    def __init__(self) -> None:
+        self._updates = self._size_bytes = 0
+        self.awaits_ack = False
+        """Whether the last update asked for an ack. The parent sends nothing more until the ack arrives."""
+
+    def add(self, size_bytes: int, *, must_ack: bool) -> bool:
+        """Count an update, and return whether the update must ask for an ack."""
+        self._updates += 1
+        self._size_bytes += size_bytes
+        self.awaits_ack = (
+            must_ack or self._updates >= UNACKNOWLEDGED_UPDATES or self._size_bytes >= UNACKNOWLEDGED_BYTES
+        )
+        return self.awaits_ack
+
+    def acknowledge(self) -> None:
+        """Record that the child has processed every update."""
+        self._updates = self._size_bytes = 0
+        self.awaits_ack = False
+
+
+class Pace:
+    """Limits the updates of one site to one per `INTERVAL_S`, after a burst of `BURST_UPDATES` without any delay."""
+
+    def __init__(self) -> None:
+        self._rested_at = 0.0
+        """The time from which a whole burst is allowed again."""
+
+    def reserve(self, now: float) -> float:
+        """Reserve the next update, and return the number of seconds until it may be sent."""
+        self._rested_at = max(self._rested_at, now) + INTERVAL_S
+        return max(0.0, self._rested_at - BURST_UPDATES * INTERVAL_S - now)
