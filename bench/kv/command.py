@@ -3,12 +3,11 @@ local watchers.
 """
 
 import asyncio
-import contextlib
 import pathlib
 import resource
 import shutil
 import tempfile
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 
 import click
 import msgspec
@@ -31,7 +30,7 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     type=click.FloatRange(0.1, 60),
     default=3.0,
     show_default=True,
-    help="Of each measurement of puts.",
+    help="How long each measurement of puts or gets lasts.",
 )
 @click.option(
     "--events",
@@ -55,6 +54,13 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     help="That local watchers are told of.",
 )
 @click.option(
+    "--failovers",
+    type=click.IntRange(0, 100),
+    default=1,
+    show_default=True,
+    help="How often the leader of three members is killed, and how often it is frozen. Use 0 to skip this.",
+)
+@click.option(
     "--system", "wanted", type=click.Choice(SYSTEMS), multiple=True, default=SYSTEMS, show_default=True
 )
 @click.option(
@@ -72,17 +78,16 @@ SYSTEMS = ("https", "etcd-api", "etcd")
 )
 def kv(  # noqa: PLR0913 one for each option
     *, seconds: float, events: int, watchers: int, changes: int, wanted: Sequence[str], local_only: bool, form: str,
-    published: bool, servers: int, sites: int,
+    published: bool, servers: int, sites: int, failovers: int,
 ) -> None:  # fmt: skip
-    """Measure puts per second from one and from 64 clients, events to watchers, memory and CPU, and a thousand local
-    watchers.
-    """
+    """Measure the puts, gets, watches and failover of the key-value store, and compare them with etcd."""
     event_loop.tune()
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:
         if published:
             result = runner.run(_published(servers, sites, changes))
         else:
             result = [] if local_only else runner.run(_systems(wanted, seconds, events))
+            result += [] if local_only else runner.run(_failovers(wanted, failovers))
             result += runner.run(local.measure(watchers, changes)) if watchers else []
     if form == "json":
         where = msgspec.json.encode(machine.described(None)).decode()
@@ -94,7 +99,7 @@ def kv(  # noqa: PLR0913 one for each option
 def _cells(measure: measures.Measure) -> tuple[str, ...]:
     rate = (
         f"{1000 / measure.value:.0f}"
-        if measure.figure in {"per_put_ms", "per_event_ms"} and measure.value
+        if measure.figure in {"per_put_ms", "per_get_ms", "per_event_ms"} and measure.value
         else ""
     )
     return (
@@ -121,23 +126,33 @@ async def _published(servers: int, sites: int, changes: int) -> list[measures.Me
 
 async def _systems(wanted: Sequence[str], seconds: float, events: int) -> list[measures.Measure]:
     result: list[measures.Measure] = []
+    if {"etcd-api", "etcd"} & set(wanted):
+        systems.check_extra()
     if {"https", "etcd-api"} & set(wanted):
         async with systems.ours() as running:
-            for name, made in (("https", systems.Http.made), ("etcd-api", systems.Listener.made)):
+            for name, connected in (("https", systems.Http.made), ("etcd-api", systems.listener)):
                 if name in wanted:
-                    async with made(running) as system:
+                    async with connected(running) as system:
                         result += await _measured(system, seconds, events)
     if "etcd" in wanted and shutil.which("etcd"):
-        async with _etcd() as system:
+        async with systems.etcd_member() as system:
             result += await _measured(system, seconds, events)
     return result
 
 
-@contextlib.asynccontextmanager
-async def _etcd() -> AsyncIterator[systems.System]:
-    with tempfile.TemporaryDirectory(prefix="tiercast-bench-") as base:
-        async with systems.Etcd.made(pathlib.Path(base)) as system:
-            yield system
+async def _failovers(wanted: Sequence[str], rounds: int) -> list[measures.Measure]:
+    if not rounds or not {"etcd-api", "etcd"} & set(wanted):
+        return []
+    from bench.kv import failover  # noqa: PLC0415 it needs an extra
+
+    result: list[measures.Measure] = []
+    if "etcd-api" in wanted:
+        async with failover.coordinators() as members:
+            result += await failover.measure(members, rounds)
+    if "etcd" in wanted and shutil.which("etcd"):
+        async with failover.etcd_members() as members:
+            result += await failover.measure(members, rounds)
+    return result
 
 
 async def _measured(system: systems.System, seconds: float, events: int) -> list[measures.Measure]:
@@ -145,6 +160,8 @@ async def _measured(system: systems.System, seconds: float, events: int) -> list
     try:
         for clients in load.CLIENTS:
             result += await load.puts(system, clients, seconds)
+        for clients in load.CLIENTS:
+            result += await load.gets(system, clients, seconds)
         result += await load.events(system, events)
     except* errors.TiercastError as several:
         raise several.exceptions[0] from None

@@ -1,4 +1,4 @@
-"""Measures puts and watches against one system: wall-clock time, and CPU of the system's processes."""
+"""Measures puts, gets and watches against one system: wall-clock time, and CPU of the system's processes."""
 
 import asyncio
 import contextlib
@@ -7,14 +7,16 @@ import os
 import pathlib
 import statistics
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 
 from bench import measures
+from bench.demo import observe
 from bench.kv import systems
 from bench.propagation import cpu_load
 
 VALUE = b"v" * 100
 CLIENTS = (1, 64)
+READ_KEYS = 100
 WATCHERS = 16  # half of the long polls that one WS allows
 SEEN_S = 60.0
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -59,13 +61,33 @@ def _read(pids: Sequence[int], name: str) -> Iterator[str]:
 
 
 async def puts(system: systems.System, clients: int, seconds: float) -> list[measures.Measure]:
-    """Each client sends one put after the other, each with a new key."""
+    """Measure clients that each send one put after the other, to 10,000 keys in turn."""
+    return await _requests(
+        system, "put", lambda number: system.put(f"p{number % 10_000}", VALUE), clients, seconds
+    )
+
+
+async def gets(system: systems.System, clients: int, seconds: float) -> list[measures.Measure]:
+    """Measure clients that each send one linearizable get after the other. Raises `UnseenError` for a wrong value."""
+    for number in range(READ_KEYS):
+        await system.put(f"g{number}", VALUE)
+
+    async def get(number: int) -> None:
+        if await system.get(f"g{number % READ_KEYS}") != VALUE:
+            raise observe.UnseenError(f"{system.name} did not return the value that was written")
+
+    return await _requests(system, "get", get, clients, seconds)
+
+
+async def _requests(
+    system: systems.System, kind: str, send: Callable[[int], Awaitable[None]], clients: int, seconds: float
+) -> list[measures.Measure]:
     number, took = itertools.count(), list[float]()
     used, end = Used(system.pids()), time.monotonic() + seconds
 
     async def client() -> None:
         while (began := time.monotonic()) < end:
-            await system.put(f"p{next(number) % 10_000}", VALUE)
+            await send(next(number))
             took.append(time.monotonic() - began)
 
     began = time.monotonic()
@@ -75,12 +97,12 @@ async def puts(system: systems.System, clients: int, seconds: float) -> list[mea
     span = time.monotonic() - began
     took.sort()
     figures = {
-        "per_put_ms": span * 1000 / len(took),
-        "put_p50_ms": statistics.median(took) * 1000,
-        "put_p99_ms": took[int(len(took) * 0.99)] * 1000,
-        "server_cpu_us_per_put": used.cpu_s() * 1e6 / len(took),
+        f"per_{kind}_ms": span * 1000 / len(took),
+        f"{kind}_p50_ms": statistics.median(took) * 1000,
+        f"{kind}_p99_ms": took[int(len(took) * 0.99)] * 1000,
+        f"server_cpu_us_per_{kind}": used.cpu_s() * 1e6 / len(took),
     }
-    return _measured(system, f"puts of {len(VALUE)} bytes, {clients} clients", figures, used)
+    return _measured(system, f"{kind}s of {len(VALUE)} bytes, {clients} clients", figures, used)
 
 
 async def events(system: systems.System, count: int) -> list[measures.Measure]:

@@ -1,28 +1,35 @@
-"""Runs the compared key-value systems as real processes behind one interface: put a key, and watch a prefix.
+"""Runs the compared key-value systems as real processes behind one interface: put and get a key, and watch a prefix.
 
 Tiercast is one server with separate worker processes for the coordinator and the web role, accessed over HTTPS
-and over the etcd API (mutual TLS). etcd is one member with Debian's settings, accessed without TLS by a minimal
-client.
+and over the etcd API (mutual TLS). etcd is one member with Debian's settings, accessed by the same gRPC client, but
+without TLS and without authentication.
 """
 
 import asyncio
 import contextlib
+import importlib.util
 import pathlib
+import tempfile
 from collections.abc import AsyncIterator, Callable
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import aiohttp
 import msgspec
 
 from bench.demo import addresses, cleanup, cluster, observe
-from bench.peers import crowd, etcd_clients
 from bench.store import etcd
+from bench.store.ours import HOST
 from coordinator import errors
 from coordinator.host import contexts, durations
+from coordinator.store import commands
 from coordinator.trust import tls
+
+if TYPE_CHECKING:
+    from bench.kv import etcd_client
 
 C1 = addresses.Place("c1", "central", "127.0.71.1")
 ETCD_PORT = 2379
+LISTENER = "tiercast etcd listener"
 BEGIN_S = 60.0
 AGAIN_S = 0.05
 PREFIX = "bench/"
@@ -53,6 +60,8 @@ class System(Protocol):
     def pids(self) -> list[int]: ...
 
     async def put(self, key: str, value: bytes) -> None: ...
+
+    async def get(self, key: str) -> bytes | None: ...
 
     async def follow(self, content: Told) -> None:
         """Until cancelled: watch all changes below `PREFIX`; calls `told(0)` once the watch is open."""
@@ -125,6 +134,16 @@ class Http:
                     raise observe.UnseenError(f"a put failed: {response.status} {await response.text()}")
             await asyncio.sleep(AGAIN_S)
 
+    async def get(self, key: str) -> bytes | None:
+        while True:
+            async with self._session.get(f"{KV}/keys", params={"key": PREFIX + key}) as response:
+                if response.status == 200:
+                    items = msgspec.json.decode(await response.read()).get("items")
+                    return items[0]["value"].encode() if items else None
+                if response.status not in {429, 503}:
+                    raise observe.UnseenError(f"a get failed: {response.status} {await response.text()}")
+            await asyncio.sleep(AGAIN_S)
+
     async def follow(self, on_change: Told) -> None:
         revision = 0
         while True:
@@ -145,110 +164,64 @@ class Http:
             revision = answer["revision"] + 1
 
 
-class Listener:
-    """Tiercast over the etcd API, with the generated stubs of the extra `etcd-api`."""
+class Grpc:
+    """A system that is accessed through etcd's gRPC API."""
 
-    name = "tiercast etcd listener"
-
-    def __init__(self, running: cluster.World, channel: Any) -> None:  # noqa: ANN401 gRPC has no types
-        from aetcd.rpc import rpc_pb2  # noqa: PLC0415 an extra
-
-        known = contexts.read(running.context_file)
-        self._metadata = (("token", known.contexts[known.current].token),)
-        self._running = running
-        self._rpc: Any = rpc_pb2
-        self._put = channel.unary_unary(
-            "/etcdserverpb.KV/Put",
-            request_serializer=rpc_pb2.PutRequest.SerializeToString,
-            response_deserializer=rpc_pb2.PutResponse.FromString,
-        )
-        self._watch = channel.stream_stream(
-            "/etcdserverpb.Watch/Watch",
-            request_serializer=rpc_pb2.WatchRequest.SerializeToString,
-            response_deserializer=rpc_pb2.WatchResponse.FromString,
-        )
-
-    @classmethod
-    @contextlib.asynccontextmanager
-    async def made(cls, running: cluster.World) -> AsyncIterator["Listener"]:
-        """Raises `UsageError` where the extra is not installed."""
-        try:
-            import grpc  # noqa: PLC0415 an extra
-            import grpc.aio  # noqa: PLC0415
-        except ImportError as missing:
-            raise errors.UsageError("the extra etcd-api is not installed") from missing
-        identity = running.directory("c1") / "identity"
-        pems = [(identity / name).read_bytes() for name in ("ca.pem", "server.key", "server.pem")]
-        credentials = grpc.ssl_channel_credentials(*pems)
-        async with grpc.aio.secure_channel(f"{C1.address}:{ETCD_PORT}", credentials) as channel:
-            await asyncio.wait_for(channel.channel_ready(), BEGIN_S)
-            yield cls(running, channel)
+    def __init__(self, name: str, client: "etcd_client.Client", pids: Callable[[], list[int]]) -> None:
+        self.name = name
+        self._client = client
+        self._pids = pids
 
     def pids(self) -> list[int]:
-        return _pids(self._running)
+        return self._pids()
 
     async def put(self, key: str, value: bytes) -> None:
-        import grpc  # noqa: PLC0415 an extra
+        await self._client.put((PREFIX + key).encode(), value)
 
-        request = self._rpc.PutRequest(key=(PREFIX + key).encode(), value=value)
-        while True:
-            try:
-                await self._put(request, metadata=self._metadata)
-            except grpc.RpcError as problem:
-                if problem.code() not in {grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.UNAVAILABLE}:
-                    raise observe.UnseenError(f"a put failed: {problem}") from problem
-                await asyncio.sleep(AGAIN_S)
-                continue
-            return
+    async def get(self, key: str) -> bytes | None:
+        return await self._client.get((PREFIX + key).encode())
 
     async def follow(self, on_change: Told) -> None:
-        wanted = self._rpc.WatchCreateRequest(key=PREFIX.encode(), range_end=PREFIX[:-1].encode() + b"0")
-        stream = self._watch(metadata=self._metadata)
-        await stream.write(self._rpc.WatchRequest(create_request=wanted))
+        await self._client.follow(PREFIX.encode(), commands.prefix_end(PREFIX.encode()), on_change)
+
+
+def check_extra() -> None:
+    """Raise `UsageError` unless the gRPC client is installed."""
+    if not all(importlib.util.find_spec(package) for package in ("grpc", "aetcd")):
+        raise errors.UsageError(
+            "the gRPC client is not installed", hint="install tiercast[etcd-api], or use --system https"
+        )
+
+
+def etcd_port(running: cluster.World, place: addresses.Place) -> "etcd_client.Endpoint":
+    """Return the etcd port of a coordinator, with the first server's certificate and the administrator's token."""
+    from bench.kv import etcd_client  # noqa: PLC0415 it needs an extra
+
+    known, identity = contexts.read(running.context_file), running.directory("c1") / "identity"
+    pems = tuple((identity / name).read_bytes() for name in ("ca.pem", "server.key", "server.pem"))
+    return etcd_client.Endpoint(f"{place.address}:{ETCD_PORT}", known.contexts[known.current].token, pems)
+
+
+@contextlib.asynccontextmanager
+async def listener(running: cluster.World) -> AsyncIterator[System]:
+    """Connect to the coordinator's etcd port."""
+    from bench.kv import etcd_client  # noqa: PLC0415 it needs an extra
+
+    async with etcd_client.connected(etcd_port(running, C1)) as client:
+        await asyncio.wait_for(client.get(PREFIX.encode()), BEGIN_S)
+        yield Grpc(LISTENER, client, lambda: _pids(running))
+
+
+@contextlib.asynccontextmanager
+async def etcd_member() -> AsyncIterator[System]:
+    """Start one member of Debian's etcd, and connect to it."""
+    from bench.kv import etcd_client  # noqa: PLC0415 it needs an extra
+
+    with tempfile.TemporaryDirectory(prefix="tiercast-bench-") as base:
+        member = etcd.Etcd(pathlib.Path(base), 1)
         try:
-            async for answer in stream:
-                on_change(len(answer.events))
-        finally:
-            stream.cancel()
-
-
-class _Following(etcd_clients.Watching):
-    """Counts the events that it receives."""
-
-    def __init__(self, on_change: Told) -> None:
-        super().__init__(PREFIX.encode(), PREFIX[:-1].encode() + b"0")
-        self._on_events = on_change
-
-    def changed(self, value: memoryview) -> None:  # noqa: ARG002 it is counted, not read
-        self._on_events(1)
-
-
-class Etcd:
-    """One member of Debian's etcd."""
-
-    name = "etcd"
-
-    def __init__(self, member: etcd.Etcd) -> None:
-        self._member = member
-
-    @classmethod
-    @contextlib.asynccontextmanager
-    async def made(cls, base: pathlib.Path) -> AsyncIterator["Etcd"]:
-        member = etcd.Etcd(base, 1)
-        await member.start()
-        try:
-            yield cls(member)
+            await member.start()
+            async with etcd_client.connected(etcd_client.Endpoint(f"{HOST}:{member.port}")) as client:
+                yield Grpc("etcd", client, lambda: member.pids)
         finally:
             await member.close()
-
-    def pids(self) -> list[int]:
-        return self._member.pids
-
-    async def put(self, key: str, value: bytes) -> None:
-        await self._member.put((PREFIX + key).encode(), value)
-
-    async def follow(self, on_change: Told) -> None:
-        made = await crowd.reached(lambda: _Following(on_change), self._member.port)
-        await made.watching.wait()
-        on_change(0)
-        await asyncio.Event().wait()

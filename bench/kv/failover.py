@@ -1,0 +1,236 @@
+"""Measures for how long writes stop when the leader of three coordinators, or of three etcd members, fails.
+
+The client has a connection to every member and starts a put on each of them every `EVERY_S`. Both systems run
+with their default timeouts.
+"""
+
+import asyncio
+import contextlib
+import itertools
+import os
+import pathlib
+import signal
+import statistics
+import tempfile
+import time
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import Protocol
+
+from bench import measures
+from bench.demo import addresses, cleanup, cluster, observe
+from bench.kv import etcd_client, load, systems
+from bench.store import etcd, ours
+from coordinator import limits
+
+EVERY_S = 0.05
+PUT_S = 0.5  # the timeout of each put
+PAUSE_S = 3.0
+STEADY_S = 2.0  # all members must accept writes for this long before and after a fault
+LIMIT_S = 90.0
+KEY = b"bench/failover"
+PLACES = {
+    f"c{number}": addresses.Place(f"c{number}", "central", f"127.0.71.{number}") for number in (1, 2, 3)
+}
+DOCUMENT = f"""
+schema: tiercast/1
+general: {{master_domain: acme}}
+domains: {{acme: {{fqdn: acme.example}}}}
+sites: {{central: {{type: master_communication, domains: [acme]}}}}
+servers:
+  c1: {{interfaces: {{lan: "{PLACES["c1"].address}"}}}}
+  c2: {{interfaces: {{lan: "{PLACES["c2"].address}"}}}}
+  c3: {{interfaces: {{lan: "{PLACES["c3"].address}"}}}}
+roles:
+  mic1: {{type: mic, order: 1, params: {{etcd_port: {systems.ETCD_PORT}}}}}
+  mic2: {{type: mic, order: 2, params: {{etcd_port: {systems.ETCD_PORT}}}}}
+  mic3: {{type: mic, order: 3, params: {{etcd_port: {systems.ETCD_PORT}}}}}
+  ic1: {{type: ic, order: 1}}
+  dc1: {{type: dc, order: 1}}
+  ws1: {{type: ws, order: 1}}
+structure: {{central: {{c1: [mic1, ic1, dc1, ws1], c2: [mic2], c3: [mic3]}}}}
+"""
+
+
+class Cluster(Protocol):
+    """Three members, which are identified by the names in `endpoints`."""
+
+    name: str
+    endpoints: Mapping[str, etcd_client.Endpoint]
+
+    def pids(self, member: str) -> list[int]:
+        """Return all processes of a member's machine."""
+        ...
+
+    async def restart(self, member: str) -> None:
+        """Kill what is left of a member, and start it again."""
+        ...
+
+
+class Coordinators:
+    """Three servers that each run a coordinator."""
+
+    name = systems.LISTENER
+
+    def __init__(self, world: cluster.World) -> None:
+        self._world = world
+        self.endpoints: Mapping[str, etcd_client.Endpoint] = {
+            name: systems.etcd_port(world, place) for name, place in PLACES.items()
+        }
+
+    def pids(self, member: str) -> list[int]:
+        return [process.pid for process in cleanup.belonging(self._world.directory(member))]
+
+    async def restart(self, member: str) -> None:
+        await asyncio.to_thread(self._world.cut_power, [member])
+        self._world.start(member)
+
+
+@contextlib.asynccontextmanager
+async def coordinators() -> AsyncIterator[Cluster]:
+    """Start a system with three coordinators. Raises `UnseenError`."""
+    with cluster.World(PLACES) as world:
+        await asyncio.to_thread(_start_three, world)
+        yield Coordinators(world)
+
+
+def _start_three(world: cluster.World) -> None:
+    systems.begin(world)
+    for name in ("c2", "c3"):
+        token = world.run("token", "create", "--server", name, "-o", "name").last
+        at = f"{systems.C1.address}:{limits.PORT_MIC}"
+        systems.succeed(world, "server", "join", token, "--at", at, "--dir", str(world.directory(name)))
+        world.start(name)
+    document = world.root / "three.yaml"
+    document.write_text(DOCUMENT, encoding="utf-8")
+    deadline = time.monotonic() + LIMIT_S
+    while (applied := world.run("apply", str(document), "--yes", "--timeout", f"{LIMIT_S:.0f}s")).code:
+        if time.monotonic() > deadline:  # until then, the new servers may still be connecting
+            raise observe.UnseenError(f"the three coordinators did not start: {applied.talk.strip()[-500:]}")
+
+
+class EtcdMembers:
+    """Three members of Debian's etcd."""
+
+    name = "etcd"
+
+    def __init__(self, base: pathlib.Path) -> None:
+        ports = {f"e{number}": (ours.free_port(), ours.free_port()) for number in range(len(PLACES))}
+        self._arguments = dict(zip(ports, etcd.arguments(base, ports), strict=True))
+        self._processes: dict[str, asyncio.subprocess.Process] = {}
+        self.endpoints: Mapping[str, etcd_client.Endpoint] = {
+            name: etcd_client.Endpoint(f"{ours.HOST}:{port}") for name, (port, _peer) in ports.items()
+        }
+
+    def pids(self, member: str) -> list[int]:
+        return [self._processes[member].pid]
+
+    async def restart(self, member: str) -> None:
+        await self.kill(member)
+        self._processes[member] = await asyncio.create_subprocess_exec(
+            *self._arguments[member], stderr=asyncio.subprocess.DEVNULL
+        )
+
+    async def kill(self, member: str) -> None:
+        """Kill a member if it is running."""
+        if (process := self._processes.pop(member, None)) is not None:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            await process.wait()
+
+
+@contextlib.asynccontextmanager
+async def etcd_members() -> AsyncIterator[Cluster]:
+    """Start an etcd cluster with three members."""
+    with tempfile.TemporaryDirectory(prefix="tiercast-bench-") as base:
+        members = EtcdMembers(pathlib.Path(base))
+        async with contextlib.AsyncExitStack() as running:
+            for name in members.endpoints:
+                running.push_async_callback(members.kill, name)
+                await members.restart(name)
+            yield members
+
+
+async def measure(members: Cluster, rounds: int) -> list[measures.Measure]:
+    """Kill and freeze the leader `rounds` times each, and then pause it once. Raises `UnseenError`."""
+    figures = []
+    for fault, count in (("killed", rounds), ("frozen", rounds), (f"paused for {PAUSE_S:g} s", 1)):
+        try:
+            outages = [await _outage(members, fault) for _ in range(count)]
+        except TimeoutError:
+            raise observe.UnseenError(f"{members.name} did not recover within {LIMIT_S:g} s") from None
+        case, foreign = f"{members.name}, 3 members, leader {fault}", max(load for _, load in outages)
+        durations_s = [outage_s for outage_s, _ in outages]
+        values = {"writes_stopped_s": statistics.median(durations_s)}
+        values |= {"writes_stopped_max_s": max(durations_s)} if count > 1 else {}
+        figures += [
+            measures.Measure(bench="kv", case=case, figure=name, value=round(value, 3), foreign=foreign)
+            for name, value in values.items()
+        ]
+    return figures
+
+
+async def _outage(members: Cluster, fault: str) -> tuple[float, float]:
+    """Cause one fault. Return the longest time without an acknowledged write, and the load of other programs."""
+    async with asyncio.timeout(LIMIT_S), contextlib.AsyncExitStack() as stack:
+        clients = [
+            await stack.enter_async_context(etcd_client.connected(endpoint))
+            for endpoint in members.endpoints.values()
+        ]
+        await _until_steady(clients)
+        address = await clients[0].leader()
+        leader = next(name for name, endpoint in members.endpoints.items() if endpoint.address == address)
+        pids = members.pids(leader)
+        used = load.Used([pid for name in members.endpoints if name != leader for pid in members.pids(name)])
+        acknowledged = [time.monotonic()]
+        writing = asyncio.create_task(_keep_writing(clients, acknowledged))
+        stack.callback(writing.cancel)
+        _signal(pids, signal.SIGKILL if fault == "killed" else signal.SIGSTOP)
+        is_pause = fault not in {"killed", "frozen"}
+        if is_pause:
+            await asyncio.sleep(PAUSE_S)
+            _signal(pids, signal.SIGCONT)
+        since = time.monotonic()
+        while not is_steady(acknowledged, since):  # noqa: ASYNC110 the condition depends on the time
+            await asyncio.sleep(EVERY_S)
+        result = longest_gap_s(acknowledged), used.foreign()
+    if not is_pause:
+        await members.restart(leader)
+    return result
+
+
+def longest_gap_s(times: Sequence[float]) -> float:
+    """Return the longest interval between two consecutive times."""
+    return max(later - earlier for earlier, later in itertools.pairwise(times))
+
+
+def is_steady(acknowledged: Sequence[float], since: float) -> bool:
+    """Return whether the last `STEADY_S` of writes, all of them after `since`, had no interruption."""
+    start = acknowledged[-1] - STEADY_S
+    recent = [moment for moment in acknowledged if moment >= start]
+    return start >= since and longest_gap_s([start, *recent]) < PUT_S
+
+
+async def _until_steady(clients: Sequence[etcd_client.Client]) -> None:
+    since = time.monotonic()
+    while time.monotonic() - since < STEADY_S:
+        if not all([await client.try_put(KEY, STEADY_S) for client in clients]):
+            since = time.monotonic()
+        await asyncio.sleep(EVERY_S)
+
+
+async def _keep_writing(clients: Sequence[etcd_client.Client], acknowledged: list[float]) -> None:
+    async def write(client: etcd_client.Client) -> None:
+        if await client.try_put(KEY, PUT_S):
+            acknowledged.append(time.monotonic())
+
+    async with asyncio.TaskGroup() as tasks:
+        while True:
+            for client in clients:
+                tasks.create_task(write(client))
+            await asyncio.sleep(EVERY_S)
+
+
+def _signal(pids: Sequence[int], number: signal.Signals) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
