@@ -12,6 +12,7 @@ from typing import Protocol, Self, runtime_checkable
 
 import msgspec
 
+from coordinator import names
 from coordinator.store import commands
 
 
@@ -158,6 +159,23 @@ class Lineage(Protocol):
 
         Raises `NoQuorumError` if a suspected loss cannot be confirmed or ruled out.
         """
+        ...
+
+
+@runtime_checkable
+class Replicated(Protocol):
+    """The interface of a store that has a member in this process. None of its methods waits for another member."""
+
+    def local(self, key: bytes) -> KeyValue | None:
+        """Read a key from this member's own state. The value is at least as new as the last completed read."""
+        ...
+
+    def has_failed(self, server: names.ServerId) -> bool:
+        """Return whether this member is the leader and has stopped hearing from the member on that server."""
+        ...
+
+    def restart_lease_timers(self) -> None:
+        """Give every lease its full time to live again. This has no effect unless this member is the leader."""
         ...
 
 

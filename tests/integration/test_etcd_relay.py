@@ -80,8 +80,52 @@ async def test_a_silent_connection_to_a_former_leader_is_closed(monkeypatch):
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize("successor", ["another server", "this server"])
+async def test_a_connection_that_a_frozen_leader_never_answered_reaches_the_next_leader(
+    successor, monkeypatch
+):
+    monkeypatch.setattr(etcd_relay, "LEADER_CHECK_S", 0.01)
+    monkeypatch.setattr(etcd_relay, "TAKEOVER_S", mic_world.DEADLINE_S)
+    old, new, standby = ports.several(3)
+    leader, swallowed = [endpoints.Endpoint(HOST, old)], anyio.Event()
+
+    async def find():
+        return leader[0]
+
+    async def frozen(stream):
+        async with stream:
+            await stream.receive()
+            swallowed.set()
+            await anyio.sleep_forever()
+
+    async with (
+        await anyio.create_tcp_listener(local_host=HOST, local_port=old) as listener,
+        anyio.create_task_group() as tasks,
+    ):
+        relay = etcd_relay.Relay(find, None)
+        tasks.start_soon(listener.serve, frozen)
+        tasks.start_soon(relay.run, HOST, standby)
+        async with await connected(standby) as client:
+            await client.send(b"hello")
+            await swallowed.wait()
+            if successor == "this server":
+                await relay.close()
+                new = standby
+            else:
+                leader[0] = endpoints.Endpoint(HOST, new)
+            async with await anyio.create_tcp_listener(local_host=HOST, local_port=new) as next_leader:
+                with anyio.fail_after(mic_world.DEADLINE_S):
+                    async with await next_leader.listeners[0].accept() as forwarded:
+                        assert await forwarded.receive() == b"hello"
+                        await forwarded.send(b"welcome")
+                        assert await client.receive() == b"welcome"
+        tasks.cancel_scope.cancel()
+
+
 @pytest.mark.parametrize("known", ["none", "away", "no quorum"])
-async def test_a_client_is_not_kept_waiting_for_a_mic_that_is_not_there(known: str) -> None:
+async def test_a_client_is_not_kept_waiting_for_a_mic_that_is_not_there(known: str, monkeypatch) -> None:
+    monkeypatch.setattr(etcd_relay, "TAKEOVER_S", 0.1)
+
     async def find() -> endpoints.Endpoint | None:
         if known == "no quorum":
             raise errors.NoQuorumError("no quorum")

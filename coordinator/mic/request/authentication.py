@@ -48,6 +48,8 @@ class Reception:
             person = await accounts.of_certificate(ctx.store, certified, wall)
         else:
             person = await accounts.authenticate(ctx.store, token, wall, ctx.fallback)
+        if ctx.office is not None:
+            ctx.office.check_term()
         master, domains = ctx.master_domain, ctx.state.document.domains
         if person.domain != master and person.domain not in domains:
             raise errors.UnauthenticatedError(

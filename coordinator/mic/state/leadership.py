@@ -5,7 +5,8 @@ Acquiring leadership increments the term in one transaction. Every later transac
 
 The lease keeps the other coordinators on standby. It is renewed every second and trusted for only two thirds of
 its time to live, by the local monotonic clock, so its holder stops before another coordinator can acquire it.
-With a single member, no other process can open the store, so a late renewal is harmless.
+With a single member, no other process can open the store, so a late renewal is harmless. A standby revokes the
+lease of a leader that has failed (see `takeover`), so only the term, and never the lease, excludes other leaders.
 
 `commit` returns only once the change is durable. If the outcome is unknown, it raises `UnknownOutcomeError`. This
 leader then stops writing, and the next leader reloads the store.
@@ -85,6 +86,7 @@ class Office:
         self.over = False
         """Whether writing has stopped, because this term has ended or the outcome of a write is unknown."""
         self._store = store
+        self._replica = store if isinstance(store, port.Replicated) else None
         self._clock = clock
         self._value = records.encode(entry)
         self._session = session
@@ -131,6 +133,15 @@ class Office:
         (invariant I7).
         """
         return commands.compare_value(keys.TERM, self._value)
+
+    def check_term(self) -> None:
+        """Raise `DeposedError` if this server's store member knows of a later term.
+
+        After a read of the store, this proves that the state in this coordinator's memory was current at that read.
+        """
+        item = None if self._replica is None else self._replica.local(keys.TERM)
+        if item is not None and item.value != self._value:
+            raise _replaced()
 
     # --- the lease ------------------------------------------------------------------------------------------------
 
@@ -234,14 +245,18 @@ class Office:
         item = await self._store.get(keys.TERM)
         if item is None or item.value != self._value:
             self.over = True
-            raise DeposedError(
-                "another coordinator has become the leader",
-                hint="send the request again, and the new leader will respond",
-            )
+            raise _replaced()
         raise errors.ConflictError(
             "the active revision changed while this change was being planned",
             hint="run `tiercast plan` again, and apply the new plan",
         )
+
+
+def _replaced() -> DeposedError:
+    return DeposedError(
+        "another coordinator has become the leader",
+        hint="send the request again, and the new leader will respond",
+    )
 
 
 def _unmoved(key: bytes, item: port.KeyValue | None) -> commands.Compare:

@@ -4,6 +4,8 @@ An error, such as a missing package extra or a port that is in use, is logged an
 from becoming active.
 """
 
+import contextlib
+import importlib
 from typing import Protocol
 
 from coordinator import errors, role
@@ -22,6 +24,15 @@ class Closing(Protocol):
     """A listener that can be closed."""
 
     async def close(self) -> None: ...
+
+
+def preload(params: core_params.MicParams) -> None:
+    """Import the listener before the store is opened, so that the import neither delays a takeover nor makes
+    the store member look unresponsive. `listen` reports a missing package.
+    """
+    if params.etcd_port is not None:
+        with contextlib.suppress(ImportError):
+            importlib.import_module("coordinator.api.etcd.listener")
 
 
 async def listen(served: service.Mic, context: role.Context, params: core_params.MicParams) -> Closing | None:

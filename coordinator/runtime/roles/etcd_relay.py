@@ -3,12 +3,12 @@
 Clients of etcd spread their requests over all members, and treat a member that does not respond as broken. TLS and tokens
 are handled between the client and the leader; nothing is decrypted here.
 
-A connection never waits indefinitely. It is closed if no leader is known, if the leader is unreachable, or if the leader
-changes, because a frozen former leader would otherwise leave its watches silent.
+A connection never waits indefinitely. A new one is closed if no leader responds within the time that a takeover needs. An
+established one is closed if the leader changes, because a frozen former leader would otherwise leave its watches silent.
 """
 
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 import anyio
@@ -17,16 +17,21 @@ import anyio.abc
 from coordinator import errors, limits, names
 from coordinator.config import core_params, expansion
 from coordinator.host import descriptors, logs
-from coordinator.mic.state import keys, leadership, state
+from coordinator.mic.state import keys, leadership, state, takeover
 from coordinator.store import port
 from coordinator.support import endpoints, redaction
 
 CONNECT_S: Final = 5.0
 CLOSED_S: Final = 1.0
 LEADER_CHECK_S: Final = 0.5
+TAKEOVER_S: Final = 3.0  # how long a new connection may wait for the next leader
+AGAIN_S: Final = 0.05
+GREETING_BYTES: Final = 16 * 1024  # one TLS record
+_ENDED: Final = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError)
 _LOG = logs.Log("etcd_api")
 
 Find = Callable[[], Awaitable[endpoints.Endpoint | None]]
+Wait = Callable[[float], Awaitable[None]]
 
 
 class Active:
@@ -51,6 +56,10 @@ class Active:
             self._known = holder, target.mod_revision, found
         return self._known[2]
 
+    async def wait(self, timeout_s: float) -> None:
+        """Wait until the active coordinator may have changed, for at most `timeout_s`."""
+        await takeover.until_change(self._store, timeout_s)
+
 
 def served(expanded: expansion.Expanded) -> dict[names.ServerName, endpoints.Endpoint]:
     """Return the etcd endpoint of each coordinator in the document, by server."""
@@ -64,27 +73,35 @@ def served(expanded: expansion.Expanded) -> dict[names.ServerName, endpoints.End
 class Relay:
     """A TCP proxy to the active coordinator that runs until it is closed."""
 
-    def __init__(self, find: Find, local_host: str | None) -> None:
+    def __init__(self, find: Find, local_host: str | None, wait: Wait = anyio.sleep) -> None:
         """Create the proxy. `local_host` is the source address for connections to the active coordinator, or None
-        for any.
+        for any. `wait` waits for the given time, and may return earlier if the leader has changed.
         """
         self._find = find
+        self._wait = wait
         self._local_host = local_host
         self._scope = anyio.CancelScope()
         self._over = anyio.Event()
+        self._successor: endpoints.Endpoint | None = None
+        """This proxy's own address, from the moment at which the proxy leaves it to this server's coordinator."""
         self._room = anyio.CapacityLimiter(descriptors.available(2 * limits.KV_ETCD_CONNECTIONS) // 2)
         self._forwarded: dict[anyio.CancelScope, endpoints.Endpoint] = {}
 
     async def run(self, address: str, number: int) -> None:
-        """Listen until closed. An error is only logged, because the coordinator can be a standby without this
-        proxy.
+        """Listen until closed, and return when the last connection has ended. An error is only logged, because
+        the coordinator can be a standby without this proxy.
         """
         try:
-            with self._scope:
-                listener = await anyio.create_tcp_listener(local_host=address, local_port=number)
-                async with listener, anyio.create_task_group() as tasks:
-                    tasks.start_soon(self._follow_leader)
-                    await listener.serve(self._taken)
+            async with anyio.create_task_group() as connections:
+                with self._scope:
+                    listener = await anyio.create_tcp_listener(local_host=address, local_port=number)
+                    async with listener, anyio.create_task_group() as tasks:
+                        tasks.start_soon(self._follow_leader)
+                        await listener.serve(self._taken, connections)
+                self._successor = endpoints.Endpoint(address, number)
+                self._over.set()
+                await anyio.sleep(AGAIN_S)  # so that the clients find the port open when they reconnect
+                _cut(self._forwarded, except_to=self._successor)
         except* OSError as problems:
             _LOG.error(
                 "cannot forward the etcd API to the active coordinator",
@@ -95,24 +112,24 @@ class Relay:
             self._over.set()
 
     async def close(self) -> None:
-        """Stop the proxy and wait until its port is free."""
+        """Stop the proxy and wait until its port is free. Connections that have had no response yet are forwarded
+        to whatever listens on that port next.
+        """
         self._scope.cancel()
         with anyio.move_on_after(CLOSED_S):  # it may never have begun
             await self._over.wait()
 
     async def _follow_leader(self) -> None:
-        """Close the connections to a coordinator that is no longer the leader, so that their clients reconnect."""
+        """End the forwarding to a coordinator that is no longer the leader."""
         while True:
-            await anyio.sleep(LEADER_CHECK_S)
+            await self._wait(LEADER_CHECK_S)
             if not (forwarded := dict(self._forwarded)):
                 continue
             try:
                 leader = await self._find()
             except errors.TiercastError:
                 leader = None  # without a quorum, this member cannot know that its leader is still alive
-            for connection, target in forwarded.items():
-                if target != leader:
-                    connection.cancel()
+            _cut(forwarded, except_to=leader)
 
     async def _taken(self, client: anyio.abc.SocketStream) -> None:
         async with client:
@@ -121,7 +138,7 @@ class Relay:
             except anyio.WouldBlock:
                 return
             try:
-                await self._passed_on(client)
+                await self._passed_on(_Client(client))
             except (OSError, TimeoutError, errors.TiercastError) as problem:
                 _LOG.info(
                     "cannot forward an etcd connection to the active coordinator",
@@ -130,26 +147,80 @@ class Relay:
             finally:
                 self._room.release_on_behalf_of(client)
 
-    async def _passed_on(self, client: anyio.abc.SocketStream) -> None:
-        with anyio.fail_after(CONNECT_S):
-            found = await self._find()
-            if found is None:
-                return
-            active = await anyio.connect_tcp(found.host, found.port, local_host=self._local_host)
-        async with active, anyio.create_task_group() as tasks:
-            self._forwarded[tasks.cancel_scope] = found
-            try:
-                tasks.start_soon(_copied, client, active, tasks.cancel_scope)
-                await _copied(active, client, tasks.cancel_scope)
-            finally:
-                del self._forwarded[tasks.cancel_scope]
-
-
-async def _copied(
-    source: anyio.abc.SocketStream, target: anyio.abc.SocketStream, both: anyio.CancelScope
-) -> None:
-    """Copy bytes until one side closes, and then stop both directions. TLS needs no half-closed connection."""
-    with contextlib.suppress(anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError):
+    async def _passed_on(self, client: "_Client") -> None:
+        """Forward a connection, and try again during a takeover for as long as no leader has responded. A gRPC
+        client whose connection attempt fails would wait a second or more before its next attempt.
+        """
+        deadline = anyio.current_time() + TAKEOVER_S
         while True:
-            await target.send(await source.receive())
-    both.cancel()
+            try:
+                await self._forward(client)
+            except OSError:
+                if anyio.current_time() > deadline:
+                    raise
+            if client.greeting is None or anyio.current_time() > deadline:
+                return
+            await anyio.sleep(AGAIN_S)
+
+    async def _forward(self, client: "_Client") -> None:
+        """Forward a connection to the current leader, if there is one, until it ends or the leader changes."""
+        with anyio.fail_after(CONNECT_S):
+            leader = await self._find() if self._successor is None else None
+        leader = self._successor or leader
+        if leader is None:
+            return
+        with anyio.CancelScope() as scope:
+            self._forwarded[scope] = leader
+            try:
+                with anyio.fail_after(CONNECT_S):
+                    active = await anyio.connect_tcp(leader.host, leader.port, local_host=self._local_host)
+                async with active, anyio.create_task_group() as tasks:
+                    tasks.start_soon(client.send_to, active, scope)
+                    await client.receive_from(active, scope)
+            finally:
+                del self._forwarded[scope]
+
+
+def _cut(
+    forwarded: Mapping[anyio.CancelScope, endpoints.Endpoint], *, except_to: endpoints.Endpoint | None
+) -> None:
+    for connection, target in forwarded.items():
+        if target != except_to:
+            connection.cancel()
+
+
+class _Client:
+    """A client's connection. When one side closes, both directions stop: TLS needs no half-closed connection."""
+
+    def __init__(self, stream: anyio.abc.SocketStream) -> None:
+        self._stream = stream
+        self.greeting: bytes | None = b""
+        """What the client has sent so far. It is None once the connection cannot be moved to another leader."""
+
+    async def send_to(self, leader: anyio.abc.SocketStream, both: anyio.CancelScope) -> None:
+        """Copy the client's bytes to the leader, starting with those that a previous leader did not answer."""
+        with contextlib.suppress(*_ENDED):
+            data = self.greeting or await self._next()
+            while True:
+                await leader.send(data)
+                data = await self._next()
+        both.cancel()
+
+    async def receive_from(self, leader: anyio.abc.SocketStream, both: anyio.CancelScope) -> None:
+        """Copy the leader's bytes to the client."""
+        with contextlib.suppress(*_ENDED):
+            while True:
+                data = await leader.receive()
+                self.greeting = None
+                await self._stream.send(data)
+        both.cancel()
+
+    async def _next(self) -> bytes:
+        try:
+            data = await self._stream.receive()
+        except _ENDED:
+            self.greeting = None
+            raise
+        if self.greeting is not None:
+            self.greeting = self.greeting + data if len(self.greeting) < GREETING_BYTES else None
+        return data

@@ -26,7 +26,7 @@ from coordinator.mic.people import login
 from coordinator.mic.request import context as request_context
 from coordinator.mic.request import permissions
 from coordinator.mic.servers import rotate_keys
-from coordinator.mic.state import bootstrap, high_water_mark, leadership
+from coordinator.mic.state import bootstrap, high_water_mark, leadership, takeover
 from coordinator.propagation.protocol import join_messages
 from coordinator.runtime import credentials, local_rollback, office_seen, server_state
 from coordinator.runtime import former_addresses as runtime_former
@@ -116,6 +116,7 @@ class MicRole:
                 context, here, self._request_context, self._move.copies
             )
             context.background(functools.partial(credentials.follow, here, layout))
+            etcd_listener.preload(params)
             with anyio.fail_after(limits.READY_TIMEOUT_S / 2):
                 await self._open()
             await self._stand()
@@ -300,7 +301,7 @@ class MicRole:
             return None
         own = self._home.identity
         active = etcd_relay.Active(store, own.cluster, own.server_id)
-        made = etcd_relay.Relay(active.find, self._home.ground(self._context).local_address)
+        made = etcd_relay.Relay(active.find, self._home.ground(self._context).local_address, active.wait)
         place = self._context.address, self._params.etcd_port
         self._context.background(functools.partial(made.run, *place))
         return made
@@ -312,6 +313,9 @@ class MicRole:
             (self._office.free if other is None else self._office.held)()
             if other is not None and other != self._other[0]:
                 self._other = other, await leadership.name_of(store, other)
+            if other is not None and await takeover.evict_failed_leader(store) == other:
+                _LOG.warning("taking over because the leader is not responding", server=self._other[1])
+                other = None
             identity = self._home.own.identity
             if other is not None:
                 await self._mics.include(self._other[1], store)
@@ -455,8 +459,11 @@ class MicRole:
         ended: errors.TiercastError | None = None
         while True:
             if self._running is None:
-                moves = self._move.waits or isinstance(ended, leadership.MovedError)
-                await anyio.sleep(MOVES_S if moves else LOOK_S)
+                assert self._store is not None
+                if self._move.waits or isinstance(ended, leadership.DeposedError):
+                    await anyio.sleep(MOVES_S)
+                else:
+                    await takeover.until_change(self._store, LOOK_S)
                 ended = None
                 async with self._standing:
                     if not self._over:

@@ -114,6 +114,7 @@ class Forwarding:
     # From the links.
 
     def received(self, sender: str, frame: messages.Frame) -> None:
+        self._member.heard(sender)
         match frame:
             case messages.Forward():
                 self._serve(self._propose_for(sender, frame), sender, messages.Forwarded(frame.ticket, None))

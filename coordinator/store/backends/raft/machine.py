@@ -65,6 +65,11 @@ class Machine:
         self._leases = leases.LeaseClock(self.replica.state, self._clock.monotonic()) if leading else None
         self.pending.doubt()
 
+    def restart_lease_timers(self) -> None:
+        """Give every lease its full time to live again, if this member is the leader."""
+        if self._leases is not None:
+            self._leases = leases.LeaseClock(self.replica.state, self._clock.monotonic())
+
     # Commands that a leader proposes by itself.
 
     @property

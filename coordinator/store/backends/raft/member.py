@@ -22,6 +22,7 @@ from coordinator.store.backends.raft import (
     commit_notes,
     core,
     level_raising,
+    liveness,
     log,
     lost_commits,
     machine,
@@ -81,6 +82,7 @@ class Member:
         self.core.owed = catching_up.owed(opened.directory)
         self.claims: dict[str, messages.Claim] = {}
         """What each other member reported about its log when it last connected."""
+        self._liveness = liveness.Liveness(name for name in identity.members if name != identity.member)
         self.failure: BaseException | None = None
         self._clock, self._halt = clock, halt
         self._disk = disk_thread.Worker("store-disk")
@@ -172,6 +174,14 @@ class Member:
         self._inputs.append(given)
         self._wake.set()
 
+    def heard(self, other: str) -> None:
+        """Record that a frame has arrived from another member."""
+        self._liveness.heard(other, self._clock.monotonic())
+
+    def has_failed(self, other: str) -> bool:
+        """Return whether this member is the leader and considers the other member to have failed."""
+        return self._liveness.has_failed(other, self._clock.monotonic())
+
     def claimed(self, other: str, claim: messages.Claim) -> None:
         """Record what another member reported about its log when it connected."""
         self.claims[other] = claim
@@ -199,6 +209,7 @@ class Member:
 
     def understands(self, other: str, level: int | None) -> None:
         """Record the feature level that another member supports. None means that it has disconnected."""
+        self._liveness.connection_changed(other, connected=level is not None)
         self.machine.levels.understands(other, level, self._clock.monotonic())
         self.levels.changed()
         self._consider_level()
@@ -382,6 +393,7 @@ class Member:
 
     def _took_office(self, output: messages.Office) -> None:
         self.machine.took_office(output)
+        self._liveness.leader_changed(output.leader, self._clock.monotonic(), leading=output.leading)
         self._doubt()
         self.levels.changed()
         self._consider_level()

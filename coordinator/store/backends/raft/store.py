@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Self
 
 from coordinator import effects, errors, names
-from coordinator.store import commands, mvcc, port, watch
+from coordinator.store import commands, membership, mvcc, port, watch
 from coordinator.store.backends import replica
 from coordinator.store.backends.raft import (
     client_calls,
@@ -64,6 +64,14 @@ class RaftStore:
     def local(self, key: bytes) -> port.KeyValue | None:
         """Read a key from this member's own state, without a read barrier. The value may be stale."""
         return self._state.keys.get(key)
+
+    def has_failed(self, server: names.ServerId) -> bool:
+        seats = (membership.seat(name) for name in self.group)
+        members = [seat.member for seat in seats if seat is not None and seat.server == server]
+        return any(self._member.has_failed(name) for name in members)
+
+    def restart_lease_timers(self) -> None:
+        self._member.machine.restart_lease_timers()
 
     @property
     def empty(self) -> bool:

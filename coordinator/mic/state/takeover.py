@@ -1,0 +1,54 @@
+"""Lets a standby coordinator take over from a failed leader without waiting for the leader's lease to expire.
+
+The built-in store notices within a second or two that a member has failed. With an external store, a standby has
+no such evidence and waits for the lease.
+
+Invariant: ending a lease early is always safe, because the next leader increments the term before it writes.
+"""
+
+import contextlib
+
+import anyio
+
+from coordinator import errors, names
+from coordinator.mic.state import keys, records
+from coordinator.store import port
+
+CHECK_S = 0.1  # each check reads only this member's memory
+
+
+async def until_change(store: port.Store, timeout_s: float) -> None:
+    """Wait until the leader lease has changed or its holder has failed, for at most `timeout_s`."""
+    if not isinstance(store, port.Replicated):
+        await anyio.sleep(timeout_s)
+        return
+    lease = store.local(keys.LEASE)
+    with anyio.move_on_after(timeout_s):
+        await anyio.sleep(CHECK_S)
+        while store.local(keys.LEASE) == lease and _failed_holder(store, lease) is None:  # noqa: ASYNC110 silence causes no event
+            await anyio.sleep(CHECK_S)
+
+
+async def evict_failed_leader(store: port.Store) -> names.ServerId | None:
+    """Revoke the leader lease if its holder has failed, and return that server. Raises the errors of the store.
+
+    The users could not renew their leases while the leader was silent, so all lease timers start again.
+    """
+    if not isinstance(store, port.Replicated):
+        return None
+    lease = store.local(keys.LEASE)
+    server = _failed_holder(store, lease)
+    if lease is None or server is None:
+        return None
+    store.restart_lease_timers()
+    with contextlib.suppress(errors.NotFoundError, errors.RefusedError):  # expired, or the store has moved
+        await store.revoke(lease.lease)
+        return server
+    return None
+
+
+def _failed_holder(store: port.Replicated, lease: port.KeyValue | None) -> names.ServerId | None:
+    if lease is None:
+        return None
+    server = records.TERM.decode(lease.value).server
+    return server if store.has_failed(server) else None

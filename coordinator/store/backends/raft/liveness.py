@@ -1,0 +1,81 @@
+"""Decides whether another member has failed, from the times at which its frames arrived. This module does no I/O.
+
+A coordinator runs in the same event loop as its store member, so a member that has failed has no working
+coordinator either. The verdict only decides when a standby takes over. A wrong verdict costs a takeover and never
+any data, because every write is conditional on the coordinator's term.
+
+Invariants: a member that is still connected is given more time than its own recent pauses took. No verdict rests
+on a period in which this member was itself paused or cut off.
+"""
+
+from collections import deque
+from collections.abc import Iterable
+from typing import Final
+
+from coordinator import limits
+from coordinator.store.backends.raft import core
+
+DISCONNECTED_S: Final = core.ELECTION_S  # a member that is alive has reconnected by then
+SILENT_S: Final = 1.5  # the shortest wait for a member whose connection is still open
+PAUSE_S: Final = 3 * core.HEARTBEAT_S  # a longer interval between two frames counts as a pause
+PAUSE_FACTOR: Final = 3.0  # the wait for a member, as a multiple of its longest recent pause
+REMEMBERED_S: Final = 60.0
+AWAKE_S: Final = 0.25  # after a pause of its own, this member first reads the frames that are waiting
+
+
+class Liveness:
+    """The failure detector of one member. A leader observes all other members, and a follower only its leader."""
+
+    def __init__(self, others: Iterable[str]) -> None:
+        self._pauses: dict[str, deque[tuple[float, float]]] = {member: deque() for member in others}
+        """The end and the length of each member's recent pauses."""
+        self._heard: dict[str, float] = {}
+        """The time of the last frame from each member that is expected to send frames."""
+        self._disconnected: set[str] = set()
+        self._leading = False
+        self._last_frame = self._awake_since = float("-inf")
+
+    def leader_changed(self, leader: str | None, now: float, *, leading: bool) -> None:
+        """Start to observe the members that must send frames under this leader. The silence of a failed leader
+        keeps counting through the election that follows.
+        """
+        if leading:
+            self._heard = {member: self._heard.get(member, now) for member in self._pauses}
+        elif leader is not None:
+            self._heard = {leader: now}
+        elif self._leading:
+            self._heard = {}
+        self._leading = leading
+
+    def connection_changed(self, member: str, *, connected: bool) -> None:
+        """Record that the member has opened a connection to this member, or has closed its last one."""
+        if not connected:
+            self._disconnected.add(member)
+        elif member in self._disconnected:
+            self._disconnected.remove(member)
+            self._pauses[member].clear()
+
+    def heard(self, member: str, now: float) -> None:
+        """Record a frame from the member."""
+        if now - self._last_frame > PAUSE_S:
+            self._awake_since = now
+        self._last_frame = now
+        if member not in self._heard:
+            return
+        pause_s, self._heard[member] = now - self._heard[member], now
+        if PAUSE_S < pause_s < limits.LEASE_TTL_S:  # a longer silence was an outage
+            pauses = self._pauses[member]
+            pauses.append((now, pause_s))
+            while pauses[0][0] < now - REMEMBERED_S:
+                pauses.popleft()
+
+    def has_failed(self, member: str, now: float) -> bool:
+        """Return whether the member has failed. Only the leader returns True, so that one standby takes over."""
+        if not self._leading or member not in self._heard or now - self._last_frame > PAUSE_S:
+            return False
+        silent_s = now - self._heard[member]
+        if member in self._disconnected:
+            return silent_s >= DISCONNECTED_S
+        recent = (pause_s for end, pause_s in self._pauses[member] if end >= now - REMEMBERED_S)
+        allowed_s = max(SILENT_S, PAUSE_FACTOR * max(recent, default=0.0))
+        return silent_s >= allowed_s and now - self._awake_since >= AWAKE_S
