@@ -21,6 +21,7 @@ from bench.demo import addresses, cleanup, cluster, observe
 from bench.kv import etcd_client, load, systems
 from bench.store import etcd, ours
 from coordinator import limits
+from coordinator.host import procfs
 
 EVERY_S = 0.05
 PUT_S = 0.5  # the timeout of each put
@@ -184,7 +185,10 @@ async def _outage(members: Cluster, fault: str) -> tuple[float, float]:
         acknowledged = [time.monotonic()]
         writing = asyncio.create_task(_keep_writing(clients, acknowledged))
         stack.callback(writing.cancel)
-        _signal(pids, signal.SIGKILL if fault == "killed" else signal.SIGSTOP)
+        if fault == "killed":
+            _signal(pids, signal.SIGKILL)
+        else:
+            await _freeze(pids)
         is_pause = fault not in {"killed", "frozen"}
         if is_pause:
             await asyncio.sleep(PAUSE_S)
@@ -228,6 +232,13 @@ async def _keep_writing(clients: Sequence[etcd_client.Client], acknowledged: lis
             for client in clients:
                 tasks.create_task(write(client))
             await asyncio.sleep(EVERY_S)
+
+
+async def _freeze(pids: Sequence[int]) -> None:
+    """Stop these processes, and wait until the signal has taken effect."""
+    _signal(pids, signal.SIGSTOP)
+    while any(stat is not None and stat.state in {"R", "S"} for stat in map(procfs.stat, pids)):  # noqa: ASYNC110 the kernel sends no event
+        await asyncio.sleep(EVERY_S)
 
 
 def _signal(pids: Sequence[int], number: signal.Signals) -> None:

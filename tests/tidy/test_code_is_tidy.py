@@ -103,7 +103,7 @@ def test_a_test_that_stops_a_program_waits_until_it_has_stopped() -> None:
         for node in tree.nodes(path)
         if isinstance(node, ast.Attribute) and node.attr == "SIGSTOP"
     }
-    assert found == {"tests/support/conditions.py"}
+    assert found == {"tests/support/conditions.py", "bench/kv/failover.py"}  # both wait for the effect
 
 
 def test_no_command_goes_through_a_shell() -> None:

@@ -12,7 +12,6 @@ QUOTED_ON_PURPOSE = {
     "coordinator/config/": "findings quote the document, which every server may read and which holds no secrets",
     "coordinator/api/etcd/json_messages.py": "the client that sent the field is told what is wrong with it",
     "nodeagent/supervision/role_errors.py": "a role type decides what it tells its operators",
-    "bench/kv/etcd_client.py": "gRPC's text about a store that the bench itself has filled",
 }
 SHOWN_BY = {"str", "repr", "format", "ascii"}
 TEXTS = {"args", "strerror", "object", "doc"}
