@@ -5,7 +5,7 @@ import { withCode } from "./components.js";
 import { h, show } from "./dom.js";
 
 const THEME = {
-  "&": { maxHeight: "58vh", fontSize: "13px", color: "var(--text)" },
+  "&": { maxHeight: "52vh", fontSize: "13px", color: "var(--text)" },
   "&.cm-focused": { outline: "2px solid var(--link)", borderRadius: "5px" },
   ".cm-scroller": { fontFamily: "var(--mono)", lineHeight: "1.5", minHeight: "160px" },
   ".cm-content": { caretColor: "var(--text)" },
@@ -17,6 +17,11 @@ const THEME = {
   ".cm-panels, .cm-tooltip": { background: "var(--raised)", color: "var(--text)", borderColor: "var(--line)" },
   ".cm-textfield, .cm-button, .cm-panel.cm-search [name=close]": { background: "var(--ground)", color: "var(--text)", fontSize: "13px", borderRadius: "4px" },
   ".cm-tooltip-autocomplete ul li[aria-selected]": { background: "var(--busy-tint)", color: "var(--text)" },
+  // CodeMirror draws its marks with inline images, which the content security policy blocks.
+  ".cm-lintRange": { background: "var(--tint)", textDecoration: "underline wavy var(--fill)", textUnderlineOffset: "3px" },
+  ".cm-lint-marker": { content: "normal", width: "10px", height: "10px", margin: "3px 0 0", borderRadius: "50%", background: "var(--fill)" },
+  ".cm-lintRange-error, .cm-lint-marker-error": { "--fill": "var(--bad-fill)", "--tint": "var(--bad-tint)" },
+  ".cm-lintRange-warning, .cm-lint-marker-warning": { "--fill": "var(--warn-fill)", "--tint": "var(--warn-tint)" },
   ".cm-completionDetail": { color: "var(--quiet)", fontStyle: "normal", marginLeft: "1.5ch" },
 };
 
