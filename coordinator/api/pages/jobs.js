@@ -1,67 +1,90 @@
-// The Jobs page: each job's last and next run. Operators can start a run and see its output.
+// The Jobs page: each job's last and next run. Operators can run one job, or all jobs that match the filters.
 
-import { coloured } from "./ansi.js";
-import { CFG, pages, send } from "./api.js";
-import { card, empty, filters, heading, link, textInput, tried, trouble } from "./components.js";
+import { CFG, pages } from "./api.js";
+import { buttons, card, empty, filters, heading, link, select, textInput, tried, trouble } from "./components.js";
 import { confirmed } from "./confirm.js";
 import { h, keepInAddress, poll, refresh, show } from "./dom.js";
+import { jobRuns } from "./job_runs.js";
 import { sortableTable } from "./table.js";
-import { age, badge, count, time, urgency } from "./words.js";
+import { badge, count, listing, time, urgency } from "./words.js";
 
-const UNFINISHED = new Set(["waiting", "running", "unknown"]);
+const WHEN_BACK = [["", "Skip"], ["3600", "Queue for 1 hour"], ["86400", "Queue for 1 day"], ["604800", "Queue for 7 days"]];
 
-const resultOf = ({ last_run: run, reported }) => run?.result ?? (reported ? "never run" : "unknown");
+// An offline server keeps to its schedule, but it cannot report the runs that have become due.
+const isOutdated = (job) => !job.online && job.next_run > 0 && job.next_run * 1000 <= Date.now();
+const resultOf = (job) => job.last_run?.result ?? (job.reported && !isOutdated(job) ? "never run" : "unknown");
+// The name that the copies of a job share, such as `backup` for `backup-b001`.
+const commonName = ({ role, server, site }) => `-${role}-`.replace(`-${server}-`, "-").replace(`-${site}-`, "-").slice(1, -1) || role;
+const note = (...text) => h("small", { class: "values" }, text);
 
-function runCard({ role, server, state, detail, exit_code: exitCode, duration_s: seconds, output, truncated }) {
-  const lines = [`Server ${server}`, exitCode !== null && `exit code ${exitCode}`, seconds > 0 && `took ${age(seconds)}`, truncated && "only the end of the output is shown", detail];
-  return card([`Run of ${role}`, badge(state)], h("p", { class: "quiet" }, lines.filter(Boolean).join(" · ")),
-    output && h("pre", { class: "wrapped", tabindex: 0 }, output.split("\n").map((line) => [coloured(line), "\n"])));
+function result(job) {
+  return [badge(resultOf(job)), !job.online && [" ", badge("offline")], job.last_run?.detail && note(job.last_run.detail),
+    job.skipped > (job.last_run?.started ?? 0) && note("A scheduled run was skipped")];
+}
+
+function nextRun(job) {
+  return [isOutdated(job) ? ["Unknown", note("No result yet for the run that was due at ", time(job.next_run))] : time(job.next_run),
+    job.queued_until > 0 && note("A run is queued until ", time(job.queued_until))];
+}
+
+function question(selected, isQueued) {
+  const kinds = [...Map.groupBy(selected, commonName)].map(([name, copies]) => `${name} on ${count(copies.length, "server")}`);
+  const offline = selected.filter((job) => !job.online).length;
+  return [selected.length === 1 ? `The job ${selected[0].role} will run once now.` : `These jobs will run now, all at the same time: ${listing(kinds, kinds.length, 10)}.`,
+    offline > 0 && ` ${count(offline, "job")} cannot start now because the server is offline, and will be ${isQueued ? "queued" : "skipped"}.`];
 }
 
 export async function jobs(main, { query, who }) {
+  const mayRun = who.role !== "viewer";
   const text = textInput({ type: "search", value: query.get("text") ?? "", placeholder: "Job, server or site" });
-  const [total, failure, result, alert] = [h("p", { role: "status", class: "quiet" }), h("div", {}), h("div", { "aria-live": "polite" }), h("div", { role: "alert" })];
-  let [all, run] = [[], null]; // `run` is the one that the user started last
+  const label = textInput({ type: "search", value: query.get("label") ?? "", placeholder: "key=value" });
+  const whenBack = select(WHEN_BACK);
+  const [total, failure, alert] = [h("p", { role: "status", class: "quiet" }), h("div", {}), h("div", { role: "alert" })];
+  let [all, matching, loadedLabel, latest] = [[], [], "", 0];
 
-  const start = (role) => tried(alert, async () => {
-    if (!(await confirmed(`The job ${role} will run once now.`, "Run", role))) return;
-    [run] = (await send("POST", `${CFG}/jobs/runs`, { roles: [role] }, { headers: { "Idempotency-Key": crypto.randomUUID() } })).runs;
-    show(result, runCard(run));
-    result.scrollIntoView({ block: "nearest" });
+  const start = tried(alert, async (selected) => {
+    const word = selected.length === 1 ? selected[0].role : String(selected.length);
+    if (await confirmed(question(selected, whenBack.value), "Run", word)) await runs.start(selected.map((job) => job.role), Number(whenBack.value));
   });
+  const runAll = h("button", { onclick: () => start(matching) });
   const list = sortableTable("Jobs", [
     ["Job", ({ role }) => link("role", role), ({ role }) => role],
-    ["Result", (job) => [badge(resultOf(job)), !job.online && [" ", badge("offline")], job.last_run?.detail && h("small", { class: "values" }, job.last_run.detail)], (job) => urgency(resultOf(job))],
+    ["Result", result, (job) => urgency(resultOf(job))],
     ["Server", ({ server }) => link("server", server), ({ server }) => server],
     ["Schedule", ({ schedule }) => (schedule ? h("code", {}, schedule) : "On request"), ({ schedule }) => schedule],
     ["Last run", (job) => time(job.last_run?.started), (job) => job.last_run?.started ?? 0],
     ["Last success", (job) => time(job.last_success), (job) => job.last_success],
-    ["Next run", (job) => (job.queued_until ? "When the server reconnects" : time(job.next_run)), (job) => job.next_run],
-    who.role !== "viewer" && ["", ({ role }) => h("button", { "aria-label": `Run ${role}`, onclick: start(role) }, "Run")],
-  ].filter(Boolean), { sortedBy: "Result", ifEmpty: empty("No job matches", "A job is a role of type job, which runs a program on a schedule or on request.") });
+    ["Next run", nextRun, (job) => job.next_run],
+    mayRun && ["", ({ role }) => h("button", { "aria-label": `Run ${role}`, onclick: () => start(all.filter((job) => job.role === role)) }, "Run")],
+  ].filter(Boolean), { sortedBy: "Result", ifEmpty: empty("No jobs found", "A job is a role of type job, which runs a program on a schedule or on request.") });
 
   const draw = () => {
     const wanted = text.value.trim().toLowerCase();
-    const matching = all.filter(({ role, server, site }) => [role, server, site].some((word) => word.toLowerCase().includes(wanted)));
+    matching = all.filter(({ role, server, site }) => [role, server, site].some((word) => word.toLowerCase().includes(wanted)));
     show(total, matching.length < all.length && `${matching.length.toLocaleString("en")} of `, count(all.length, "job"));
+    show(runAll, `Run ${count(matching.length, "job")}`);
+    runAll.hidden = matching.length < 2;
+    runAll.disabled = loadedLabel !== label.value.trim(); // the table does not reflect the filter yet
     list.draw(matching);
   };
   const load = async () => {
-    const loaded = [];
-    await pages(`${CFG}/jobs`, {}, "jobs", (page) => loaded.push(...page));
-    all = loaded;
+    const [request, wanted, loaded] = [(latest += 1), label.value.trim(), []];
+    const problem = await pages(`${CFG}/jobs`, { label: wanted }, "jobs", (page) => loaded.push(...page)).catch((error) => error);
+    if (request !== latest) return;
+    if (!problem || wanted !== loadedLabel) [all, loadedLabel] = [problem ? [] : loaded, wanted];
+    refresh(failure, problem && trouble(problem));
     draw();
   };
-  const followRun = async () => {
-    const followed = run;
-    if (!UNFINISHED.has(followed?.state)) return;
-    const { runs: [latest] } = await send("POST", `${CFG}/jobs/results`, { runs: { [followed.role]: followed.id } });
-    if (run === followed) refresh(result, runCard((run = latest)));
+  const filter = () => {
+    keepInAddress({ text: text.value, label: label.value });
+    draw();
   };
-  const reload = () => load().then(() => show(failure), (problem) => refresh(failure, trouble(problem)));
-  text.addEventListener("input", () => { keepInAddress({ text: text.value }); draw(); });
+  text.addEventListener("input", filter);
+  label.addEventListener("change", () => { filter(); load(); });
   await load();
-  show(main, heading("Jobs"), filters([["Search", text]], total), alert, failure, result, card("", list.element));
-  const stops = [poll(reload, () => 5000 + all.length), poll(() => followRun().catch(() => null), () => 1000)];
-  return () => stops.forEach((stop) => stop());
+  const runs = jobRuns();
+  show(main, heading("Jobs"), filters([["Search", text], ["Label", label]], total), alert, failure, runs.element,
+    card(["Last results", mayRun && buttons(h("label", {}, "If offline ", whenBack), runAll)], list.element));
+  const stopPolling = poll(load, () => 5000 + all.length);
+  return () => { stopPolling(); runs.stop(); };
 }
