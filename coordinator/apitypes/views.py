@@ -40,6 +40,8 @@ class ServersView(msgspec.Struct, frozen=True):
     version: names.Version
     servers: tuple[base.ServerView, ...]
     next: str
+    site_labels: Mapping[str, Mapping[str, str]] = {}
+    """The labels of the sites of these servers, by site. Sites without labels are omitted."""
 
 
 class Nodes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -104,6 +106,8 @@ class RoleRow(msgspec.Struct, frozen=True):
     template: str = ""
     revision: str = ""
     """The revision that the role's server last acknowledged."""
+    online: bool = True
+    """Whether the role's server is connected. If it is not, `state` is based on the server's last report."""
 
 
 class RolesView(msgspec.Struct, frozen=True):

@@ -14,7 +14,7 @@ export const bySite = (servers) => Map.groupBy(servers.filter((server) => server
 export function watchFleet(selector, changed) {
   const servers = new Map();
   const outdated = new Set(); // sites to reload; "" stands for all
-  const fleet = { loaded: false, problem: null, servers: () => [...servers.values()] };
+  const fleet = { loaded: false, problem: null, siteLabels: new Map(), servers: () => [...servers.values()] };
   let [timer, stopped] = [0, false];
 
   const take = (server) => {
@@ -27,11 +27,23 @@ export function watchFleet(selector, changed) {
     } else if (["sync", "linked", "revision", "reason"].some((name) => known[name] !== server[name])) changed(Object.assign(known, server, { since }));
     return key;
   };
+  const takeLabels = (page, labels = {}) => {
+    const bySiteName = new Map(Object.entries(labels));
+    for (const { site } of page) {
+      if (JSON.stringify(fleet.siteLabels.get(site)) === JSON.stringify(bySiteName.get(site))) continue;
+      fleet.siteLabels.set(site, bySiteName.get(site));
+      changed(null);
+    }
+  };
   const load = async (site = selector.site) => {
     const seen = new Set();
     const before = fleet.problem;
     try {
-      await pages(`${CFG}/servers`, { ...selector, site }, "servers", (page) => stopped || page.forEach((server) => seen.add(take(server))));
+      await pages(`${CFG}/servers`, { ...selector, site }, "servers", (page, response) => {
+        if (stopped) return;
+        for (const server of page) seen.add(take(server));
+        takeLabels(page, response.site_labels);
+      });
       const gone = [...servers].filter(([key, server]) => !seen.has(key) && (!site || server.site === site));
       for (const [key] of gone) servers.delete(key);
       fleet.problem = null;

@@ -9,6 +9,8 @@ import { compareNames, sortableTable } from "./table.js";
 import { badge, count, look, severity, worst } from "./words.js";
 
 const groupOf = (role) => role.template || `type ${role.type}`;
+// Like a server, a role that has reported no problem counts as offline while its server is disconnected.
+const withContact = (role) => (role.online === false && ["pending", "ready"].includes(role.state) ? { ...role, state: "offline" } : role);
 const tally = (roles, key) => [...Map.groupBy(roles, key)].map(([value, members]) => [value, members.length]);
 
 // A table of the roles that match `selector`, which reloads after events. `narrow` receives all of those roles and
@@ -16,7 +18,7 @@ const tally = (roles, key) => [...Map.groupBy(roles, key)].map(([value, members]
 export function roleList(selector, narrow = (roles) => roles) {
   const list = sortableTable("Roles", [
     ["Role", ({ role }) => link("role", role), ({ role }) => role],
-    ["State", ({ state }) => badge(state), ({ state }) => severity(state)],
+    ["State", ({ state, online }) => [badge(state), online === false && state !== "offline" && [" ", badge("offline")]], ({ state }) => severity(state)],
     ["Template", groupOf, groupOf],
     ["Server", ({ server }) => link("server", server), ({ server }) => server],
     !selector.site && ["Site", ({ site }) => link("site", site), ({ site }) => site],
@@ -30,7 +32,7 @@ export function roleList(selector, narrow = (roles) => roles) {
   const draw = () => list.draw(narrow(roles));
   const load = async () => {
     const [request, loaded] = [(latest += 1), []];
-    const failure = await pages(`${CFG}/roles`, selector, "roles", (page) => loaded.push(...page)).catch((problem) => problem);
+    const failure = await pages(`${CFG}/roles`, selector, "roles", (page) => loaded.push(...page.map(withContact))).catch((problem) => problem);
     if (request !== latest) return;
     outdated ||= Boolean(failure);
     refresh(alert, failure && trouble(failure));
@@ -62,7 +64,7 @@ function templateTable(choose) {
 }
 
 export function roles(main, { query }) {
-  const text = textInput({ type: "search", value: query.get("text") ?? "", placeholder: "Role, server, site or reason" });
+  const text = textInput({ type: "search", value: query.get("text") ?? "", placeholder: "Role, site or reason" });
   const label = textInput({ type: "search", value: query.get("label") ?? "", placeholder: "key=value" });
   const state = select([["", "Any"], ["trouble", "Not ready"], ["ready", "Ready"]], query.get("state"));
   const total = h("p", { role: "status", class: "quiet" });

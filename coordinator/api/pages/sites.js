@@ -11,7 +11,7 @@ import { live } from "./live.js";
 import { roleList } from "./roles.js";
 import { hasState, serverTable, stateFilter } from "./servers.js";
 import { compareNames } from "./table.js";
-import { badge, count, lasting, listing, look, severity, worst } from "./words.js";
+import { badge, count, labelChips, lasting, listing, look, severity, worst } from "./words.js";
 
 const DRAW_MS = 500; // how long changes of state are collected before a large grid is redrawn
 
@@ -27,10 +27,11 @@ function summary(name, servers) {
   };
 }
 
-function tile({ name, state, converged, revisions, contact }) {
+function tile({ name, state, converged, revisions, contact }, labels) {
   const { shape, tone, label } = look(state);
   return h("li", {}, h("a", { class: `tile ${tone}`, href: `#/site/${encodeURIComponent(name)}` },
-    h("strong", {}, name), h("span", { "aria-hidden": "true" }, `${shape} `), `${label} · ${converged}`, h("small", {}, revisions && `${revisions} · `, contact)));
+    h("strong", {}, name), h("span", { "aria-hidden": "true" }, `${shape} `), `${label} · ${converged}`, h("small", {}, revisions && `${revisions} · `, contact),
+    labels && h("small", { class: "labels" }, labelChips(labels))));
 }
 
 export function sites(main, { query }) {
@@ -47,7 +48,7 @@ export function sites(main, { query }) {
       .sort((a, b) => severity(a.state) - severity(b.state) || compareNames(a.name, b.name));
     if (fleet.loaded) show(total, matching.length < all.length && `${matching.length.toLocaleString("en")} of `, count(all.length, "site"));
     refresh(grid, fleet.problem && trouble(fleet.problem),
-      matching.length ? h("ul", { class: "tiles" }, matching.map(tile)) : fleet.loaded && !fleet.problem && card("", empty("No site matches these filters")));
+      matching.length ? h("ul", { class: "tiles" }, matching.map((entry) => tile(entry, fleet.siteLabels.get(entry.name)))) : fleet.loaded && !fleet.problem && card("", empty("No site matches these filters")));
   });
   const watch = () => {
     fleet?.stop();
@@ -73,10 +74,10 @@ export function site(main, { about: [name = ""], who }) {
 
   const draw = perFrame(() => {
     const servers = fleet.servers();
-    const about = servers.length > 0 && summary(name, servers);
+    const [about, labels] = [servers.length > 0 && summary(name, servers), fleet.siteLabels.get(name)];
     refresh(top, heading(name, { trail: [["Sites", "#/sites"]], state: about && badge(about.state), actions: linkButton("Show on the map", `#/servers?site=${encodeURIComponent(name)}`) }),
       fleet.problem && trouble(fleet.problem), failureBanner(servers),
-      about && card("", facts([["Converged servers", about.converged], ["Revision", about.revisions], ["Active revision", live.state && `r${live.state.version[1]}`], ["Contact", about.contact]])));
+      about && card("", facts([["Converged servers", about.converged], ["Revision", about.revisions], ["Active revision", live.state && `r${live.state.version[1]}`], ["Contact", about.contact], ["Labels", labels && labelChips(labels)]])));
     if (fleet.loaded) list.draw(servers);
     refresh(history, who.central && card("Recent events", eventList(past, (event) => event.site === name)));
   });

@@ -35,6 +35,7 @@ const STATES = {
   pending: ["○", "quiet", "Has not accepted the revision yet"],
   offline: ["○", "quiet", "Not connected; catches up when it reconnects"],
   waiting: ["○", "quiet", "Not started yet"],
+  queued: ["○", "quiet", "Starts when its server reconnects"],
   maintenance: ["○", "quiet", "In maintenance, so failures are not reported"],
   parked: ["○", "quiet", "Not assigned to a site in the document"],
   withdrawn: ["○", "quiet", "Was prepared and then withdrawn"],
@@ -108,6 +109,9 @@ export function listing(names, total = names.length, most = 5) {
 }
 
 export const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
+
+// Displays a map of labels as chips.
+export const labelChips = (labels = {}) => Object.entries(labels).map(([key, value]) => [h("span", { class: "label" }, `${key}=${value}`), " "]);
 
 // Joins words into a command for a POSIX shell, with quotes where they are needed.
 export function shellCommand(words) {

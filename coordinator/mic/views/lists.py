@@ -90,7 +90,13 @@ async def servers(
         server if isinstance(server, base.ServerView) else status.server_view(ctx, server)
         for _, server in page
     )
-    return views.ServersView(ctx.state.version, shown, following)
+    sites = ctx.state.document.sites
+    labels = {
+        view.site: site.labels
+        for view in shown
+        if (site := sites.get(names.SiteName(view.site))) and site.labels
+    }
+    return views.ServersView(ctx.state.version, shown, following, labels)
 
 
 def _selector(request: views.Servers | views.Nodes | views.Roles) -> selection.Selector:
@@ -215,6 +221,7 @@ def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[
                 reason,
                 template=template,
                 revision=revision,
+                online=place.facts is not None and bool(place.facts.links),
             )
 
 
