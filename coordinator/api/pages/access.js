@@ -12,14 +12,19 @@ const OWN_DOMAIN = "Leave this empty for your own domain.";
 
 const roleSelect = (chosen) => select(["viewer", "operator", "administrator"].map((role) => [role, role]), chosen);
 const pathOf = ({ domain, name }) => `${ADMIN}/people/${encodeURIComponent(domain)}/${encodeURIComponent(name)}`;
+const siteLimit = ({ sites }) => (!sites ? "All" : sites.label ? `${sites.site || "Sites"} with ${sites.label}` : sites.site);
 const collapsed = (summary, content) => h("details", {}, h("summary", {}, summary), content);
 
 function accountForm(draw) {
   const [name, domain, role] = [textInput({ required: true, autocomplete: "username" }), textInput(), roleSelect("viewer")];
+  const [sites, labels] = [textInput({ placeholder: "b001,north-*" }), textInput({ placeholder: "region=north" })];
   const password = h("input", { type: "password", autocomplete: "new-password" });
   return form("Add account", [field("Name", name), field("Domain", domain, OWN_DOMAIN), field("Role", role),
+    field("Limit to sites", sites, "Enter names or patterns, or leave this empty for all sites."), field("Limit to site labels", labels),
     field("Password", password, "Use at least 10 characters. Leave this empty for a service account that only uses tokens.")], async () => {
-    const { detail } = await send("POST", `${ADMIN}/people`, { name: name.value.trim(), domain: domain.value.trim(), role: role.value, password: password.value });
+    const [site, label] = [sites, labels].map((input) => input.value.trim().replace(/\s*,\s*/g, ","));
+    const limit = site || label ? { sites: { site, label } } : {};
+    const { detail } = await send("POST", `${ADMIN}/people`, { name: name.value.trim(), domain: domain.value.trim(), role: role.value, password: password.value, ...limit });
     name.value = password.value = "";
     await draw();
     return detail;
@@ -65,7 +70,7 @@ export async function access(main, { who }) {
     role.addEventListener("change", () => { save.hidden = role.value === person.role; });
     return buttons(role, save);
   };
-  const accountRow = (person) => [person.name, person.domain, isAdministrator ? roleEditor(person) : person.role,
+  const accountRow = (person) => [person.name, person.domain, isAdministrator ? roleEditor(person) : person.role, siteLimit(person),
     [person.password && "password", person.tokens && count(person.tokens, "token")].filter(Boolean).join(", ") || "none", person.note, time(person.made),
     isAdministrator && buttons(
       button("Set password", `Set password of ${person.name}`, async () => {
@@ -82,7 +87,7 @@ export async function access(main, { who }) {
 
   async function draw() {
     const [{ people }, issued] = await Promise.all([get(`${ADMIN}/people`), isAdministrator ? get(`${ADMIN}/access/tokens`) : { tokens: [] }]);
-    redrawn(accounts, table("Accounts", ["Name", "Domain", "Role", "Credentials", "Note", "Created", ""], people.map(accountRow), empty("There are no accounts yet")));
+    redrawn(accounts, table("Accounts", ["Name", "Domain", "Role", "Sites", "Credentials", "Note", "Created", ""], people.map(accountRow), empty("There are no accounts yet", "Add an account for each user, so that the audit log shows who made a change.")));
     redrawn(tokens, table("API tokens", ["ID", "Account", "Role", "Scopes", "Note", "Expires", ""], issued.tokens.map(tokenRow), empty("There are no API tokens")));
   }
   await draw();

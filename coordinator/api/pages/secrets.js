@@ -56,11 +56,18 @@ export async function secret(main, { about: [name = ""], who }) {
     ["Detail", ({ detail }) => detail, ({ detail }) => detail],
   ], { sortedBy: "State", ifEmpty: empty("No role uses this secret") });
 
+  const remove = tried(alert, async () => {
+    if (!(await confirmed(`This permanently deletes all versions of the secret ${name}.`, "Delete the secret", name))) return;
+    await send("POST", `${SECRETS}/remove`, { name }, { headers: { "Idempotency-Key": crypto.randomUUID() } });
+    if (top.isConnected) location.hash = "#/secrets";
+  });
   const load = async () => {
     const [listing, status] = await Promise.all([get(SECRETS, { prefix: name }), get(`${SECRETS}/status`, { prefix: name })]);
     const entry = listing.secrets.find((candidate) => candidate.name === name);
     if (!entry) throw { status: 404, detail: `There is no secret named ${name}` };
-    refresh(top, folderHeading("Secrets", "secrets", name), entry.lost && banner("bad", "The coordinator has lost the version that the active revision uses", ["Set the value again."]),
+    const inUse = entry.roles > 0 && "A secret that a role uses cannot be deleted";
+    const actions = who.role === "administrator" && h("button", { id: "remove", class: "danger", disabled: Boolean(inUse), title: inUse, onclick: remove }, "Delete");
+    refresh(top, folderHeading("Secrets", "secrets", name, { actions }), entry.lost && banner("bad", "The coordinator has lost the version that the active revision uses", ["Set the value again."]),
       card("", facts([["Current version", String(entry.version)], ["Stored versions", entry.kept.join(", ")], ["Changed", time(entry.created)], ["Author", entry.author]])));
     uses.draw(status.uses.filter((use) => use.name === name));
   };
