@@ -11,10 +11,16 @@ import { badge, count, listing, sum, time } from "./words.js";
 const IN_PROGRESS = new Set(["running", "paused", "stopped"]);
 const POLL_MS = { inProgress: 2000, idle: 5000 };
 
+// Offline servers are not working on the change, so they look like the servers that are still waiting.
+function segments({ state, servers, running, ready, absent }) {
+  const working = Math.max(0, Math.min(running, servers - absent) - ready);
+  return [["good", ready], [state === "stopped" ? "bad" : "busy", working], ["quiet", servers - ready - working]];
+}
+
 function stageList({ stages, stage: current, state }) {
   return h("ol", { class: "stages" }, stages.map((stage, index) => h("li", { "aria-current": IN_PROGRESS.has(state) && index + 1 === current && "step" },
     h("strong", {}, `Stage ${index + 1}: ${stage.stage} `), badge(stage.state),
-    bar(`${stage.ready} of ${stage.servers} ready`, [["good", stage.ready], [stage.state === "stopped" ? "bad" : "busy", stage.running - stage.ready], ["quiet", stage.servers - stage.running]]),
+    bar(`${stage.ready} of ${stage.servers} ready`, segments(stage)),
     `${stage.ready} of ${stage.servers} ready`, stage.absent > 0 && `, ${stage.absent} offline`, h("small", {}, listing(stage.named, stage.servers, 3)))));
 }
 

@@ -12,6 +12,9 @@ const ACTIONS = {
 };
 const OPEN_TEXTS = 3; // further texts start collapsed
 
+// The API reports a change to the text of a tiercast/2 document as a setting named `source`.
+const isSource = (kind, name) => kind === "setting" && name === "source";
+
 function action(name) {
   const [tone, label] = ACTIONS[name] ?? ["quiet", name];
   return h("span", { class: `state ${tone}` }, label);
@@ -46,7 +49,7 @@ function sideBySide(lines) {
 function changeTable({ groups, roles, left_out: omitted }) {
   const ungrouped = roles.length + (omitted?.roles ?? 0) - sum(groups.filter(({ kind }) => kind === "role").map((group) => group.count));
   return [
-    table("Changes", ["What", "Action", "Affects", "Changes"], groups.map((group) => [
+    table("Changes", ["What", "Action", "Affects", "Changes"], groups.filter(({ kind, name }) => !isSource(kind, name)).map((group) => [
       group.name, action(group.action),
       group.kind !== "setting" && [count(group.count, group.kind), group.kind === "role" && ` at ${count(group.sites, "site")}`, h("small", { class: "values" }, listing(group.examples, group.count, 3))],
       [values(group.changes), group.note && h("small", {}, group.note)],
@@ -60,7 +63,7 @@ export function difference(data, text, expanded = false) {
   const plain = h("details", { open: expanded || !data?.groups }, h("summary", {}, "Show as text"), h("pre", { tabindex: 0 }, text));
   if (!data?.groups) return plain;
   return [changeTable(data), h("p", { class: "quiet" }, `${count(data.unchanged, "role")} unchanged`),
-    data.texts.map(({ what, path, lines }, index) => h("details", { open: index < OPEN_TEXTS }, h("summary", {}, `${path} `, h("small", {}, what)), sideBySide(lines))),
+    data.texts.map(({ what, path, lines }, index) => h("details", { open: index < OPEN_TEXTS }, h("summary", {}, isSource(what, path) ? "Document" : [`${path} `, h("small", {}, what)]), sideBySide(lines))),
     data.left_out?.texts > 0 && h("p", { class: "quiet" }, `${count(data.left_out.texts, "more changed text")} cannot be displayed here.`), plain];
 }
 

@@ -30,7 +30,7 @@ export function serverTable(ifEmpty, { withSite = true } = {}) {
 
 export function servers(main, { query }) {
   const site = query.get("site") ?? "";
-  const text = textInput({ type: "search", value: query.get("text") ?? "", placeholder: "Server, site, role or reason" });
+  const text = textInput({ type: "search", value: query.get("text") ?? "", placeholder: "Name, role or reason" });
   const label = textInput({ type: "search", value: query.get("label") ?? "", placeholder: "key=value" });
   const state = stateFilter(query.get("state"));
   const view = select([["", "Table"], ["tree", "Tree"]], query.get("view"));
