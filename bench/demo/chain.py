@@ -31,6 +31,8 @@ templates:
       files:
         index.html: |
           Welcome to our shop in {site}. {var:offer}.
+      artifacts: {pictures: pictures/1}
+      secrets: {database: {from: shop/database, environment: DB_PASSWORD}}
       reload: SIGCONT
       ready: {tcp: 8080}
 
@@ -43,8 +45,9 @@ site_templates:
     roles:
       ic: {type: ic, order: 1}
       shop: {like: shop}
+      disk-use: {type: job, params: {command: [df, -h, .], schedule: "*/5 * * * *"}}
     structure:
-      a: [ic, shop]
+      a: [ic, shop, disk-use]
 
 servers:
   hq-a: {interfaces: {lan: HEAD_OFFICE}}
@@ -87,12 +90,23 @@ def start(demo: story.Story) -> None:
             token = json.loads(demo.run("token", "create", "--server", place.name, "-o", "json").out)
             demo.run("server", "join", token["line"], "--at", token["at"][0], "--dir", str(world.directory(place.name)))  # fmt: skip
             world.start(place.name)
+    with demo.show.step("store a key, a secret and an artifact"):
+        _store_examples(demo)
     with demo.show.step("apply chain.yaml"):
-        file = world.root / "chain.yaml"
-        file.write_text(document(), encoding="utf-8")
-        demo.run("apply", str(file), "--yes", "--message", "Open five branches", "--wait", "all")
+        (world.root / "chain.yaml").write_text(document(), encoding="utf-8")
+        demo.run("apply", "chain.yaml", "--yes", "--message", "Open five branches", "--wait", "all")
     with demo.show.step(f"take the branch {OFFLINE.site} offline"):
         demo.run("server", "stop", "--dir", str(world.directory(OFFLINE.name)))
+
+
+def _store_examples(demo: story.Story) -> None:
+    """Store the secret and the artifact that the document uses, and a key, so that no page is empty."""
+    pictures = demo.world.root / "pictures"
+    pictures.mkdir()
+    (pictures / "logo.svg").write_text('<svg xmlns="http://www.w3.org/2000/svg"/>\n', encoding="utf-8")
+    demo.run("artifact", "put", str(pictures), "--name", "pictures/1")
+    demo.run("secret", "put", "shop/database", "--generate")
+    demo.run("kv", "put", "shop/opening-hours", "08:00-20:00")
 
 
 def open_web_ui(world: cluster.World, console: output.Show) -> None:

@@ -26,6 +26,7 @@ SUITES: Final = {
     "kubernetes": "tests.soak.kubernetes:SUITE",
     "pysyncobj": "tests.soak.stock_library:SUITE",
     "firefox": "tests.soak.firefox:SUITE",
+    "web-demo": "tests.soak.web_demo:SUITE",
     "upgrades": "tests.soak.upgrades:SUITE",
 }
 """Where each stands: `module:name` of a `rounds.Suite`."""
