@@ -7,11 +7,10 @@ import re
 
 import msgspec
 import pytest
-from axe_playwright_python.async_playwright import Axe
 from playwright.async_api import expect
 
 from coordinator import names
-from coordinator.apitypes import base, migration, stages, views
+from coordinator.apitypes import base, jobs, migration, stages, views
 from tests.support import browser, fake_mic, fake_mic_holds
 
 HOSTILE = "<img src=x onerror=alert(1)>'\"</script>{{7*7}}\N{RIGHT-TO-LEFT OVERRIDE}"
@@ -38,7 +37,6 @@ PAGES = (
     "keys",
     "audit",
 )
-VIOLATIONS = {"resultTypes": ["violations"]}
 READY = """async state => {
   const { reduce } = await import("/pages/live.js");
   const { id, version, asked } = state.rollout;
@@ -54,6 +52,7 @@ pytestmark = [
     pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium"),
     pytest.mark.timeout(240),  # Chromium alone takes half a minute to begin where many others compute
 ]
+chromium = browser.shared
 
 
 def plain(answer):
@@ -87,26 +86,26 @@ def hostile(value):
 
 
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1440), ("dark", 360)])
-async def test_every_page_opens_without_an_error_and_breaks_no_rule_of_accessibility(
-    scheme, width, anyio_backend
-):
+async def test_every_page_opens_without_an_error_and_breaks_no_rule_of_accessibility(scheme, width, chromium):
     size = {"width": width, "height": 800}
-    async with browser.opened(browser.Mic(), color_scheme=scheme, viewport=size) as person:
+    async with chromium.opened(browser.Mic(), color_scheme=scheme, viewport=size) as person:
         await person.page.goto(person.place)
         await expect(person.page.get_by_label("Name")).to_be_visible()
-        found = [("login", await Axe().run(person.page))]
+        found = {"login": await person.violations()}
         await person.login()
         for where in PAGES:
             await person.go(where)
             await expect(person.page.get_by_text("could not be loaded")).to_have_count(0)
-            found.append((where, await Axe().run(person.page, options=VIOLATIONS)))
+            found[where] = await person.violations()
             assert await person.page.evaluate("document.documentElement.scrollWidth") <= width, where
         assert (await person.page.locator("#top").bounding_box())["height"] < 100
         assert person.wrong == []
-        assert {where: seen.generate_report() for where, seen in found if seen.violations_count} == {}
+        assert {where: violations for where, violations in found.items() if violations} == {}
+        await person.page.evaluate("document.querySelector('main').append(document.createElement('button'))")
+        assert "button-name" in str(await person.violations())  # the check is able to fail
 
 
-async def test_text_of_users_stays_text_on_every_page(anyio_backend):
+async def test_text_of_users_stays_text_on_every_page(chromium):
     mic = browser.Mic()
     for verb, answer in mic.answers.items():
         if isinstance(answer, msgspec.Struct) and verb != base.Verb.SECRET_REVEAL:  # its value is binary
@@ -114,7 +113,7 @@ async def test_text_of_users_stays_text_on_every_page(anyio_backend):
                 msgspec.json.encode(hostile(plain(answer))), type=type(answer)
             )
     mic.revisions[41] = msgspec.structs.replace(mic.revisions[41], files=(base.File(HOSTILE, HOSTILE),))
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         await person.login()
         for where in (*PAGES, "overview/%E0%A4%A"):
             await person.go(where)
@@ -124,8 +123,8 @@ async def test_text_of_users_stays_text_on_every_page(anyio_backend):
         await expect(person.page.get_by_text(HOSTILE).first).to_be_visible()
 
 
-async def test_the_first_screen_says_who_is_not_there_yet_and_why(anyio_backend):
-    async with browser.opened(browser.Mic()) as person:
+async def test_the_first_screen_says_who_is_not_there_yet_and_why(chromium):
+    async with chromium.opened(browser.Mic()) as person:
         await person.login()
         await expect(person.page.get_by_role("heading", level=1)).to_have_text(
             "4 of 6 servers run revision 42"
@@ -156,7 +155,7 @@ async def test_the_first_screen_says_who_is_not_there_yet_and_why(anyio_backend)
         assert await person.sent(base.Verb.MAINTAIN) == {"names": ["server:n2"], "seconds": 1800}
 
 
-async def test_a_rollout_is_shown_with_the_actions_that_its_state_allows(anyio_backend):
+async def test_a_rollout_is_shown_with_the_actions_that_its_state_allows(chromium):
     mic = browser.Mic()
     mic.answers[base.Verb.MIGRATION] = migration.MigrationView(
         "m42-aa", "running", "ada", "new network", 1_700_000_000.0, names.Version(1, 42), names.Version(1, 43),
@@ -167,7 +166,7 @@ async def test_a_rollout_is_shown_with_the_actions_that_its_state_allows(anyio_b
         mic.answers[base.Verb.STAGES] = msgspec.structs.replace(fake_mic_holds.STAGED, **changes)
         mic.calls.clear()
 
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         page = person.page
         await page.clock.install()
         await person.login()
@@ -181,7 +180,7 @@ async def test_a_rollout_is_shown_with_the_actions_that_its_state_allows(anyio_b
         await person.go("rollout")
         rollout(confirmation=fake_mic_holds.TRIAL, downloads={"north": "downloading 40%"})
         await expect(page.get_by_role("row").filter(has_text="downloading 40%")).to_contain_text("north")
-        assert (await Axe().run(page)).violations_count == 0
+        assert await person.violations() == []
         await page.get_by_role("button", name="Confirm").click()
         assert await person.sent(base.Verb.CONFIRM) == {"revision": 43}
         rollout(migration=stages.Steps("m42-aa", 1, 3, False), state="stopped")
@@ -200,9 +199,9 @@ async def test_a_rollout_is_shown_with_the_actions_that_its_state_allows(anyio_b
         assert person.wrong == []
 
 
-async def test_tabs_share_one_event_stream_and_outlive_the_tab_that_holds_it(anyio_backend):
+async def test_tabs_share_one_event_stream_and_outlive_the_tab_that_holds_it(chromium):
     mic = browser.Mic()
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         streams = []
         person.page.context.on("request", lambda one: one.url.endswith("/events") and streams.append(one))
         await person.login()
@@ -220,8 +219,8 @@ async def test_tabs_share_one_event_stream_and_outlive_the_tab_that_holds_it(any
         assert len(streams) == 2
 
 
-async def test_a_job_is_started_after_a_confirmation_and_followed_to_its_result(anyio_backend):
-    async with browser.opened(browser.Mic()) as person:
+async def test_a_job_is_started_after_a_confirmation_and_followed_to_its_result(chromium):
+    async with chromium.opened(browser.Mic()) as person:
         await person.login()
         await person.go("jobs")
         await person.page.get_by_role("button", name="Run backup").click()
@@ -232,7 +231,50 @@ async def test_a_job_is_started_after_a_confirmation_and_followed_to_its_result(
         assert await person.sent(base.Verb.JOB_RESULTS) == {"runs": {"backup": "0" * 16}}
 
 
-async def test_ten_thousand_servers_are_shown_with_few_elements_and_found_by_their_names(anyio_backend):
+async def test_the_matching_jobs_run_on_many_servers_and_are_queued_for_an_offline_one(chromium):
+    mic, requests = browser.Mic(), []
+    rows = {
+        f"backup-b{n}": jobs.JobRow(f"backup-b{n}", f"b{n}-a", f"b{n}", "@daily", online=n != 7, next_run=1.0)
+        for n in range(120)
+    }
+    mic.answers[base.Verb.JOBS] = jobs.JobsView((jobs.JobRow("restore", "b1-a", "b1"), *rows.values()))
+
+    def run(role, state, output=""):
+        return jobs.RunView(role, rows[role].server, rows[role].site, "0" * 16, state, output=output)
+
+    async def ask(verb, data, before=mic.ask):
+        if verb == base.Verb.JOB_START:
+            requests.append(request := msgspec.convert(mic.wanted(data), jobs.StartRuns))
+            runs = [run(role, "running" if rows[role].online else jobs.QUEUED) for role in request.roles]
+        elif verb == base.Verb.JOB_RESULTS:
+            roles = msgspec.convert(mic.wanted(data), jobs.ReadRuns).runs
+            runs = [run(role, "failed" if role == "backup-b119" else "succeeded", HOSTILE) for role in roles]
+        else:
+            return await before(verb, data)
+        return "", msgspec.json.encode(jobs.RunsView(tuple(runs)))
+
+    mic.ask = ask
+    async with chromium.opened(mic) as person:
+        page = person.page
+        await person.login()
+        await person.go("jobs?text=backup")
+        await expect(page.locator("tr", has_text="No result yet")).to_contain_text("backup-b7")
+        await page.get_by_label("If offline").select_option("Queue for 1 day")
+        await page.get_by_text("Run 120 jobs").click()
+        await expect(page.locator("dialog")).to_contain_text("backup on 120 servers. 1 job cannot start now")
+        await page.locator("dialog input").fill("120")
+        await page.keyboard.press("Enter")
+        await expect(page.locator("header", has_text="Runs")).to_contain_text(
+            re.compile(r"118 succeeded.*1 queued.*1 failed")
+        )
+        await page.get_by_label("Output of backup-b119").click()
+        await expect(page.locator("pre")).to_have_text(HOSTILE)
+        assert [role for request in requests for role in request.roles] == list(rows)
+        assert {request.when_back_s for request in requests} == {86_400}
+        assert person.wrong == []
+
+
+async def test_ten_thousand_servers_are_shown_with_few_elements_and_found_by_their_names(chromium):
     mic = browser.Mic()
     many = [
         fake_mic.server(f"s{n:05}", f"site{n // 250:02}", "failed" if n == 7777 else "converged")
@@ -250,7 +292,7 @@ async def test_ten_thousand_servers_are_shown_with_few_elements_and_found_by_the
         )
 
     mic.ask = ask
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         await person.login()
         await person.go("servers")
         await expect(person.page.get_by_role("status").last).to_have_text("10,000 servers")
@@ -267,10 +309,10 @@ async def test_ten_thousand_servers_are_shown_with_few_elements_and_found_by_the
         await expect(person.page).to_have_url(re.compile("#/server/s07777"))
 
 
-async def test_the_tree_of_servers_unfolds_to_worker_nodes_and_their_roles(anyio_backend):
+async def test_the_tree_of_servers_unfolds_to_worker_nodes_and_their_roles(chromium):
     mic = browser.Mic()
     nodes = mic.answers[base.Verb.NODES]
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         await person.login()
         await person.go("servers?view=tree")
         rows = person.page.get_by_role("treeitem")
@@ -284,9 +326,9 @@ async def test_the_tree_of_servers_unfolds_to_worker_nodes_and_their_roles(anyio
         assert person.wrong == []
 
 
-async def test_a_session_that_ends_leads_to_the_login(anyio_backend):
+async def test_a_session_that_ends_leads_to_the_login(chromium):
     mic = browser.Mic()
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         await person.login()
         for verb in (base.Verb.HISTORY, base.Verb.WHOAMI, base.Verb.EVENTS):
             mic.answers[verb] = base.Problem("unauthenticated", "this token is over")
@@ -295,9 +337,9 @@ async def test_a_session_that_ends_leads_to_the_login(anyio_backend):
         assert "acme" not in await person.page.content()
 
 
-async def test_pages_that_are_opened_while_mic_is_away_show_what_was_known_and_when(anyio_backend):
+async def test_pages_that_are_opened_while_mic_is_away_show_what_was_known_and_when(chromium):
     mic = browser.Mic()
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         await person.login()
         await person.go("servers")
         await expect(person.page.get_by_role("row").filter(has_text="n2")).to_be_visible()
@@ -315,8 +357,8 @@ async def test_pages_that_are_opened_while_mic_is_away_show_what_was_known_and_w
         await expect(person.page.get_by_role("heading", level=1)).to_have_text("Users")
 
 
-async def test_a_web_role_without_administration_says_where_the_pages_are(anyio_backend):
-    async with browser.opened(browser.Mic(), admin=False) as person:
+async def test_a_web_role_without_administration_says_where_the_pages_are(chromium):
+    async with chromium.opened(browser.Mic(), admin=False) as person:
         await person.page.goto(person.place)
         await expect(person.page.get_by_role("heading", level=1)).to_have_text(
             "The web UI is not enabled here"

@@ -7,7 +7,7 @@ import anyio
 import pytest
 from playwright.async_api import expect
 
-from coordinator.apitypes import base, kv, people, secrets
+from coordinator.apitypes import base, kv, secrets
 from tests.support import browser, simulated_chain
 
 pytestmark = [
@@ -37,16 +37,21 @@ async def follow_the_failure(person):
     assert "Z FATAL could not connect" in await downloaded(page, "Download")
     await person.go("roles")
     await expect(page.get_by_role("row").filter(has_text="shop").first).to_contain_text("r3 (15)")
+    await expect(page.get_by_role("row").filter(has_text="shop-b005-a")).to_contain_text("offline")
     await person.go("history")
     await expect(page.get_by_role("row").filter(has_text="Revision 3")).to_contain_text(
         "restart shop (15 roles)"
     )
+    await page.get_by_role("link", name="Revision 3").click()
+    await expect(page.locator("summary").get_by_text("Document", exact=True)).to_be_visible()
+    await expect(page.get_by_role("cell", name="source", exact=True)).to_have_count(0)
     await person.go("sites")
     await expect(page.locator(".tile").first).to_contain_text("b003")
     await expect(page.locator(".tile").nth(1)).to_contain_text("offline")
     await page.get_by_label("Label").fill("ring=pilot")
     await page.keyboard.press("Enter")
     await expect(page.locator(".tile strong")).to_have_text(["b001"])
+    await expect(page.locator(".tile .label")).to_contain_text(["ring=pilot"])
 
 
 async def roll_out_and_abort(person, text):
@@ -90,10 +95,22 @@ async def read_hidden_values(person):
     await expect(page.get_by_text("Saved version 2")).to_be_visible()
     await page.get_by_role("button", name="Reveal").click()
     await expect(page.locator("pre")).to_have_text("gr\u00fcn")
+    await page.get_by_role("button", name="Delete").click()
+    await page.get_by_role("dialog").get_by_role("textbox").fill("db/password")
+    await page.keyboard.press("Enter")
+    await expect(page.get_by_text("There are no secrets here")).to_be_visible()
 
 
 async def work_at_one_site(person):
     page = person.page
+    await person.go("people")
+    await page.get_by_text("Add a user or service account").click()
+    await page.get_by_label("Name", exact=True).fill("bo")
+    await page.locator("form select").select_option("operator")
+    await page.get_by_label("Limit to sites").fill("b002")
+    await page.locator("form", has_text="Add account").get_by_label("Password").fill("secret words")
+    await page.get_by_role("button", name="Add account").click()
+    await expect(page.locator("[data-label=Sites]")).to_have_text(["All", "b002"])
     await page.get_by_role("button", name="Log out").click()
     await expect(page.get_by_role("button", name="Log in")).to_be_visible()
     await person.login("bo")
@@ -110,10 +127,6 @@ async def test_an_operator_finds_a_failure_steers_a_rollout_and_exports_the_audi
         await chain.apply(text, message='a;=1+1\n@SUM(A1) "b"')
         await chain.call(base.Verb.KV_PUT, kv.Put(key="shop/banner", value="confidential"))
         await chain.call(base.Verb.SECRET_PUT, secrets.Put(name="db/password", value=b"old"))
-        account = people.AddPerson(
-            name="bo", role="operator", password="secret words", sites=people.SiteLimit("b002")
-        )
-        await chain.call(base.Verb.PERSON_ADD, account)
         chain.crashing["b003-a"] = "shop-b003-a"
         chain.report()
         chain.disconnect("b005")

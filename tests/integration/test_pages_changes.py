@@ -5,7 +5,6 @@ import re
 import anyio
 import msgspec
 import pytest
-from axe_playwright_python.async_playwright import Axe
 from playwright.async_api import expect
 
 from coordinator import names
@@ -17,6 +16,7 @@ pytestmark = [
     pytest.mark.skipif(not browser.CHROMIUM, reason="needs chromium"),
     pytest.mark.timeout(240),  # Chromium alone takes half a minute to begin where many others compute
 ]
+chromium = browser.shared
 
 
 async def text_of(editor):
@@ -44,12 +44,12 @@ def held_up(mic, verb):
 
 
 async def test_a_change_is_planned_with_findings_beside_their_lines_and_applied_on_the_base_that_was_read(
-    anyio_backend,
+    chromium,
 ):
     mic = browser.Mic()
     planned = mic.answers[base.Verb.PLAN]
     mic.answers[base.Verb.PLAN] = base.Problem("invalid", "1 error", "", (fake_mic.FINDING,))
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         await person.login()
         await person.go("change")
         page = person.page
@@ -58,6 +58,9 @@ async def test_a_change_is_planned_with_findings_beside_their_lines_and_applied_
         await page.get_by_role("button", name="Plan").click()
         await expect(page.get_by_role("button", name="Line 4")).to_be_visible()
         await expect(page.locator(".cm-lint-marker-error")).to_have_count(1)
+        await expect(page.locator(".cm-lint-marker-error")).to_have_css(
+            "background-color", "rgb(220, 61, 51)"
+        )
         await expect(page.locator(".findings")).to_contain_text(fake_mic.FINDING.message)
         await person.go("history")
         await page.go_back()
@@ -77,15 +80,16 @@ async def test_a_change_is_planned_with_findings_beside_their_lines_and_applied_
         await expect(page.get_by_role("heading", level=1)).to_have_text("Rollout")
         sent = next(mic.body(at) for at, call in enumerate(mic.calls) if call[0] == base.Verb.APPLY)
         assert (sent["if_revision"], sent["if_digest"], sent["message"]) == (42, planned.digest, "more of it")
+        assert [message for message in person.wrong if "status of 422" not in message] == []
         assert (sent["stages"], sent["confirm_s"]) == (["1", "50%", "rest"], 300)
         assert sent["source"]["files"] == [
             {"name": "two-sites.yaml", "text": "schema: tiercast/1\na: 1\nb: 2\nc: 3\n"}
         ]
 
 
-async def test_files_are_read_as_people_save_them_and_edits_outlast_another_revision(anyio_backend):
+async def test_files_are_read_as_people_save_them_and_edits_outlast_another_revision(chromium):
     mic = browser.Mic()
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         await person.login()
         await person.go("change")
         page = person.page
@@ -113,8 +117,8 @@ async def test_files_are_read_as_people_save_them_and_edits_outlast_another_revi
         assert person.wrong == []
 
 
-async def test_the_editor_completes_keys_values_and_names_from_the_schema_and_the_document(anyio_backend):
-    async with browser.opened(browser.Mic()) as person:
+async def test_the_editor_completes_keys_values_and_names_from_the_schema_and_the_document(chromium):
+    async with chromium.opened(browser.Mic()) as person:
         await person.login()
         await person.go("change")
         page = person.page
@@ -144,7 +148,7 @@ async def test_the_editor_completes_keys_values_and_names_from_the_schema_and_th
             word = typed.split(" ")[-1].lstrip("[{")
             assert await text_of(text) == f"{document}{typed.removesuffix(word)}{taken}", typed
         await text.press("Control+Space")
-        assert (await Axe().run(page)).violations_count == 0
+        assert await person.violations() == []
         await text.press("Escape")
         await text.press_sequentially("# ty")
         await expect(options).to_have_count(0)
@@ -156,7 +160,7 @@ async def pressed(text, *keys):
         await text.press(key)
 
 
-async def test_a_long_text_is_edited_as_a_whole_while_few_of_its_lines_have_elements(anyio_backend):
+async def test_a_long_text_is_edited_as_a_whole_while_few_of_its_lines_have_elements(chromium):
     mic = browser.Mic()
     lines = ["schema: tiercast/1", "roles:", *(f"  web{n}: {{type: greeter}}" for n in range(4_998))]
     shown = mic.revisions[0]
@@ -168,7 +172,7 @@ async def test_a_long_text_is_edited_as_a_whole_while_few_of_its_lines_have_elem
         await person.page.get_by_role("button", name="Plan").click()
         return (await person.sent(base.Verb.PLAN))["source"]["files"][0]["text"].split("\n")
 
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         await person.login()
         await person.go("change")
         page, text = person.page, person.page.get_by_label("Text of long.yaml")
@@ -187,14 +191,14 @@ async def test_a_long_text_is_edited_as_a_whole_while_few_of_its_lines_have_elem
         assert person.wrong == []
 
 
-async def test_a_change_in_several_steps_is_applied_as_one(anyio_backend):
+async def test_a_change_in_several_steps_is_applied_as_one(chromium):
     mic = browser.Mic()
     mic.answers[base.Verb.PLAN] = msgspec.structs.replace(
         mic.answers[base.Verb.PLAN],
         verdict="refused",
         steps=(steps.Step("n1 answers", msgspec.Raw(b"null")),),
     )
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         await person.login()
         await person.go("change")
         await person.page.get_by_role("button", name="Plan").click()
@@ -206,10 +210,10 @@ async def test_a_change_in_several_steps_is_applied_as_one(anyio_backend):
         assert sent["steps"] == -1
 
 
-async def test_what_is_typed_while_a_slow_answer_comes_is_not_lost(anyio_backend):
+async def test_what_is_typed_while_a_slow_answer_comes_is_not_lost(chromium):
     mic = browser.Mic()
     asked, answered = held_up(mic, base.Verb.APPLY)
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         await person.login()
         await person.go("change")
         page, text = person.page, person.page.get_by_label("Text of two-sites.yaml")
@@ -225,16 +229,16 @@ async def test_what_is_typed_while_a_slow_answer_comes_is_not_lost(anyio_backend
         await expect(text).to_contain_text("a: 1")
 
 
-async def test_what_is_dangerous_is_confirmed_by_typing(anyio_backend):
+async def test_what_is_dangerous_is_confirmed_by_typing(chromium):
     mic = browser.Mic()
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         page = person.page
         await page.add_init_script(LATE_EVENT)  # before the page listens itself
         await person.login()
         await person.go("revision/41")
         await page.get_by_text("Timing of the rollout").click()
         await expect(page.get_by_role("row").filter(has_text="commit").first).to_contain_text("ms")
-        assert (await Axe().run(page)).violations_count == 0
+        assert await person.violations() == []
         await page.get_by_role("button", name="Roll back to revision").click()
         await expect(page.get_by_role("dialog").get_by_role("button", name="Roll back")).to_be_disabled()
         await page.get_by_role("button", name="Cancel").click()
@@ -267,7 +271,7 @@ async def test_what_is_dangerous_is_confirmed_by_typing(anyio_backend):
 
 
 async def test_what_a_change_takes_away_is_confirmed_by_its_number_which_is_then_the_most_that_may_go(
-    anyio_backend,
+    chromium,
 ):
     mic = browser.Mic()
     gone = {"removals": {"sites": ["north"], "servers": 3, "roles": 2, "count": 5}}
@@ -278,7 +282,7 @@ async def test_what_a_change_takes_away_is_confirmed_by_its_number_which_is_then
     mic.answers[base.Verb.PLAN] = msgspec.structs.replace(
         mic.answers[base.Verb.PLAN], plan=msgspec.Raw(msgspec.json.encode(gone))
     )
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         await person.login()
         page = person.page
         dialog = page.get_by_role("dialog")
@@ -313,11 +317,11 @@ LATE_EVENT = """addEventListener("hashchange", (event) => {
 
 @pytest.mark.parametrize("before_the_page_hears_of_it", [False, True])
 async def test_a_late_answer_does_not_leave_the_page_that_is_open_by_then(
-    anyio_backend, before_the_page_hears_of_it
+    chromium, before_the_page_hears_of_it
 ):
     mic = browser.Mic()
     came, going_on = held_up(mic, base.Verb.ROLLBACK)
-    async with browser.opened(mic) as person:
+    async with chromium.opened(mic) as person:
         page = person.page
         await page.add_init_script(LATE_EVENT)  # before the page listens itself
         await person.login()

@@ -30,7 +30,7 @@ def test_a_page_says_that_the_coordinator_is_away_and_goes_on_when_it_is_back():
         running.start("c1")
         town.until(lambda: running.run("status").code == 0, "the API answers")
         link = running.run("web", "--print").out.strip()
-        opened = player.chromium.launch(executable_path=browser.CHROMIUM, args=["--no-sandbox"])
+        opened = player.chromium.launch(executable_path=browser.CHROMIUM, args=browser.ARGUMENTS)
         page = opened.new_page(ignore_https_errors=True)  # the CA of this system is known to no browser
         page.set_default_timeout(30_000)
         expect.set_options(timeout=30_000)

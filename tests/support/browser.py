@@ -5,7 +5,9 @@ import shutil
 
 import anyio
 import msgspec
+import pytest
 from aiohttp import test_utils
+from axe_playwright_python.base import AXE_SCRIPT
 from playwright.async_api import async_playwright, expect
 
 from coordinator import names
@@ -15,9 +17,12 @@ from coordinator.host import clock, metrics
 from tests.support import fake_mic
 
 CHROMIUM = shutil.which("chromium") or ""
+ARGUMENTS = ["--no-sandbox", "--disable-gpu"]  # without a graphics card, Chromium would emulate one
 WITHIN_S = 30.0
 """The longest wait for what a page shows or sends, on a busy machine."""
 expect.set_options(timeout=1000 * WITHIN_S)
+VIOLATIONS = """async () => (await axe.run({ resultTypes: ["violations"] })).violations.flatMap(
+  ({ id, nodes }) => nodes.map((node) => `${id}: ${node.html}: ${node.failureSummary}`))"""
 
 
 class Mic(fake_mic.FakeUpstream):
@@ -93,14 +98,46 @@ class Browser:
         await expect(self.page.get_by_role("heading", level=1)).to_be_visible()
         await expect(self.page.get_by_text("Loading…", exact=True)).to_have_count(0)
 
+    async def violations(self):
+        """Return the accessibility rules that the current page breaks. Axe is loaded once for each document."""
+        if not await self.page.evaluate("'axe' in window"):
+            await self.page.evaluate(f"{AXE_SCRIPT}\n;null")
+        return await self.page.evaluate(VIOLATIONS)
+
+
+class Chromium:
+    """A running browser. Each visit has its own web server, cookies and storage."""
+
+    def __init__(self, process):
+        self._process = process
+
+    @contextlib.asynccontextmanager
+    async def opened(self, mic, *, admin=True, **how):
+        app = server.application(
+            mic, clock.SystemClock(), clock.SystemRandom(), metrics.Metrics(), admin=admin
+        )
+        async with test_utils.TestServer(app) as served, await self._process.new_context(**how) as context:
+            yield Browser(await context.new_page(), str(served.make_url("")).rstrip("/"), mic)
+
 
 @contextlib.asynccontextmanager
-async def opened(mic, *, admin=True, **how):
-    app = server.application(mic, clock.SystemClock(), clock.SystemRandom(), metrics.Metrics(), admin=admin)
-    async with test_utils.TestServer(app) as served, async_playwright() as player:
-        browser = await player.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
-        try:
-            page = await (await browser.new_context(**how)).new_page()
-            yield Browser(page, str(served.make_url("")).rstrip("/"), mic)
-        finally:
-            await browser.close()
+async def launched():
+    async with (
+        async_playwright() as player,
+        await player.chromium.launch(executable_path=CHROMIUM, args=ARGUMENTS) as process,
+    ):
+        yield Chromium(process)
+
+
+@pytest.fixture(scope="module")
+async def shared(anyio_backend):
+    """One browser for all tests of a file, because starting it costs more than most of the tests."""
+    async with launched() as chromium:
+        yield chromium
+
+
+@contextlib.asynccontextmanager
+async def opened(mic, **how):
+    """Open the web UI in a browser that is started for this visit alone."""
+    async with launched() as chromium, chromium.opened(mic, **how) as person:
+        yield person
