@@ -3,15 +3,17 @@
 import msgspec
 
 from coordinator.apitypes import base
+from coordinator.apitypes import sso as single_sign_on
 
 
 class Login(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A login with a name and password, or with the code of a login link."""
+    """A login with a name and password, with the code of a login link, or through single sign-on."""
 
     name: str = ""
     domain: str = ""
     password: str = ""
     code: str = ""
+    sso: single_sign_on.Finish | None = None
 
     def __repr__(self) -> str:
         return f"Login({self.name!r})"

@@ -127,6 +127,7 @@ COMMANDS: dict[str, Listed] = {
         "people", f"{_COMMANDS}.context:context", "Choose which system the commands connect to"
     ),
     "admin": Listed("people", f"{_COMMANDS}.admin:admin", "Manage accounts and API tokens"),
+    "sso": Listed("people", f"{_COMMANDS}.sso:sso", "Configure single sign-on with OpenID Connect"),
     "secret": Listed("people", f"{_COMMANDS}.secret:secret", "Set, rotate, list and remove secrets"),
     "domains": Listed("people", f"{_COMMANDS}.domains:domains", "List, export and import domains"),
     "kv": Listed("keys", f"{_COMMANDS}.keys.kv:kv", "Read, write, watch and lock keys"),

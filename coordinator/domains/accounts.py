@@ -3,6 +3,9 @@
 Accounts are stored under `/domains/people/<domain>/<name>`, and tokens under `/domains/tokens/<id>`. Only the
 hash of a token is stored. A token never has more rights than its account currently has. Changing or removing an
 account updates its tokens in the same transaction, so one read is enough to authenticate a request.
+
+The tokens of single sign-on sessions have their own prefix. Released coordinators, which would ignore a session's
+site limit, do not read that prefix and therefore reject such a token.
 """
 
 import enum
@@ -15,6 +18,7 @@ from coordinator.store import port
 from coordinator.trust import tokens
 
 TOKENS = b"/domains/tokens/"
+SSO_SESSIONS = b"/private/sso/sessions/"
 PEOPLE = b"/domains/people/"
 ENTITIES = b"/domains/entities/"
 FIRST_NAME = "admin"
@@ -50,9 +54,23 @@ class Sites(msgspec.Struct, frozen=True, array_like=True):
     """Site names or shell patterns, separated by commas."""
     labels: str = ""
     """Conditions on the site's labels, separated by commas: `key=value`, `key!=value` or `key`."""
+    others: tuple[tuple[str, str], ...] = ()
+    """Further pairs of names and labels that a site may match instead. A single sign-on session has one pair for
+    each of the user's groups.
+    """
+
+    @property
+    def choices(self) -> tuple[tuple[str, str], ...]:
+        """All pairs of names and labels. A site must match one of the pairs."""
+        return (self.names, self.labels), *self.others
+
+    def joined(self, other: "Sites") -> "Sites":
+        """Return the limit that allows the sites of both limits."""
+        first, *others = dict.fromkeys((*self.choices, *other.choices))
+        return Sites(*first, tuple(others))
 
     def __str__(self) -> str:
-        return " with ".join(part for part in (self.names, self.labels) if part)
+        return " or ".join(" with ".join(filter(None, choice)) for choice in self.choices)
 
 
 class Person(msgspec.Struct, frozen=True):
@@ -115,6 +133,8 @@ class Kind(enum.StrEnum):
     """The token that `server init` creates. It has administrator rights until the first login."""
     LOGIN = "login"
     API = "api"
+    SSO = "sso"
+    """A login through the identity provider. The token belongs to no account."""
 
 
 class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -139,10 +159,12 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     """The highest rank that the token can have, even if its account is promoted."""
     sites: Sites | None = None
     """The sites to which the token's account is limited."""
+    groups: tuple[str, ...] = ()
+    """The groups from which a single sign-on session has its rights."""
 
     @property
     def key(self) -> bytes:
-        return token_key(self.id)
+        return SSO_SESSIONS + self.id.encode() if self.kind is Kind.SSO else token_key(self.id)
 
     def of(self, rank: Rank, sites: Sites | None = None) -> "TokenRecord":
         """Return the token's record after its account has been given this rank and these sites."""
@@ -243,7 +265,7 @@ def _person(record: TokenRecord, wall: float) -> Person:
 
 
 async def _token(store: port.Store, identifier: str, fallback: TokenRecord | None) -> TokenRecord | None:
-    item = await store.get(token_key(identifier))
+    item = await store.get(token_key(identifier)) or await store.get(SSO_SESSIONS + identifier.encode())
     if item is not None:
         return TOKEN.decode(item.value)
     if fallback is None or (await store.scan(TOKENS, limit=1)).items:
@@ -270,9 +292,18 @@ async def tokens_of(store: port.Store, domain: str = "", name: str = "") -> tupl
 
     The one-time secret from `server init` belongs to no account, even if an account has the same name.
     """
-    every = (TOKEN.decode(item.value) for item in (await store.scan(TOKENS)).items)
+    every = (*await _tokens_under(store, TOKENS), *await sso_sessions(store))
     own = (token for token in every if not name or (token.name == name and token.kind is not Kind.FIRST))
     return tuple(token for token in own if domain in {"", token.domain})
+
+
+async def sso_sessions(store: port.Store) -> tuple[TokenRecord, ...]:
+    """Return the tokens of all single sign-on sessions. There are at most `limits.SSO_SESSIONS`."""
+    return await _tokens_under(store, SSO_SESSIONS)
+
+
+async def _tokens_under(store: port.Store, prefix: bytes) -> tuple[TokenRecord, ...]:
+    return tuple(TOKEN.decode(item.value) for item in (await store.scan(prefix)).items)
 
 
 async def entities(store: port.Store, domain: str = "") -> tuple[EntityRecord, ...]:

@@ -11,7 +11,7 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.apitypes import base, secrets, stages
 from coordinator.config import secret_references
-from coordinator.domains import accounts
+from coordinator.domains import accounts, sso
 from coordinator.mic.config import secret_pins
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import request, submit
@@ -164,6 +164,11 @@ async def remove(
             raise errors.RefusedError(
                 f"the secret {name} is used by {wording.listing(roles)}",
                 hint="first apply a document in which no role names it",
+            )
+        if (settings := await sso.load(ctx.store)) is not None and settings.secret_name == name:
+            raise errors.RefusedError(
+                f"the secret {name} is the client secret of single sign-on",
+                hint="first name another secret with `tiercast sso configure --secret-name`, or run `tiercast sso disable`",
             )
         secret = await _existing(ctx, name)
         await ctx.commit(

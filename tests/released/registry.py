@@ -25,12 +25,13 @@ from coordinator.cli.http import api_client
 from coordinator.config import model, standby
 from coordinator.config.changes import change_summary, removal_guard
 from coordinator.config.compiler import source
-from coordinator.domains import accounts, login_limits
+from coordinator.domains import accounts, login_limits, sso
 from coordinator.hop import ledger
 from coordinator.host import contexts, settings
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.programs import describe
 from coordinator.mic.servers import rotate_keys, ws_certificate
+from coordinator.mic.sso import provider, tickets
 from coordinator.mic.state import (
     bootstrap,
     high_water_mark,
@@ -211,6 +212,8 @@ _MSGPACK: dict[str, Any] = {
     "value join line": join_tokens.Join,
     "value person": accounts.PersonRecord,
     "value token": accounts.TokenRecord,
+    "value single sign-on": sso.Settings,
+    "single sign-on ticket": tickets.Pending,
     "value entity": accounts.EntityRecord,
 }
 _JSON: dict[str, Any] = {
@@ -314,6 +317,7 @@ NOT_STORED = {
     "only its digest is stored": (rollout_summaries.Summaries,),
     "first part of any format": (format_number._Array,),
     "options of a command": (settings.Settings, apply.Choice, plan._Shape, parameters._Kind),
+    "OpenID Connect": (provider._Failure,),
     "API of etcd": (etcd_messages.Refusal, etcd_messages.WatchLine),
     "compiled before it is stored or sent; only its text is kept": (source.SourceDocument,),
     "part of a plan": (apply._Removing, removal_guard.Removals),

@@ -111,6 +111,12 @@ EXPECTED: dict[Verb, Who] = {
     Verb.TOKEN_CREATE: Who(A, False, True),
     Verb.TOKEN_RENEW: Who(V, False, None),
     Verb.TOKEN_REVOKE: Who(A, False, True),
+    Verb.SSO_SHOW: Who(A, True, False),
+    Verb.SSO_CONFIGURE: Who(A, True, True),
+    Verb.SSO_DISABLE: Who(A, True, True),
+    Verb.SSO_MAP: Who(A, True, True),
+    Verb.SSO_UNMAP: Who(A, True, True),
+    Verb.SSO_REVOKE: Who(A, True, True),
     Verb.DOMAINS: Who(V, False, False),
     Verb.ATTACH: Who(A, False, True),
     Verb.DETACH: Who(A, False, True),
@@ -123,7 +129,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.SECRET_REVEAL: Who(A, True, True),
     Verb.AUDIT: Who(A, True, False),
 }
-FOR_ANYONE = {Verb.LOGIN}
+FOR_ANYONE = {Verb.LOGIN, Verb.SSO_OFFER, Verb.SSO_START, Verb.SSO_FINISH}
 SCOPES = {
     "cfg": "cfg",
     "cfg-read": "cfg:r",

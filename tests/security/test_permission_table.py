@@ -88,6 +88,16 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("POST", "/api/admin/v1/login"): Permission.ANYONE,
     ("POST", "/api/admin/v1/login/first"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/logout"): Permission.VIEWER,
+    ("GET", "/sso/callback"): Permission.ANYONE,
+    ("GET", "/api/admin/v1/login/sso"): Permission.ANYONE,
+    ("POST", "/api/admin/v1/login/sso/start"): Permission.ANYONE,
+    ("POST", "/api/admin/v1/login/sso/finish"): Permission.ANYONE,
+    ("GET", "/api/admin/v1/sso"): Permission.ADMINISTRATOR,
+    ("POST", "/api/admin/v1/sso"): Permission.ADMINISTRATOR,
+    ("POST", "/api/admin/v1/sso/disable"): Permission.ADMINISTRATOR,
+    ("POST", "/api/admin/v1/sso/groups"): Permission.ADMINISTRATOR,
+    ("POST", "/api/admin/v1/sso/groups/remove"): Permission.ADMINISTRATOR,
+    ("POST", "/api/admin/v1/sso/sessions/revoke"): Permission.ADMINISTRATOR,
     ("GET", "/api/admin/v1/people"): Permission.VIEWER,
     ("POST", "/api/admin/v1/people"): Permission.ADMINISTRATOR,
     ("DELETE", "/api/admin/v1/people/{domain}/{name}"): Permission.ADMINISTRATOR,
@@ -144,7 +154,13 @@ def test_one_verb_needs_the_same_permission_wherever_it_is_asked() -> None:
     assert {verb: some for verb, some in needed.items() if len(some) != 1} == {}
 
 
-OF_ONESELF = {base.Verb.LOGIN, base.Verb.LOGOUT, base.Verb.PERSON_PASSWORD, base.Verb.TOKEN_RENEW}
+OF_ONESELF = {
+    base.Verb.LOGIN,
+    base.Verb.SSO_FINISH,
+    base.Verb.LOGOUT,
+    base.Verb.PERSON_PASSWORD,
+    base.Verb.TOKEN_RENEW,
+}
 """Change what is the caller's own, and nothing of the system."""
 
 

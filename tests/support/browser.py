@@ -12,7 +12,7 @@ from playwright.async_api import async_playwright, expect
 
 from coordinator import names
 from coordinator.api.http import server
-from coordinator.apitypes import base, views
+from coordinator.apitypes import base, routes, views
 from coordinator.host import clock, metrics
 from tests.support import fake_mic
 
@@ -40,7 +40,8 @@ class Mic(fake_mic.FakeUpstream):
         return msgspec.json.decode(msgspec.msgpack.decode(data, type=base.Call).body)
 
     async def ask(self, verb, data):
-        if verb != base.Verb.LOGIN and not msgspec.msgpack.decode(data, type=base.Call).token:
+        is_open = routes.BY_VERB[verb].permission is routes.Permission.ANYONE
+        if not is_open and not msgspec.msgpack.decode(data, type=base.Call).token:
             return "unauthenticated", msgspec.json.encode(base.Problem("unauthenticated", "no token"))
         if verb == base.Verb.SHOW:
             self.answers[verb] = self.revisions[self.wanted(data).get("revision", 0)]

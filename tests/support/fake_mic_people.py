@@ -3,7 +3,7 @@
 from typing import Any
 
 from coordinator import names
-from coordinator.apitypes import base, people
+from coordinator.apitypes import base, people, sso
 
 MADE = 1_700_000_000.0
 ISSUED = people.Issued(
@@ -65,11 +65,39 @@ STRANGER = audited(
     7, who="", verb="people.login", outcome="unauthenticated", detail="wrong name or password (for 'x@acme')"
 )
 PAGE = people.AuditPage((audited(9), REFUSED, STRANGER), 3, 9, 7, True)
+SSO = sso.SettingsView(
+    issuer="https://login.example.com",
+    client_id="tiercast",
+    secret_name="sso/client",
+    ca_pem="",
+    web_urls=("https://tiercast.example.com:8443",),
+    oidc_scopes=("email", "profile"),
+    username_claim="email",
+    groups_claim="groups",
+    display_name="",
+    session_ttl_s=43200.0,
+    groups=(
+        sso.GroupView("platform", "administrator"),
+        sso.GroupView("support", "operator", people.SiteLimitView("north")),
+    ),
+    sessions=3,
+)
 Verb = base.Verb
 GOOD: dict[str, Any] = {
     Verb.LOGIN: ISSUED,
     Verb.CLAIM: ISSUED,
     Verb.LOGOUT: people.Done("ada is logged out"),
+    Verb.SSO_OFFER: sso.Offer(enabled=False),
+    Verb.SSO_START: sso.Started("https://login.example.com/authorize?state=5e", "5e", "ticket", 600.0),
+    Verb.SSO_FINISH: ISSUED,
+    Verb.SSO_SHOW: SSO,
+    Verb.SSO_CONFIGURE: people.Done(
+        "single sign-on uses https://login.example.com with the client ID tiercast"
+    ),
+    Verb.SSO_DISABLE: people.Done("turned single sign-on off; ended 3 sessions"),
+    Verb.SSO_MAP: people.Done("members of platform have the role administrator"),
+    Verb.SSO_UNMAP: people.Done("removed the mapping of platform"),
+    Verb.SSO_REVOKE: people.Done("logged out sso:ada@example.com; ended 1 session"),
     Verb.PEOPLE: people.PeopleView((ADA, CI)),
     Verb.PERSON_ADD: people.Done("ci of acme was added, viewer"),
     Verb.PERSON_REMOVE: people.Done("ci of acme was removed, and 1 token with them"),

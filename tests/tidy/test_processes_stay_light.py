@@ -53,3 +53,7 @@ def test_a_role_type_is_looked_up_without_what_is_heavy() -> None:
     types = [name for name in modules("coordinator/runtime") if name == "coordinator.runtime.types"]
     types += [name for name in modules("nodeagent/roles") if name.endswith("_type")]
     assert complaint(types) == ""
+
+
+def test_a_coordinator_loads_the_libraries_of_single_sign_on_only_when_they_are_needed() -> None:
+    assert complaint(["coordinator.mic.service"], ("joserfc", "aiohttp")) == ""

@@ -20,7 +20,8 @@ from coordinator.propagation.parent import requests
 ENDING = frozenset(
     (
         base.Verb.LOGOUT, base.Verb.TOKEN_REVOKE, base.Verb.PERSON_REMOVE, base.Verb.PERSON_ROLE,
-        base.Verb.PERSON_PASSWORD,
+        base.Verb.PERSON_PASSWORD, base.Verb.SSO_CONFIGURE, base.Verb.SSO_DISABLE, base.Verb.SSO_MAP,
+        base.Verb.SSO_UNMAP, base.Verb.SSO_REVOKE,
     )
 )  # fmt: skip
 """The operations after which a token may have lost its rights."""

@@ -29,7 +29,7 @@ from coordinator.api.http import (
 from coordinator.api.requests import bodies, build, parameters
 from coordinator.api.responses import headers as responses_headers
 from coordinator.api.responses import problems, statuses
-from coordinator.apitypes import base, routes, views
+from coordinator.apitypes import base, routes, sso, views
 from coordinator.host import metrics
 from coordinator.support import trace_context
 
@@ -97,6 +97,7 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     app.router.add_get("/pages/{name}", functools.partial(_page, shown))
     if admin:
         sessions = session.Sessions(asks, random)
+        app.router.add_get(sso.CALLBACK, functools.partial(_callback, shown))
         app.router.add_get("/session", functools.partial(_named, sessions.shown))
         app.router.add_post("/session", functools.partial(_named, sessions.login))
         app.router.add_delete("/session", functools.partial(_named, sessions.logout))
@@ -312,6 +313,13 @@ async def _welcome(shown: pages.Pages, text: str, request: web.Request) -> web.R
 
 async def _page(shown: pages.Pages, request: web.Request) -> web.Response:
     return shown.answer(request, request.match_info["name"])
+
+
+async def _callback(shown: pages.Pages, request: web.Request) -> web.Response:
+    """Serve the web UI, which finishes the login. The address contains a code, so the browser must not cache it."""
+    response = shown.answer(request, pages.INDEX)
+    response.headers[hdrs.CACHE_CONTROL] = "no-store"
+    return response
 
 
 async def _named(

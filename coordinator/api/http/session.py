@@ -77,16 +77,19 @@ class Sessions:
         self._links: collections.OrderedDict[str, tuple[float, str]] = collections.OrderedDict()
 
     async def login(self, request: web.Request, request_id: str) -> web.Response:
-        """Log in with a password or a one-time code, and set the session cookie. Raises `TiercastError`."""
+        """Log in with a password, a one-time code or single sign-on, and set the session cookie. Raises
+        `TiercastError`.
+        """
         from_here = request.headers.get("Sec-Fetch-Site", "none") in _HERE
         if request.content_type != parameters.JSON or not from_here:
             raise errors.NotAllowedError("logins are only accepted from this server's own web UI")
         arguments = await _login(request)
         if arguments.code:
             return _let_in(_LENT + self._redeemed(arguments.code), 0.0)
-        wanted = people.Login(name=arguments.name, domain=arguments.domain, password=arguments.password)
-        made = await self._asked(base.Verb.LOGIN, request, ("", request_id), wanted, people.Issued)
-        return _let_in(_OWN + made.token, made.expires - self._upward.clock.wall())
+        verb = base.Verb.LOGIN if arguments.sso is None else base.Verb.SSO_FINISH
+        password = people.Login(name=arguments.name, domain=arguments.domain, password=arguments.password)
+        issued = await self._asked(verb, request, ("", request_id), arguments.sso or password, people.Issued)
+        return _let_in(_OWN + issued.token, issued.expires - self._upward.clock.wall())
 
     async def link(self, request: web.Request, request_id: str) -> web.Response:
         """Create a one-time code with which a browser can log in with the caller's token. Raises `TiercastError`."""
@@ -151,7 +154,7 @@ async def _login(request: web.Request) -> sessions.Login:
         return msgspec.json.decode(body, type=sessions.Login)
     except (msgspec.DecodeError, UnicodeDecodeError):  # its text may hold the password
         raise errors.UsageError(
-            "a login request must contain either name, domain and password, or code"
+            "a login request must contain either name, domain and password, or code, or sso"
         ) from None
 
 

@@ -4,7 +4,7 @@ import { CFG, get, send, session } from "./api.js";
 import { card, empty, heading, linkButton, loading, trouble } from "./components.js";
 import { h, show } from "./dom.js";
 import { live } from "./live.js";
-import { login } from "./login.js";
+import { login, loginFromAddress } from "./login.js";
 import { access } from "./access.js";
 import { artifact, artifacts } from "./artifacts.js";
 import { audit } from "./audit.js";
@@ -193,15 +193,7 @@ addEventListener("hashchange", () => {
 });
 document.addEventListener("logged-out", () => who && out());
 
-// The link from `tiercast web` contains a one-time login code, which must not stay in the browser's history.
-const code = location.hash.match(/^#login=(.+)$/)?.[1];
-if (code) {
-  window.history.replaceState(null, "", "/");
-  try {
-    await send("POST", "/session", { code });
-  } catch (problem) {
-    out();
-    main.prepend(trouble(problem));
-  }
-}
-if (!code || !main.querySelector("form")) await start();
+loginFromAddress().then(start, (problem) => {
+  out();
+  main.prepend(trouble(problem));
+});

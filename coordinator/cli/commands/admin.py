@@ -75,12 +75,12 @@ def add(  # noqa: PLR0913 one parameter per option
     password = "" if no_password else password_prompt.chosen(console, from_stdin=from_stdin, whose=name)
     body = {"name": name, "domain": domain, "role": role, "password": password, "note": note}
     ask = api_client.post(
-        PEOPLE, msgspec.json.encode({**body, **_limit(sites, labels)}), console.random.token(16)
+        PEOPLE, msgspec.json.encode({**body, **site_limit(sites, labels)}), console.random.token(16)
     )
     return done(console, client.call(ask), form)
 
 
-def _limit(sites: tuple[str, ...], labels: tuple[str, ...]) -> dict[str, people.SiteLimit]:
+def site_limit(sites: tuple[str, ...], labels: tuple[str, ...]) -> dict[str, people.SiteLimit]:
     """Return the request field for `--site` and `--label`. If neither option is given, the field is omitted so
     that older coordinators accept the request.
     """
@@ -116,14 +116,17 @@ def list_people(domain: str, form: str) -> int:
     return exits.Exit.OK
 
 
+def role_at(role: str, sites: people.SiteLimit | None) -> str:
+    """Return a role with its site limit, as lists show it."""
+    return role if sites is None else f"{role} at {' with '.join(filter(None, (sites.site, sites.label)))}"
+
+
 def _person(person: people.PersonView, *, wide: bool) -> tuple[str, ...]:
     created = (printing.moment(person.made), person.by) if wide else ()
     return (
         person.name,
         person.domain,
-        person.role
-        if person.sites is None
-        else f"{person.role} at {' with '.join(filter(None, (person.sites.site, person.sites.label)))}",
+        role_at(person.role, person.sites),
         "yes" if person.password else "no",
         str(person.tokens),
         *created,
@@ -173,7 +176,7 @@ def role(  # noqa: PLR0913 one parameter per option
     console = session.current()
     client = console.client()
     body = msgspec.json.encode(
-        {"role": role, **({"sites": people.SiteLimit()} if all_sites else _limit(sites, labels))}
+        {"role": role, **({"sites": people.SiteLimit()} if all_sites else site_limit(sites, labels))}
     )
     ask = api_client.post(f"{_of(client, name, domain)}/role", body, console.random.token(16))
     return done(console, client.call(ask), form)

@@ -9,7 +9,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, people
-from coordinator.cli import exits, options, password_prompt, session
+from coordinator.cli import exits, options, password_prompt, session, sso_login
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.host import contexts
@@ -21,23 +21,86 @@ HIDDEN = "token"
 
 
 @click.command(
-    epilog=options.examples("tiercast login ada", "tiercast login bea@branch --server https://10.1.0.11:8443")
+    epilog=options.examples(
+        "tiercast login ada",
+        "tiercast login bea@branch --server https://10.1.0.11:8443",
+        "tiercast login --sso",
+    )
 )
 @click.argument("name", required=False, metavar="[NAME[@DOMAIN]]")
 @click.option(
     "--ttl", type=options.Duration(), default="12h", show_default=True, help="Stay logged in for this long."
 )
 @password_prompt.from_stdin
+@click.option("--sso", is_flag=True, help="Log in through the identity provider (single sign-on).")
+@click.option(
+    "--no-browser", is_flag=True, help="With --sso, print the provider's address without opening it."
+)
+@click.option("--port", type=click.IntRange(1, 65535), metavar="PORT",
+              help=f"With --sso, receive the provider's redirect on this port of 127.0.0.1 [default: {sso_login.PORT}].")  # fmt: skip
 @options.system
 @printing.output("table", "json", "yaml", "name")
-def login(name: str | None, ttl: float, form: str, *, from_stdin: bool) -> int:
+def login(  # noqa: PLR0913 one parameter per option
+    name: str | None,
+    ttl: float,
+    form: str,
+    *,
+    from_stdin: bool,
+    sso: bool = False,
+    no_browser: bool = False,
+    port: int | None = None,
+) -> int:
     """Log in and store the token in the current context.
 
     The first login after `server init` creates the administrator's account.
     """
+    if sso and (name is not None or from_stdin):
+        raise errors.UsageError(
+            "--sso takes no name and no password, because the identity provider asks for them"
+        )
+    if not sso and (no_browser or port is not None):
+        raise errors.UsageError("--no-browser and --port can only be used with --sso")
     console = session.current()
     client, context = console.client(), _context(console)
     first = _is_first(client)
+    if sso and first:
+        raise errors.RefusedError(
+            "logging in with --sso would replace the one-time secret of `server init` in this context",
+            hint="run `tiercast login` first to create a local administrator, who can log in while the provider is down",
+        )
+    if sso:
+        is_default = (
+            click.get_current_context().get_parameter_source("ttl") is click.core.ParameterSource.DEFAULT
+        )
+        answer = sso_login.login(
+            console, None if is_default else ttl, port or sso_login.PORT, browser=not no_browser
+        )
+    else:
+        answer = _with_password(console, client, name, ttl, first=first, from_stdin=from_stdin)
+    issued = answer.as_(people.Issued)
+    _remember(console, context, issued.token)
+    plain = {key: value for key, value in msgspec.to_builtins(issued).items() if key != HIDDEN}
+    structured = printing.structured(form, msgspec.json.encode(plain))
+    if structured is not None:
+        console.say(structured)
+    elif form == "name":
+        console.say(issued.name)
+    console.message(
+        f"logged in as {issued.name} ({issued.role} in domain {issued.domain}) until {printing.moment(issued.expires)}"
+    )
+    return exits.Exit.OK
+
+
+def _with_password(
+    console: session.Session,
+    client: api_client.Client,
+    name: str | None,
+    ttl: float,
+    *,
+    first: bool,
+    from_stdin: bool,
+) -> api_client.Answer:
+    """Log in to a local account, or create the first one, and return the response that contains the token."""
     if name is None and not (first and from_stdin):
         name = password_prompt.prompt(console, "name", FIRST_NAME if first else "")
     given, _, domain = (name or FIRST_NAME).partition("@")
@@ -55,18 +118,7 @@ def login(name: str | None, ttl: float, form: str, *, from_stdin: bool) -> int:
         body = msgspec.json.encode({**owner, "password": password, "ttl_s": ttl})
         return client.call(api_client.post(path, body, console.random.token(16)))
 
-    issued = password_prompt.proven(readings, ask).as_(people.Issued)
-    _remember(console, context, issued.token)
-    plain = {key: value for key, value in msgspec.to_builtins(issued).items() if key != HIDDEN}
-    structured = printing.structured(form, msgspec.json.encode(plain))
-    if structured is not None:
-        console.say(structured)
-    elif form == "name":
-        console.say(issued.name)
-    console.message(
-        f"logged in as {issued.name} ({issued.role} in domain {issued.domain}) until {printing.moment(issued.expires)}"
-    )
-    return exits.Exit.OK
+    return password_prompt.proven(readings, ask)
 
 
 def _is_first(client: api_client.Client) -> bool:

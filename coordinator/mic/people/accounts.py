@@ -13,7 +13,7 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.apitypes import people as apitypes_people
-from coordinator.domains import accounts, password_workers, scopes
+from coordinator.domains import accounts, password_workers, scopes, sso
 from coordinator.host import durations
 from coordinator.mic.people import last_administrator, site_limits
 from coordinator.mic.request import context
@@ -101,6 +101,11 @@ def note_meant(note: str) -> str:
 
 async def find(ctx: context.RequestContext, domain: str, name: str) -> accounts.PersonRecord:
     """Return the account. Raises `NotFoundError`."""
+    if name.startswith(sso.NAME_PREFIX):
+        raise errors.NotFoundError(
+            f"{name[:130]!r} logs in through single sign-on, and has no account, password or API tokens",
+            hint="manage such users with `tiercast sso`; for an API token, name an account from `tiercast admin list`",
+        )
     person = await accounts.find(ctx.store, domain, name)
     if person is None:
         raise errors.NotFoundError(

@@ -16,6 +16,7 @@ from coordinator.mic.people import last_administrator, program_certificates
 from coordinator.mic.request import context, permissions
 from coordinator.mic.servers import enroll
 from coordinator.store import commands
+from coordinator.support import wording
 from coordinator.trust import tokens
 
 TTL_MIN_S = 60.0
@@ -32,14 +33,16 @@ class Wanted(msgspec.Struct, frozen=True):
     """The maximum rank; None for the rank of the account."""
     scopes: accounts.Scopes = ()
     note: str = ""
+    groups: tuple[str, ...] = ()
+    """The groups from which a single sign-on session has its rights."""
 
 
-def ttl(seconds: float, most: float) -> float:
+def ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") -> float:
     """Validate a token's lifetime. Raises `UsageError`."""
     if not TTL_MIN_S <= seconds <= most:
         raise errors.UsageError(
             f"invalid token lifetime: {seconds:g} s (must be between {TTL_MIN_S:.0f} s and {most / 86400:.0f} days)",
-            hint="for example, use --ttl 12h or --ttl 90d",
+            hint=f"for example, use {example}",
         )
     return seconds
 
@@ -63,12 +66,25 @@ async def made(
     gone = [*expired, *repeated, *_too_many(person, [token for token in own if token not in repeated])]
     if len(every) - len(gone) >= limits.TOKENS:
         raise errors.NoSpaceError(f"the system has reached its limit of {limits.TOKENS} tokens")
+    if wanted.kind is accounts.Kind.SSO:
+        _check_sessions(every, {token.id for token in gone})
     cap = wanted.rank or person.rank
     record = accounts.TokenRecord(
         new.id, tokens.digest(new.text), person.name, cap, wall, person.domain, wanted.kind,
         wall + wanted.ttl_s, wanted.scopes, wanted.note, caller.name, caller.request, cap, person.sites,
+        wanted.groups,
     )  # fmt: skip
     return record, new, [*keeping.drops(gone), *keeping.puts(record)]
+
+
+def _check_sessions(every: tuple[accounts.TokenRecord, ...], gone: set[str]) -> None:
+    """Raise `NoSpaceError` if there is no space for another single sign-on session."""
+    sessions = [token for token in every if token.kind is accounts.Kind.SSO and token.id not in gone]
+    if len(sessions) >= limits.SSO_SESSIONS:
+        raise errors.NoSpaceError(
+            f"too many single sign-on sessions (limit {limits.SSO_SESSIONS:,})",
+            hint="try again later, or ask an administrator to end sessions with `tiercast sso revoke`",
+        )
 
 
 def _too_many(person: accounts.PersonRecord, own: list[accounts.TokenRecord]) -> list[accounts.TokenRecord]:
@@ -77,7 +93,7 @@ def _too_many(person: accounts.PersonRecord, own: list[accounts.TokenRecord]) ->
     """
     if len(own) < limits.TOKENS_PER_PERSON:
         return []
-    logins = [token for token in own if token.kind is accounts.Kind.LOGIN]
+    logins = [token for token in own if token.kind in {accounts.Kind.LOGIN, accounts.Kind.SSO}]
     if not logins:
         raise errors.RefusedError(
             f"{person.name} has reached the limit of {limits.TOKENS_PER_PERSON} tokens per account",
@@ -139,11 +155,11 @@ async def create(
     return msgspec.structs.replace(answer, certificate_pem=pem, ca_pem=ca_pem)
 
 
-def _scopes(texts: tuple[str, ...], person: accounts.Person) -> accounts.Scopes:
-    """Parse and validate the scopes of a new token. Raises `UsageError` or `NotAllowedError`."""
+def parse_scopes(texts: tuple[str, ...], inherited: accounts.Scopes = ()) -> accounts.Scopes:
+    """Parse and validate a list of scopes. `inherited` applies if the list is empty. Raises `UsageError`."""
     if len(texts) > limits.SCOPES_PER_TOKEN:
         raise errors.UsageError(f"too many scopes: {len(texts)} (limit {limits.SCOPES_PER_TOKEN})")
-    held = tuple(scopes.parse(text) for text in texts) or person.scopes
+    held = tuple(scopes.parse(text) for text in texts) or inherited
     for scope in held:
         if scope.area not in permissions.AREAS:
             have = f"have {', '.join(sorted(permissions.AREAS))}"
@@ -155,6 +171,12 @@ def _scopes(texts: tuple[str, ...], person: accounts.Person) -> accounts.Scopes:
                 f"the scope {str(scope)!r} must specify the highest role that the token may grant",
                 hint=f"use {ways}; or use {scope.area}:r for read-only access",
             )
+    return held
+
+
+def _scopes(texts: tuple[str, ...], person: accounts.Person) -> accounts.Scopes:
+    """Return the scopes of a token that `person` creates. Raises `UsageError` or `NotAllowedError`."""
+    held = parse_scopes(texts, person.scopes)
     if not scopes.within(held, person.scopes):
         raise errors.NotAllowedError(
             f"a token cannot create a token with wider scopes than its own ({', '.join(map(str, person.scopes))})"
@@ -173,12 +195,16 @@ async def listed(
     return apitypes_people.TokensView(
         tuple(
             apitypes_people.TokenView(
-                token.id, token.name, token.domain, token.rank.word, str(token.kind), tuple(map(str, token.scopes)), token.note,
+                token.id, token.name, token.domain, token.rank.word, str(token.kind), tuple(map(str, token.scopes)), _note(token),
                 token.made, token.by, token.expires, token.expired(wall),
             )
             for token in sorted(result, key=lambda token: (token.domain, token.name, token.made))
         )
     )  # fmt: skip
+
+
+def _note(token: accounts.TokenRecord) -> str:
+    return f"groups: {wording.listing(token.groups)}" if token.groups else token.note
 
 
 async def revoke(

@@ -26,6 +26,14 @@ INLINE_DIGEST_BYTES = 1024 * 1024  # 2 ms
 _LOG = logs.Log("mic")
 
 
+class DeniedError(errors.NotAllowedError):
+    """A user has proved their identity without a token, but may not log in. The audit log names the user."""
+
+    def __init__(self, name: str, message: str, hint: str) -> None:
+        super().__init__(message, hint=hint)
+        self.name = name
+
+
 class Reception:
     """Authenticates callers and audits refusals."""
 
@@ -60,6 +68,8 @@ class Reception:
 
     async def refused(self, caller: context.Caller, error: errors.TiercastError, *, mutates: bool) -> None:
         """Audit a rejection, subject to the rate limit. Never raises."""
+        if isinstance(error, DeniedError):
+            caller = msgspec.structs.replace(caller, name=error.name)
         _LOG.info("refused", who=caller.name, source=caller.source, verb=caller.verb, code=error.code)
         if caller.name and not mutates and not isinstance(error, errors.NotAllowedError):
             return

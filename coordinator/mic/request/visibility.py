@@ -25,12 +25,12 @@ def sites(ctx: context.RequestContext, person: accounts.Person) -> frozenset[nam
 
 def within(document: model.Document, limit: accounts.Sites) -> frozenset[names.SiteName]:
     """Return the sites that an account's limit selects. Only the labels of sites count, not those of servers."""
-    conditions = limit.labels.split(",") if limit.labels else ()
     return frozenset(
         name
+        for patterns, labels in limit.choices
         for name, site in document.sites.items()
-        if selection.matches(name, limit.names)
-        and all(_meets(site.labels, condition) for condition in conditions)
+        if selection.matches(name, patterns)
+        and (not labels or all(_meets(site.labels, condition) for condition in labels.split(",")))
     )
 
 

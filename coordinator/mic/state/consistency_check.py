@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from coordinator import errors, names
+from coordinator.domains import accounts, sso
 from coordinator.mic.state import chunks, join_tokens, rollout_store, secret_index
 from coordinator.mic.state import keys as state_keys
 from coordinator.mic.state import records as state_records
@@ -37,6 +38,8 @@ _VALUES: tuple[tuple[bytes, Callable[[bytes], object]], ...] = (
     (state_keys.EVENTS, state_records.EVENTS.decode),
     (state_keys.AUDIT_NEXT, int),
     (secret_index.PREFIX, secret_index.SECRET.decode),
+    (sso.SETTINGS, sso.STORED.decode),
+    (accounts.SSO_SESSIONS, accounts.TOKEN.decode),
     (join_tokens.PREFIX, join_tokens.ENTRY.decode),
 )
 

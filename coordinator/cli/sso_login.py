@@ -1,0 +1,138 @@
+"""Logs the command line in through the identity provider.
+
+The provider redirects the user's browser to a port on the loopback interface (RFC 8252). If the browser runs on
+another machine, the redirect fails there, and the user pastes its address instead. The command waits for both.
+"""
+
+import contextlib
+import os
+import queue
+import sys
+import threading
+import urllib.parse
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import sso
+from coordinator.cli import session
+from coordinator.cli.http import api_client
+from coordinator.support import redaction
+
+LOGIN = f"{api_client.ADMIN}/login/sso"
+PORT = 8250  # fixed, because many providers compare the port of a redirect URI too
+FAILOVER_S = 60.0  # many providers let an authorization code expire after this time
+RETRY_S = 1.0
+ADDRESS_BYTES = 32 * 1024
+_NO_COORDINATOR = frozenset({errors.NoCoordinatorError.code, errors.NoQuorumError.code})
+_Redirects = queue.SimpleQueue[str | None]
+"""Receives the query of each redirect or pasted address, and None when standard input ends."""
+
+
+def origin(port: int) -> str:
+    """Return the address at which the command waits for the provider's redirect."""
+    return f"http://127.0.0.1:{port}"
+
+
+def login(console: session.Session, ttl_s: float | None, port: int, *, browser: bool) -> api_client.Answer:
+    """Run one login, and return the response that contains the token. Raises `TiercastError`."""
+    client = console.client()
+    start = msgspec.json.encode(sso.Start(origin(port)))
+    started = client.call(api_client.post(f"{LOGIN}/start", start, console.random.token(16))).as_(sso.Started)
+    redirects: _Redirects = queue.SimpleQueue()
+    with _listening(console, port, started.state, redirects) as is_listening:
+        console.message(f"log in at this address:\n\n  {started.url}\n")
+        if browser and is_listening and _has_browser(console.environment):
+            threading.Thread(target=_open, args=(started.url,), daemon=True).start()
+        console.message(
+            f"If your browser runs on another machine, it ends at {origin(port)} and cannot load that page.\n"
+            "In that case, copy the address from the browser's address bar, paste it here and press Enter."
+        )
+        threading.Thread(target=_read_pasted, args=(console, redirects), daemon=True).start()
+        query = _wait(console, started, redirects, is_listening=is_listening)
+    request = {"ticket": started.ticket, "query": query, **({} if ttl_s is None else {"ttl_s": ttl_s})}
+    ask = api_client.post(f"{LOGIN}/finish", msgspec.json.encode(request), console.random.token(16))
+    deadline = console.clock.monotonic() + FAILOVER_S
+    while True:
+        try:
+            return client.call(ask)
+        except api_client.ProblemError as problem:
+            if problem.problem.code not in _NO_COORDINATOR or console.clock.monotonic() >= deadline:
+                raise
+        console.progress("waiting for a coordinator")
+        console.sleep(RETRY_S)
+
+
+def _wait(
+    console: session.Session, started: sso.Started, redirects: _Redirects, *, is_listening: bool
+) -> str:
+    """Return the query of the redirect that belongs to this login."""
+    deadline = console.clock.monotonic() + started.seconds
+    while True:
+        try:
+            query = redirects.get(timeout=max(0.0, deadline - console.clock.monotonic()))
+        except queue.Empty:
+            raise errors.TimedOutError(
+                f"the login was not completed within {started.seconds / 60:.0f} minutes",
+                hint="run `tiercast login --sso` again",
+            ) from None
+        if query is None:
+            if not is_listening:
+                raise errors.UsageError(
+                    "standard input ended before an address was pasted", hint="choose a free port with --port"
+                )
+        elif _belongs(query, started.state):
+            return query
+        else:
+            console.message("this is not the address at which this login ended; paste the whole address")
+
+
+def _belongs(query: str, state: str) -> bool:
+    values = dict(urllib.parse.parse_qsl(query))
+    return values.get("state") == state and ("code" in values or "error" in values)
+
+
+@contextlib.contextmanager
+def _listening(console: session.Session, port: int, state: str, redirects: _Redirects) -> Iterator[bool]:
+    """Accept the provider's redirect in the background. The context's value is False if the port is unavailable."""
+    from coordinator.cli.http import redirect_listener  # noqa: PLC0415 a password login does not need a server
+
+    def accept(query: str) -> bool:
+        return _belongs(query, state)
+
+    try:
+        listener = redirect_listener.Listener(port, accept, redirects.put)
+    except OSError as problem:
+        console.message(
+            f"cannot listen on port {port} ({redaction.reason(problem)}), so paste the address instead"
+        )
+        listener = None
+    with contextlib.nullcontext() if listener is None else listener.running():
+        yield listener is not None
+
+
+def _read_pasted(console: session.Session, redirects: _Redirects) -> None:
+    # Python aborts at exit if a thread is still reading from the buffered standard input, so use the raw stream.
+    stream = getattr(console.stdin, "raw", console.stdin)
+    with contextlib.suppress(OSError, ValueError):
+        # Reading from the terminal would stop a background job.
+        if not stream.isatty() or os.tcgetpgrp(stream.fileno()) == os.getpgrp():
+            while line := stream.readline(ADDRESS_BYTES):
+                if address := line.decode(errors="replace").strip().strip("'\""):
+                    redirects.put(address.partition("?")[2].partition("#")[0])
+    redirects.put(None)
+
+
+def _has_browser(environment: Mapping[str, str]) -> bool:
+    """Return whether the user would see a browser. Without a display, Python would start a text browser."""
+    if any(environment.get(name) for name in ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY")):
+        return True
+    return sys.platform == "darwin" and not environment.get("SSH_CONNECTION")
+
+
+def _open(url: str) -> None:
+    import webbrowser  # noqa: PLC0415 a password login does not need it
+
+    with contextlib.suppress(webbrowser.Error):
+        webbrowser.open(url)

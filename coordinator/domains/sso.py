@@ -1,0 +1,87 @@
+"""Defines the stored settings of single sign-on, and decides which rights a user's groups grant.
+
+A user of the identity provider has no account. The user's sessions are tokens whose name starts with
+`NAME_PREFIX`. The name of an account cannot contain a colon, so such a user is never mistaken for an account.
+"""
+
+import functools
+from collections.abc import Collection
+
+import msgspec
+
+from coordinator import limits
+from coordinator.domains import accounts, scopes
+from coordinator.store import port
+
+SETTINGS = b"/private/sso/settings"
+NAME_PREFIX = "sso:"
+
+
+class Grant(msgspec.Struct, frozen=True):
+    """A role with its optional limits."""
+
+    rank: accounts.Rank
+    sites: accounts.Sites | None = None
+    scopes: accounts.Scopes = ()
+
+
+class Settings(msgspec.Struct, frozen=True):
+    """The identity provider and the group mappings. `apitypes.sso.Configure` describes the fields."""
+
+    issuer: str = ""
+    client_id: str = ""
+    secret_name: str = ""
+    ca_pem: str = ""
+    web_urls: tuple[str, ...] = ()
+    oidc_scopes: tuple[str, ...] = ("email", "profile")
+    username_claim: str = "email"
+    groups_claim: str = "groups"
+    display_name: str = ""
+    session_ttl_s: float = limits.LOGIN_TTL_S
+    groups: dict[str, Grant] = {}
+
+    @property
+    def identity_source(self) -> tuple[str, ...]:
+        """The settings that determine who a user is. If one of them changes, all sessions and logins end."""
+        return self.issuer, self.client_id, self.username_claim, self.groups_claim
+
+    def grant(self, groups: Collection[str]) -> Grant | None:
+        """Return the rights of a member of these groups, or None if none of the groups is mapped.
+
+        The highest role applies. The mappings with that role are combined in the order of the groups' names.
+        """
+        grants = [self.groups[group] for group in sorted(groups) if group in self.groups]
+        if not grants:
+            return None
+        highest = max(grant.rank for grant in grants)
+        return functools.reduce(_combined, (grant for grant in grants if grant.rank is highest))
+
+
+def _combined(first: Grant, second: Grant) -> Grant:
+    """Return the union of two grants of the same role.
+
+    A token has one site limit and one list of scopes. If the grants differ in both, a union would allow the scopes
+    of one grant at the sites of the other, so the first grant applies alone.
+    """
+    if _covers(first, second):
+        return first
+    if _covers(second, first):
+        return second
+    if first.sites == second.sites:
+        return Grant(first.rank, first.sites, tuple(dict.fromkeys((*first.scopes, *second.scopes))))
+    if set(first.scopes) == set(second.scopes) and first.sites is not None and second.sites is not None:
+        return Grant(first.rank, first.sites.joined(second.sites), first.scopes)
+    return first
+
+
+def _covers(wide: Grant, narrow: Grant) -> bool:
+    return wide.sites in {None, narrow.sites} and scopes.within(narrow.scopes, wide.scopes)
+
+
+STORED = msgspec.msgpack.Decoder(Settings)
+
+
+async def load(store: port.Store) -> Settings | None:
+    """Return the settings, or None if single sign-on is off."""
+    item = await store.get(SETTINGS)
+    return None if item is None else STORED.decode(item.value)

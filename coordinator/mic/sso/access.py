@@ -1,0 +1,98 @@
+"""Limits the coordinator's calls to the identity provider, so that a slow provider delays nothing else.
+
+Every call has a timeout, and only a few calls run at the same time, because each one occupies one of the requests
+that a web role may have in progress. Callers must not hold the write lock.
+"""
+
+import contextlib
+import importlib
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING
+
+import anyio
+import anyio.to_thread
+
+from coordinator import errors, limits
+from coordinator.domains import login_limits, password_workers, sso
+from coordinator.mic.request import context
+from coordinator.mic.secrets import records, revisions
+from coordinator.support import decoding, rate_limit
+from coordinator.trust import secret_values
+
+if TYPE_CHECKING:
+    from coordinator.mic.sso import provider as provider_client
+
+_PACE = rate_limit.Pace(limits.SSO_CALLS_BURST, limits.SSO_CALL_S)
+
+
+class _Calls:
+    """Counts the calls in progress, and the recent calls of each source."""
+
+    def __init__(self) -> None:
+        self.running = 0
+        self.by_source = rate_limit.Buckets()
+
+
+@contextlib.asynccontextmanager
+async def provider(
+    ctx: context.RequestContext, caller: context.Caller, settings: sso.Settings
+) -> AsyncIterator["provider_client.Provider"]:
+    """Connect to the provider for one request. Raises `CrowdedError` or the errors of `provider.discover`."""
+    calls = ctx.component(_Calls)
+    if not calls.by_source.admits(login_limits.place(caller.source), _PACE, ctx.clock.monotonic()):
+        raise password_workers.CrowdedError(
+            f"too many single sign-on requests from {caller.source or 'this address'}",
+            hint="try again in a minute",
+        )
+    if calls.running >= limits.SSO_CALLS_UNDER_WAY:
+        raise password_workers.CrowdedError(
+            f"too many logins are waiting for the identity provider (limit {limits.SSO_CALLS_UNDER_WAY})",
+            hint="try again shortly; local accounts can still log in with a password",
+        )
+    calls.running += 1
+    try:
+        # The first import takes long enough to delay heartbeats, so it runs in a thread.
+        client = await anyio.to_thread.run_sync(importlib.import_module, "coordinator.mic.sso.provider")
+        with anyio.move_on_after(limits.SSO_PROVIDER_S) as deadline:
+            yield await client.discover(settings)
+        if deadline.cancelled_caught:
+            raise client.transport.unavailable(
+                settings.issuer, f"no response within {limits.SSO_PROVIDER_S:g} s"
+            )
+    finally:
+        calls.running -= 1
+
+
+async def client_secret(ctx: context.RequestContext, settings: sso.Settings) -> str:
+    """Return the current value of the client secret, or an empty string for a public client. Raises
+    `NotFoundError` or `UsageError`.
+
+    The error omits the secret's name, because a user may have entered the value in its place.
+    """
+    if not settings.secret_name:
+        return ""
+    secret, pinned = await records.get(ctx, settings.secret_name), revisions.active_pins(ctx)
+    payload = None
+    if secret is not None:
+        version = (
+            secret.pinned(pinned[secret.name].pin)
+            if secret.name in pinned
+            else secret.version(secret.current)
+        )
+        payload = None if version is None else await records.payload(ctx, version.pin)
+    if payload is None:
+        raise missing_secret()
+    try:
+        return decoding.document(secret_values.value_of(payload)).strip()
+    except decoding.NotTextError:
+        raise errors.UsageError(
+            "the client secret must be text", hint="store it again with `tiercast secret put`"
+        ) from None
+
+
+def missing_secret() -> errors.NotFoundError:
+    """Return the error for a client secret that is not stored."""
+    return errors.NotFoundError(
+        "no secret is stored under the name that was given for the client secret",
+        hint="store the value with `tiercast secret put sso/client`, and use --secret-name sso/client",
+    )

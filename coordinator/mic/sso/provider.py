@@ -1,0 +1,184 @@
+"""Talks to the identity provider: discovery, the exchange of an authorization code, keys and user information.
+
+Nothing that the provider sends is cached, so a rotated key is used and a withdrawn key is rejected from the next
+login on. Errors never quote the provider's free text, which could repeat the client secret. Only `access.provider`
+imports this module, so a coordinator that does not use single sign-on never loads its libraries.
+"""
+
+import base64
+import contextlib
+import hashlib
+import urllib.parse
+from typing import Any, TypeVar
+
+import msgspec
+
+from coordinator import errors
+from coordinator.domains import sso
+from coordinator.mic.sso import id_tokens, identities, tickets, transport, urls
+
+_CHECK_SETTINGS = "ask an administrator to compare `tiercast sso show` with the provider's settings"
+_Shape = TypeVar("_Shape")
+
+
+class _Metadata(msgspec.Struct, frozen=True):
+    """The fields of the provider's discovery document that a login needs."""
+
+    issuer: str
+    authorization_endpoint: str
+    token_endpoint: str
+    jwks_uri: str
+    userinfo_endpoint: str | None = None
+    token_endpoint_auth_methods_supported: tuple[str, ...] | None = None
+
+
+class _Keys(msgspec.Struct, frozen=True):
+    keys: tuple[dict[str, Any], ...]
+
+
+class _Tokens(msgspec.Struct, frozen=True):
+    id_token: str
+    access_token: str = ""
+
+
+class _Failure(msgspec.Struct, frozen=True):
+    error: str
+
+
+class Provider:
+    """An identity provider whose discovery document has been verified."""
+
+    def __init__(self, settings: sso.Settings, metadata: _Metadata) -> None:
+        self._settings = settings
+        self._metadata = metadata
+
+    def login_page(self, pending: tickets.Pending) -> str:
+        """Return the address at which the user logs in."""
+        challenge = base64.urlsafe_b64encode(hashlib.sha256(pending.verifier.encode()).digest())
+        query = {
+            "response_type": "code",
+            "client_id": self._settings.client_id,
+            "redirect_uri": pending.redirect_uri,
+            "scope": " ".join(dict.fromkeys(("openid", *self._settings.oidc_scopes))),
+            "state": pending.state,
+            "nonce": pending.nonce,
+            "code_challenge": challenge.rstrip(b"=").decode(),
+            "code_challenge_method": "S256",
+        }
+        endpoint = self._metadata.authorization_endpoint
+        return f"{endpoint}{'&' if '?' in endpoint else '?'}{urllib.parse.urlencode(query)}"
+
+    async def check_keys(self) -> None:
+        """Raise `ProtocolError` or `UnreachableError` unless the provider publishes a usable signing key."""
+        id_tokens.signing_keys(await self._published_keys())
+
+    async def identify(
+        self, pending: tickets.Pending, code: str, secret: str, wall: float
+    ) -> identities.Identity:
+        """Exchange an authorization code, and return the user to whom it was issued. Raises
+        `UnauthenticatedError`, `ProtocolError` or `UnreachableError`.
+        """
+        tokens = await self._exchange(pending, code, secret)
+        keys = id_tokens.signing_keys(await self._published_keys())
+        claims = id_tokens.verify(tokens.id_token, keys, self._settings, pending.nonce, wall)
+        if not identities.is_complete(claims, self._settings):
+            claims = {**await self._user_information(tokens.access_token, claims["sub"]), **claims}
+        return identities.identity(claims, self._settings)
+
+    async def _published_keys(self) -> tuple[dict[str, Any], ...]:
+        return _decoded(
+            await transport.request(self._metadata.jwks_uri, self._settings.ca_pem), _Keys, "signing keys"
+        ).keys
+
+    async def _exchange(self, pending: tickets.Pending, code: str, secret: str) -> _Tokens:
+        client_id, methods = self._settings.client_id, self._metadata.token_endpoint_auth_methods_supported
+        headers = {}
+        form = {
+            "grant_type": "authorization_code",
+            "code": code,
+            "redirect_uri": pending.redirect_uri,
+            "code_verifier": pending.verifier,
+        }
+        if not secret:
+            form["client_id"] = client_id
+        elif methods and "client_secret_basic" not in methods:
+            form |= {"client_id": client_id, "client_secret": secret}
+        else:  # RFC 6749, section 2.3.1, requires both parts to be form-encoded
+            credentials = ":".join(map(urllib.parse.quote_plus, (client_id, secret)))
+            headers["Authorization"] = f"Basic {base64.b64encode(credentials.encode()).decode()}"
+        response = await transport.request(
+            self._metadata.token_endpoint, self._settings.ca_pem, headers, form
+        )
+        if response.status in {400, 401, 403}:
+            raise _denied(response)
+        return _decoded(response, _Tokens, "ID token")
+
+    async def _user_information(self, access_token: str, subject: str) -> dict[str, Any]:
+        """Return the claims that some providers offer only at their UserInfo endpoint."""
+        endpoint = self._metadata.userinfo_endpoint
+        if not (endpoint and access_token and access_token.isascii() and access_token.isprintable()):
+            return {}
+        response = await transport.request(
+            endpoint, self._settings.ca_pem, {"Authorization": f"Bearer {access_token}"}
+        )
+        if response.status in {401, 403}:  # the requested scopes do not cover the endpoint
+            return {}
+        claims = _decoded(response, dict[str, Any], "user information")
+        if claims.get("sub") != subject:
+            raise errors.UnauthenticatedError(
+                "the identity provider sent the information of another user", hint="log in again"
+            )
+        return claims
+
+
+async def discover(settings: sso.Settings) -> Provider:
+    """Read the provider's discovery document. Raises `UsageError`, `ProtocolError` or `UnreachableError`."""
+    url = f"{settings.issuer.rstrip('/')}/.well-known/openid-configuration"
+    metadata = _decoded(await transport.request(url, settings.ca_pem), _Metadata, "discovery document")
+    _check_metadata(metadata, settings.issuer)
+    return Provider(settings, metadata)
+
+
+def _check_metadata(metadata: _Metadata, issuer: str) -> None:
+    if metadata.issuer != issuer:
+        raise errors.ProtocolError(
+            f"the identity provider calls itself {metadata.issuer[:200]!r}, but the issuer is set to {issuer!r}",
+            hint="set the issuer exactly as the provider writes it, including a trailing slash",
+        )
+    required = (metadata.authorization_endpoint, metadata.token_endpoint, metadata.jwks_uri)
+    for endpoint in (*required, metadata.userinfo_endpoint or issuer):
+        if not urls.is_secure(endpoint) or not (endpoint.startswith("https:") or issuer.startswith("http:")):
+            raise errors.ProtocolError(
+                f"the identity provider names an endpoint that does not use HTTPS: {endpoint[:200]!r}",
+                hint="correct the provider's public address",
+            )
+
+
+def _decoded(response: transport.Response, shape: type[_Shape], content: str) -> _Shape:
+    if response.status == 200:
+        with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return msgspec.json.decode(response.body, type=shape)
+    raise errors.ProtocolError(
+        f"the identity provider sent no valid {content} at {response.url} (HTTP status {response.status})",
+        hint=_CHECK_SETTINGS,
+    )
+
+
+def _denied(response: transport.Response) -> errors.UnauthenticatedError:
+    """Explain an error response of the token endpoint (RFC 6749, section 5.2)."""
+    code = ""
+    with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        code = msgspec.json.decode(response.body, type=_Failure).error
+    if code == "invalid_grant":
+        return errors.UnauthenticatedError(
+            "the identity provider rejected the authorization code, which may have expired or been used already",
+            hint="log in again",
+        )
+    if code in {"invalid_client", "unauthorized_client"} or response.status == 401:
+        return errors.UnauthenticatedError(
+            "the identity provider rejected Tiercast's client ID or client secret", hint=_CHECK_SETTINGS
+        )
+    return errors.UnauthenticatedError(
+        f"the identity provider did not issue an ID token (HTTP status {response.status})",
+        hint="ask an administrator to check the provider's log",
+    )

@@ -1,0 +1,235 @@
+"""Handles the requests that configure single sign-on, map groups to roles and end sessions.
+
+A change and its effects on existing sessions are committed in one transaction, so a session never has more rights
+than its groups currently grant. Whoever controls the settings can log in with any role, so every change requires a
+token that may manage administrators.
+"""
+
+import re
+
+import msgspec
+
+from coordinator import errors, limits, role
+from coordinator.apitypes import kv, people
+from coordinator.apitypes import sso as api
+from coordinator.config import findings
+from coordinator.domains import accounts, sso
+from coordinator.mic.people import accounts as keeping
+from coordinator.mic.people import site_limits, tokens
+from coordinator.mic.request import context
+from coordinator.mic.secrets import access as secret_access
+from coordinator.mic.sso import access, urls
+from coordinator.store import commands
+from coordinator.support import wording
+
+TEXT_CHARACTERS = 255  # of a client ID, a claim's name or a group's name
+LISTED = 32  # addresses of the web UI, and scopes to request
+_OIDC_SCOPE = re.compile(r"[\x21\x23-\x5b\x5d-\x7e]{1,255}", re.ASCII)  # RFC 6749, section 3.3
+
+
+async def required(ctx: context.RequestContext) -> sso.Settings:
+    """Return the settings. Raises `NotFoundError` if single sign-on is off."""
+    current = await sso.load(ctx.store)
+    if current is None:
+        raise errors.NotFoundError(
+            "single sign-on is not configured",
+            hint="an administrator can set it up with `tiercast sso configure`",
+        )
+    return current
+
+
+async def show(
+    ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing
+) -> api.SettingsView:
+    """Return the settings and the group mappings. Raises `NotFoundError`."""
+    current, wall = await required(ctx), ctx.clock.wall()
+    groups = tuple(
+        api.GroupView(group, grant.rank.word, site_limits.view(grant.sites), tuple(map(str, grant.scopes)))
+        for group, grant in sorted(current.groups.items())
+    )
+    sessions = sum(not session.expired(wall) for session in await accounts.sso_sessions(ctx.store))
+    return api.SettingsView(**{**msgspec.structs.asdict(current), "groups": groups, "sessions": sessions})
+
+
+async def configure(
+    ctx: context.RequestContext, caller: context.Caller, request: api.Configure
+) -> people.Done:
+    """Check the new settings against the provider, and store them. Raises `UsageError`, `NotAllowedError`,
+    `NotFoundError`, `ConflictError` or the errors of `access.provider`.
+    """
+    keeping.check_reach(caller, accounts.Rank.ADMINISTRATOR)
+    ctx.may_change()
+    before = await sso.load(ctx.store)
+    changes = {name: value for name, value in msgspec.structs.asdict(request).items() if value is not None}
+    after = _validated(msgspec.structs.replace(before or sso.Settings(), **changes))
+    if after.secret_name:
+        if not re.fullmatch(role.SECRET_NAME, after.secret_name):
+            raise access.missing_secret()
+        await access.client_secret(ctx, after)
+        secret_access.check(
+            caller, after.secret_name
+        )  # the secret is sent to the issuer that the caller names
+    async with access.provider(ctx, caller, after) as provider:
+        await provider.check_keys()
+    detail = f"single sign-on uses {after.issuer} with the client ID {after.client_id}"
+    if after.secret_name:
+        detail += f" and the secret {after.secret_name}"
+    async with ctx.write_lock:
+        if await sso.load(ctx.store) != before:
+            raise errors.ConflictError(
+                "another request changed the settings of single sign-on", hint="try again"
+            )
+        if after == before:
+            return people.Done(detail, unchanged=True)
+        same_users = before is None or before.identity_source == after.identity_source
+        ended = () if same_users else await accounts.sso_sessions(ctx.store)
+        return await _commit(ctx, caller, [_put(after)], ended, detail)
+
+
+def _validated(new: sso.Settings) -> sso.Settings:
+    """Return the settings with their addresses in canonical form. Raises `UsageError`."""
+    if not (new.issuer and new.client_id):
+        raise errors.UsageError(
+            "single sign-on needs an issuer and a client ID", hint="use --issuer URL and --client-id ID"
+        )
+    urls.check_issuer(new.issuer)
+    _check_text("the client ID", new.client_id)
+    _check_text("the username claim", new.username_claim)
+    _check_text("the groups claim", new.groups_claim)
+    if new.display_name:
+        _check_text("the display name", new.display_name)
+    for kind, items in (("web addresses", new.web_urls), ("OpenID Connect scopes", new.oidc_scopes)):
+        if len(items) > LISTED:
+            raise errors.UsageError(f"too many {kind}: {len(items)} (limit {LISTED})")
+    for scope in new.oidc_scopes:
+        if not _OIDC_SCOPE.fullmatch(scope):
+            raise errors.UsageError(
+                f"invalid OpenID Connect scope {scope[:80]!r}", hint="give each scope its own --oidc-scope"
+            )
+    tokens.ttl(new.session_ttl_s, limits.LOGIN_TTL_MAX_S, "--session-ttl 12h")
+    return msgspec.structs.replace(new, web_urls=tuple(dict.fromkeys(map(urls.origin, new.web_urls))))
+
+
+def _check_text(what: str, text: str) -> None:
+    if not text or len(text) > TEXT_CHARACTERS or not text.isprintable() or text != text.strip():
+        raise errors.UsageError(
+            f"{what} must be a single line of 1 to {TEXT_CHARACTERS} characters, without surrounding spaces"
+        )
+
+
+async def disable(ctx: context.RequestContext, caller: context.Caller, _request: api.Disable) -> people.Done:
+    """Remove the settings and end all sessions. Raises `NotAllowedError`."""
+    keeping.check_reach(caller, accounts.Rank.ADMINISTRATOR)
+    async with ctx.write_lock:
+        ctx.may_change()
+        if await sso.load(ctx.store) is None:
+            return people.Done("single sign-on is already off", unchanged=True)
+        ended = await accounts.sso_sessions(ctx.store)
+        return await _commit(ctx, caller, [commands.delete(sso.SETTINGS)], ended, "turned single sign-on off")
+
+
+async def map_group(
+    ctx: context.RequestContext, caller: context.Caller, request: api.MapGroup
+) -> people.Done:
+    """Map a group to a role. Raises `UsageError`, `NotAllowedError`, `NotFoundError` or `NoSpaceError`."""
+    keeping.check_reach(caller, accounts.Rank.ADMINISTRATOR)
+    _check_text("the name of a group", request.group)
+    grant = sso.Grant(
+        accounts.rank(request.role),
+        site_limits.requested(ctx, request.sites),
+        tokens.parse_scopes(request.scopes),
+    )
+    if grant.sites is not None and grant.rank is accounts.Rank.ADMINISTRATOR:
+        raise errors.UsageError(
+            "administrators cannot be limited to sites",
+            hint="use the role operator, or omit --site and --label",
+        )
+    detail = f"members of {request.group} have the role {grant.rank.word}{site_limits.suffix(grant.sites)}"
+    if grant.scopes:
+        detail += f", with the scopes {', '.join(map(str, grant.scopes))}"
+    async with ctx.write_lock:
+        ctx.may_change()
+        current = await required(ctx)
+        if current.groups.get(request.group) == grant:
+            return people.Done(detail, unchanged=True)
+        groups = {**current.groups, request.group: grant}
+        if len(groups) > limits.SSO_GROUPS:
+            raise errors.NoSpaceError(
+                f"too many mapped groups: {len(groups):,} (limit {limits.SSO_GROUPS:,})",
+                hint="remove a mapping with `tiercast sso unmap GROUP`",
+            )
+        return await _remap(ctx, caller, msgspec.structs.replace(current, groups=groups), detail)
+
+
+async def unmap_group(
+    ctx: context.RequestContext, caller: context.Caller, request: api.UnmapGroup
+) -> people.Done:
+    """Remove the mapping of a group. Raises `NotAllowedError` or `NotFoundError`."""
+    keeping.check_reach(caller, accounts.Rank.ADMINISTRATOR)
+    async with ctx.write_lock:
+        ctx.may_change()
+        current, unknown = await required(ctx), request.group[:80]
+        if request.group not in current.groups:
+            hint = findings.near(unknown, current.groups, "`tiercast sso show` lists the mapped groups")
+            raise errors.NotFoundError(f"the group {unknown!r} is not mapped", hint=hint)
+        groups = {group: grant for group, grant in current.groups.items() if group != request.group}
+        after = msgspec.structs.replace(current, groups=groups)
+        return await _remap(ctx, caller, after, f"removed the mapping of {request.group}")
+
+
+async def _remap(
+    ctx: context.RequestContext, caller: context.Caller, after: sso.Settings, detail: str
+) -> people.Done:
+    """Store new mappings, give each session the rights that they grant, and end the sessions that have none."""
+    operations, ended = [_put(after)], []
+    for session in await accounts.sso_sessions(ctx.store):
+        grant = after.grant(session.groups)
+        if grant is None:
+            ended.append(session)
+        elif grant != sso.Grant(session.rank, session.sites, session.scopes):
+            operations += keeping.puts(
+                msgspec.structs.replace(
+                    session, rank=grant.rank, cap=grant.rank, sites=grant.sites, scopes=grant.scopes
+                )
+            )
+    return await _commit(ctx, caller, operations, tuple(ended), detail)
+
+
+async def revoke(ctx: context.RequestContext, caller: context.Caller, request: api.Revoke) -> people.Done:
+    """End the sessions of one user or of all users. Raises `UsageError`, `NotAllowedError` or `NotFoundError`."""
+    if bool(request.name) == request.everyone:
+        raise errors.UsageError("specify either a user's name or --all")
+    names = {request.name, sso.NAME_PREFIX + request.name}
+    async with ctx.write_lock:
+        ctx.may_change()
+        sessions = await accounts.sso_sessions(ctx.store)
+        ended = tuple(session for session in sessions if request.everyone or session.name in names)
+        if not ended and request.everyone:
+            return people.Done("there are no single sign-on sessions", unchanged=True)
+        if not ended:
+            raise errors.NotFoundError(
+                f"{request.name[:130]!r} has no single sign-on session",
+                hint="`tiercast admin token list` lists the sessions",
+            )
+        keeping.check_reach(caller, *(session.rank for session in ended))
+        user = "all single sign-on users" if request.everyone else ended[0].name
+        return await _commit(ctx, caller, [], ended, f"logged out {user}")
+
+
+def _put(new: sso.Settings) -> commands.Operation:
+    return commands.put(sso.SETTINGS, msgspec.msgpack.encode(new))
+
+
+async def _commit(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    operations: list[commands.Operation],
+    ended: tuple[accounts.TokenRecord, ...],
+    detail: str,
+) -> people.Done:
+    """Commit the operations, and delete the `ended` sessions in the same transaction."""
+    wall = ctx.clock.wall()
+    if active := sum(not session.expired(wall) for session in ended):
+        detail += f"; ended {wording.count(active, 'session')}"
+    await keeping.commit(ctx, caller, operations + keeping.drops(ended), detail)
+    return people.Done(detail)

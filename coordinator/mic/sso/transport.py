@@ -1,0 +1,103 @@
+"""Sends HTTP requests to the identity provider, through the proxy of the environment if there is one.
+
+Each request runs in a thread, so neither a slow name server nor a slow provider blocks the coordinator. Redirects
+are not followed, because they could lead credentials to another host.
+"""
+
+import functools
+import http.client
+import socket
+import ssl
+import urllib.error
+import urllib.parse
+import urllib.request
+from collections.abc import Mapping
+
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, limits
+from coordinator.mic.sso import urls
+from coordinator.support import redaction
+
+RESPONSE_BYTES = 1024 * 1024  # the largest response, an ID token with many groups, has some tens of KiB
+
+
+class Response(msgspec.Struct, frozen=True):
+    """A response of the provider, and the address from which it came."""
+
+    url: str
+    status: int
+    body: bytes
+
+
+async def request(
+    url: str, ca_pem: str, headers: Mapping[str, str] | None = None, form: Mapping[str, str] | None = None
+) -> Response:
+    """Send a POST request if there is a form, and a GET request otherwise. Raises `UnreachableError`,
+    `ProtocolError`, or `UsageError` for an invalid CA.
+    """
+    body = None if form is None else urllib.parse.urlencode(form).encode()
+    headers = {"Accept": "application/json", "User-Agent": "tiercast", **(headers or {})}
+    outgoing = urllib.request.Request(url, body, headers)  # noqa: S310 `_send` handles only HTTP and HTTPS
+    response = await anyio.to_thread.run_sync(_send, outgoing, ca_pem, abandon_on_cancel=True)
+    if response.status >= 500 or response.status == 429:
+        raise unavailable(url, f"it responded with HTTP status {response.status}")
+    if len(response.body) > RESPONSE_BYTES:
+        raise errors.ProtocolError(f"the identity provider's response from {url} is too large (limit 1 MiB)")
+    return response
+
+
+def _send(outgoing: urllib.request.Request, ca_pem: str) -> Response:
+    url, opener = outgoing.full_url, urllib.request.OpenerDirector()
+    opener.add_handler(urllib.request.HTTPSHandler(context=_tls(ca_pem)))
+    opener.add_handler(
+        urllib.request.HTTPHandler() if urls.is_loopback(url) else urllib.request.ProxyHandler()
+    )
+    try:
+        with opener.open(outgoing, timeout=limits.SSO_PROVIDER_S) as response:
+            return Response(url, response.status, response.read(RESPONSE_BYTES + 1))
+    except urllib.error.URLError as fault:
+        raise _failure(url, fault.reason) from None
+    except (OSError, http.client.HTTPException, ValueError) as fault:
+        raise _failure(url, fault) from None
+
+
+def _failure(url: str, cause: object) -> errors.TiercastError:
+    match cause:
+        case ssl.SSLCertVerificationError():
+            return errors.ProtocolError(
+                f"the certificate of the identity provider at {url} is not trusted: {cause.verify_message.rstrip('.')}",
+                hint="if the provider uses a private CA, give it to `tiercast sso configure` with --ca FILE",
+            )
+        case ssl.SSLError():
+            return unavailable(url, "the TLS connection failed")
+        case socket.gaierror():
+            return unavailable(url, "its host name cannot be resolved")
+        case OSError():
+            return unavailable(url, redaction.reason(cause))
+        case _:
+            return unavailable(url, "the connection ended without a valid response")
+
+
+def unavailable(url: str, cause: str) -> errors.UnreachableError:
+    """Return the error for a provider that is down."""
+    return errors.UnreachableError(
+        f"the coordinator cannot reach the identity provider at {url}: {cause}",
+        hint="try again later; local accounts can still log in with a password",
+    )
+
+
+@functools.lru_cache(maxsize=2)
+def _tls(ca_pem: str) -> ssl.SSLContext:
+    """Return a context that trusts only these certificates, or the operating system's if there are none."""
+    try:
+        context = ssl.create_default_context(cadata=ca_pem or None)
+    except (ssl.SSLError, ValueError, TypeError):
+        raise errors.UsageError(
+            "the provider's CA is not a valid certificate",
+            hint="a certificate begins with -----BEGIN CERTIFICATE-----",
+        ) from None
+    # Python 3.13 changed both defaults. The same CA must work on every coordinator.
+    context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
