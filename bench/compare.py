@@ -26,9 +26,10 @@ HEAD = ("case", "figure", "was", "is", "ratio", "verdict")
     help="Tolerate a regression up to this margin.",
 )
 def compare(saved_file: BinaryIO, new: BinaryIO, margin: float) -> int:
-    """Compare NEW (or stdin) with a SAVED result: exit status 1 where a figure is worse by more than the margin.
+    """Compare the result NEW (or standard input) with the result SAVED.
 
-    Of figures from a machine under load, only CPU and bytes are compared.
+    The exit code is 1 if a figure is worse by more than the margin. If a figure was measured on a machine under
+    load, only CPU time and bytes are compared.
     """
     before = saved.opened(saved_file, "the saved one", "the saved one")
     after = saved.opened(new, "the new one", "the new one")

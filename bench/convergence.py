@@ -43,14 +43,16 @@ class _Progress(output.Show):
 @click.option("--faults/--no-faults", default=True, show_default=True)
 @printing.output("table", "json")
 def convergence(form: str, revisions: int, faults: bool) -> int:
-    """Apply revisions to six servers; p50 and p99 of the time until everything runs them."""
+    """Apply revisions to six servers, and report the median and 99th percentile of the time until all of them run
+    each revision.
+    """
     preflight.check(engine.Kind.RAFT)
     shown = showing.Showing(form, None, wanted=len(FIGURES) * (1 + faults))
     return showing.drain(shown, _measured(revisions, faults=faults))
 
 
 def _measured(revisions: int, *, faults: bool) -> Iterator[measures.Measure]:
-    """The figures of each kind, once all of its revisions are measured."""
+    """Yield the figures for each kind of run, after all of its revisions have been measured."""
     watch = cpu_load.Watch()
     time.sleep(BEFORE_S)
     foreign = round(watch.foreign(running_system.Stand()), 3)
@@ -74,7 +76,9 @@ def _figures(took: Sequence[float], kind: str, foreign: float) -> list[measures.
 
 
 def _applied(demo: story.Story, number: int, *, disturbed: bool) -> float:
-    """Milliseconds for one revision. Raises `UnseenError`."""
+    """Apply one revision, and return its convergence time in milliseconds. Raises `UnseenError` if it does not
+    converge.
+    """
     kind = "b" if disturbed else "a"
     path = demo.world.root / f"round-{kind}{number}.yaml"
     path.write_text(
@@ -94,7 +98,7 @@ def _edited(text: str, mark: str) -> str:
 
 
 def _disturb(world: cluster.World, number: int) -> None:
-    """Kill processes of any server but the first, which has the store and the API."""
+    """Kill processes of any server except the first, which runs the store and the API."""
     others = [name for name in addresses.PLACES if name != addresses.FIRST.name]
     name = others[number % len(others)]
     if number % 2:

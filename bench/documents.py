@@ -43,8 +43,10 @@ TODAY = dt.date(2026, 1, 1)
 )
 @printing.output("table", "json")
 def documents(form: str, sizes: str, rounds: int, only: str) -> int:
-    """Read, validate, compare and plan documents of several sizes, five roles per server, in this process and by
-    `validate`, `fmt`, `plan`.
+    """Measure how long it takes to read, validate, compare and plan documents of several sizes.
+
+    Each server has five roles. The operations are measured in this process, and through the commands `validate`,
+    `fmt` and `plan`.
     """
     return showing.drain(showing.Showing(form, None), _measured(_sizes(sizes), rounds, only))
 
@@ -70,7 +72,7 @@ def _measured(sizes: Sequence[int], rounds: int, only: str) -> Iterator[measures
 
 
 def _as_written(document: model.Document) -> model.Document:
-    """Core roles first, in the order of their types; then programs by name."""
+    """Order the roles as users do: first the core roles by type, and then the programs by name."""
 
     def place(name: names.RoleName) -> tuple[int, str]:
         kind = document.roles[name].type or ""
@@ -119,7 +121,7 @@ def _acts(before: model.Document, path: pathlib.Path) -> Mapping[str, _Act]:
 
 
 def _of_source(servers: int, folder: pathlib.Path) -> Mapping[str, _Act]:
-    """Compile and validate a chain of branches, beside validating the flat document that it compiles to."""
+    """Measure compiling and validating a chain of branches, and validating the flat document that it compiles to."""
     known, text = role_types.load(), chain_document.text(servers).encode()
     result = reading.check([reading.Source("chain.yaml", text)], known)
     assert result.document is not None and result.valid, result.findings  # noqa: PT018 one condition
@@ -139,7 +141,7 @@ def _of_source(servers: int, folder: pathlib.Path) -> Mapping[str, _Act]:
 
 
 def _steps(before: model.Document, after: model.Document, known: role.Catalogue) -> steps.Way:
-    """All steps of a change that needs several."""
+    """Plan all steps of a migration."""
     made = steps.way(before, after, kinds.Observed(known, (transition.Live(None, before),), today=TODAY))
     assert made.steps, made.refusals
     assert not made.refusals, made.refusals
@@ -147,7 +149,7 @@ def _steps(before: model.Document, after: model.Document, known: role.Catalogue)
 
 
 def _with_moved(document: model.Document) -> model.Document:
-    """With the ICs of `MOVED` sites on other servers, which needs steps."""
+    """Return the document with the relays of `MOVED` sites on other servers. That change needs a migration."""
     structure = {site: dict(servers) for site, servers in document.structure.items()}
     for servers in list(structure.values())[:MOVED]:
         name, home = next(
@@ -163,7 +165,7 @@ def _with_moved(document: model.Document) -> model.Document:
 
 
 def _everywhere(document: model.Document) -> model.Document:
-    """Every program with another command: the largest plan that there is."""
+    """Return the document with a different command for every program, which gives the largest possible plan."""
     roles = {
         name: msgspec.structs.replace(item, params={"command": [*item.params["command"], "more"]})
         if item.type == "process"
@@ -174,7 +176,7 @@ def _everywhere(document: model.Document) -> model.Document:
 
 
 def _timed(act: Callable[[], Any]) -> Mapping[str, float]:
-    """Wall-clock and CPU time; on a busy machine, only the latter is meaningful."""
+    """Measure the wall-clock time and the CPU time. On a busy machine, only the CPU time is meaningful."""
     gc.collect()
     began, used = time.perf_counter(), time.process_time()
     act()
@@ -182,7 +184,7 @@ def _timed(act: Callable[[], Any]) -> Mapping[str, float]:
 
 
 def _commands(path: pathlib.Path) -> Mapping[str, _Act]:
-    """The commands, each in a process of its own."""
+    """Measure the commands, each in its own process."""
     file = str(path)
     return {
         "command_validate": functools.partial(_run, "validate", file),
@@ -192,8 +194,8 @@ def _commands(path: pathlib.Path) -> Mapping[str, _Act]:
 
 
 def _run(*words: str) -> Mapping[str, float]:
-    """The kernel's counters of the process; a small process starts it, because a child's peak memory starts with that
-    of its parent.
+    """Run a command and return the kernel's resource counters for it. A small intermediate process starts the
+    command, because a child's peak memory begins at that of its parent.
     """
     command = [sys.executable, "-P", "-c", _COUNTED, sys.executable, "-P", "-c", _TIERCAST, *words]
     used = subprocess.run(

@@ -23,7 +23,7 @@ NONE = "none"
 
 
 class Several(click.ParamType[tuple[T, ...]]):
-    """Values of one type, comma-separated; `none` for none."""
+    """Parses a comma-separated list of values of one type. `none` stands for an empty list."""
 
     name = "list"
 
@@ -40,7 +40,7 @@ class Several(click.ParamType[tuple[T, ...]]):
 
 
 class Point(msgspec.Struct, frozen=True, order=True):
-    """One measured combination; the cheap ones come first."""
+    """One combination of parameters to measure. The cheap combinations sort first."""
 
     document_bytes: int
     servers: int
@@ -100,10 +100,11 @@ def growth(  # noqa: PLR0913 one for each option
     picture: pathlib.Path | None,
     **asked: object,
 ) -> int:
-    """Publish a few revisions at every point of three series: more servers, more sites, larger documents.
+    """Measure how the cost of a revision grows with the number of servers, the number of sites and the document
+    size.
 
-    The last series has revisions of both kinds: full (nothing stays) and small (one parameter). Any list may be
-    `none`.
+    A few revisions are published at each point of the three series. The series of document sizes has two kinds of
+    revision: full (all content changes) and small (one parameter changes). Pass `none` to skip a series.
     """
     base = Point(at_size, at_servers, at_sites)
     small = {msgspec.structs.replace(base, document_bytes=item) for item in document_sizes}
@@ -128,7 +129,7 @@ def growth(  # noqa: PLR0913 one for each option
 
 
 def _wish(point: Point, *, both: bool, asked: dict[str, object]) -> run.ChangeRequest:
-    """Raises `UsageError` where a site would have no server."""
+    """Return the parameters of the run for one point. Raises `UsageError` if a site would have no server."""
     command.check_sites(point.servers, point.sites)
     revisions, directory = asked["revisions"], asked["directory"]
     assert isinstance(revisions, int)

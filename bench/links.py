@@ -39,7 +39,7 @@ BOTH = "both"
 
 
 class Tree(msgspec.Struct, frozen=True, kw_only=True):
-    """The tree to start."""
+    """The parameters of the process tree to start."""
 
     sites: int
     servers: int
@@ -52,7 +52,7 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True):
         return "tls" if self.tls else "plain"
 
     def check(self) -> None:
-        """Raises `UsageError`."""
+        """Raise `UsageError` if the parameters are invalid."""
         if self.servers < self.sites:
             raise errors.UsageError(
                 f"every site needs a server, but there are {self.servers} servers for {self.sites} sites",
@@ -79,7 +79,7 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True):
 def idle(
     form: str, sites: int, servers: int, seconds: float, tls: bool, directory: pathlib.Path | None
 ) -> int:
-    """Measure bytes and CPU of an idle link, per child and hour."""
+    """Measure the bytes and the CPU time of an idle connection, per child and hour."""
     tree = Tree(sites=sites, servers=servers, tls=tls, directory=directory)
     tree.check()
     return showing.run(showing.Showing(form, directory), _idle(tree, seconds))
@@ -96,7 +96,9 @@ def idle(
 @_DIR
 @printing.output("table", "json")
 def herd(form: str, servers: int, rounds: int, tls: bool, wanted: str, directory: pathlib.Path | None) -> int:
-    """Stop a site's only IC and start it again: the time until all its servers are linked, and the cost for the IC."""
+    """Restart the only relay of a site, and measure the time until all its servers have reconnected and the cost
+    for the relay.
+    """
     loops = program.LOOPS if wanted == BOTH else (wanted,)
     trees = [Tree(sites=1, servers=servers, tls=tls, directory=directory, loop=item) for item in loops]
     trees[0].check()
@@ -109,7 +111,7 @@ def herd(form: str, servers: int, rounds: int, tls: bool, wanted: str, directory
 async def _standing(
     tree: Tree,
 ) -> AsyncIterator[tuple[tiercast_system.Tiercast, running_system.Order, running_system.Stand]]:
-    """The tree with every agent linked; ended with the context."""
+    """Run the tree, with every agent connected, for the duration of the context."""
     made, system = running_system.Stand(), tiercast_system.Tiercast()
     showing.progress(f"starting {tree.servers} agents of {tree.sites} sites")
     with tempfile.TemporaryDirectory(prefix="tiercast-bench-", dir=tree.directory) as path:
@@ -138,7 +140,7 @@ async def _idle(tree: Tree, seconds: float) -> AsyncGenerator[measures.Measure, 
 def _idle_figures(
     used: Sequence[running_system.Process], flow: running_system.Flow, hours: float
 ) -> Mapping[str, float]:
-    """`hours` is the sum over all children."""
+    """Return the figures of idle connections. `hours` is the connection time of all children together."""
     return {
         "bytes_down_per_child_and_hour": flow.bytes_down / hours,
         "bytes_up_per_child_and_hour": flow.bytes_up / hours,
@@ -160,20 +162,22 @@ def _cpu(used: Sequence[running_system.Process], role: str) -> float:
 
 
 class Return(msgspec.Struct, frozen=True):
-    """Measurements while a site reconnects to its new IC."""
+    """The measurements that are taken while a site reconnects to its restarted relay."""
 
     began: float
-    """Monotonic second at which the IC's process was started."""
+    """The monotonic time at which the relay's process was started."""
     listening: float
     rss_alone: int
     ups: Sequence[float]
-    """Times at which the servers were linked again."""
+    """The times at which the servers reconnected."""
     cpu_s: float
     reported: Mapping[str, Any]
-    """Reported by the IC: the delays of its loop, and its memory."""
+    """The relay's own report of the delays of its event loop and of its memory."""
 
     def after(self, share: float) -> float:
-        """Milliseconds from the start of listening until this share of all servers was linked."""
+        """Return the milliseconds from when the relay began to listen until this share of all servers had
+        reconnected.
+        """
         ranked = sorted(self.ups)
         return (ranked[min(len(ranked) - 1, int(len(ranked) * share))] - self.listening) * 1000
 
@@ -224,7 +228,9 @@ async def _herds(trees: Sequence[Tree], rounds: int) -> AsyncGenerator[measures.
 async def _returned(
     tree: tiercast_system.Tiercast, order: running_system.Order, made: running_system.Stand
 ) -> Return:
-    """Measure from the start of the new IC until every server is linked. Raises `FailedError`."""
+    """Measure the time from the start of the new relay until every server is connected. Raises `FailedError` if
+    they do not all connect.
+    """
     await made.programs[tiercast_system.IC][0].end()
     while await made.linked():  # noqa: ASYNC110 it is asked of other processes
         await asyncio.sleep(LOOK_S)

@@ -25,24 +25,24 @@ VERSIONS = {
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
-    """Saved once per run, before the figures."""
+    """The description of the machine, which is saved once per run, before the figures."""
 
     machine: str
-    """Model of the processor."""
+    """The model of the processor."""
     cores: int
     memory_bytes: int
     kernel: str
     python: str
     fsync_ms: float
-    """Median time of an fsync of 4 KiB in the run's directory, on the idle machine."""
+    """The median time of an fsync of 4 KiB in the run's directory, on the idle machine."""
     day: str = ""
-    """UTC."""
+    """The date of the run in UTC."""
     versions: dict[str, str]
-    """Versions of other installed programs."""
+    """The versions of the other installed programs."""
 
 
 def described(directory: pathlib.Path | None) -> Machine:
-    """Describe this machine; takes a few fsyncs below `directory`."""
+    """Describe this machine. The call times a few fsyncs below `directory`."""
     versions = {name: text for name, words in VERSIONS.items() if (text := _version(words))}
     return Machine(
         machine=_processor(),

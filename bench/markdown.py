@@ -43,7 +43,7 @@ def _head(result: saved.Saved) -> Sequence[str]:
 
 
 def _groups(rows: Sequence[results.Row], grown: Sequence[growth_series.Curve]) -> Iterable[str]:
-    """One table for all systems with the same documents and the same agents."""
+    """Group the results, so that all systems with the same documents and agents share one table."""
     groups: dict[tuple[str, int, int, int, str], list[results.Row]] = {}
     for row in rows:
         kind = row.kind
@@ -59,7 +59,7 @@ def _groups(rows: Sequence[results.Row], grown: Sequence[growth_series.Curve]) -
 
 
 def _place(group: tuple[tuple[str, int, int, int, str], object]) -> tuple[object, ...]:
-    """Groups that other systems can do too come first."""
+    """Return the sort key of a group. Groups that other systems take part in come first."""
     mode, *rest = group[0]
     return roster.MODES.index(mode), *rest
 

@@ -18,16 +18,16 @@ HEAD = ("case", "figure", "value", "machine")
 
 
 class Measure(msgspec.Struct, frozen=True, kw_only=True):
-    """One figure; less is always better."""
+    """One measured figure. A lower value is always better."""
 
     bench: str
     case: str
     """All parameters of the measurement, in words."""
     figure: str
-    """Name of the figure, with its unit last."""
+    """The name of the figure, which ends with its unit."""
     value: float
     foreign: float = 0.0
-    """Share of all cores that other programs used meanwhile."""
+    """The share of all cores that other programs used during the measurement."""
 
     @property
     def loaded(self) -> bool:
@@ -35,12 +35,12 @@ class Measure(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def timed(self) -> bool:
-        """Whether the load of other programs distorts it; CPU and bytes are not affected."""
+        """Return whether the load of other programs distorts this figure. CPU time and bytes are not affected."""
         return self.figure.endswith("_ms") or self.figure.endswith("_s")
 
     @property
     def words(self) -> str:
-        """The value for people; the unit is part of the name."""
+        """Format the value for display, without the unit, which is part of the name."""
         if "bytes" in self.figure:
             return printing.size(round(self.value))
         return f"{self.value:,.0f}" if self.value >= _WHOLE else f"{self.value:.4g}"

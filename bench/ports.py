@@ -26,5 +26,5 @@ def free(host: str = "127.0.0.1") -> int:
 
 
 def several(count: int, host: str = "127.0.0.1") -> list[int]:
-    """Several different ports."""
+    """Return several different free ports."""
     return [free(host) for _ in range(count)]

@@ -34,7 +34,7 @@ def report(
     picture: pathlib.Path | None,
     text: pathlib.Path | None,
 ) -> None:
-    """Show saved results of any bench: the medians of all files together."""
+    """Show the saved results of any benchmark, as the medians over all files."""
     check((page, picture))
     check((text, None))
     data = saved.read(files)
@@ -106,13 +106,13 @@ def _present(rows: Sequence[results.Row]) -> Sequence[str]:
 
 
 def _marks(result: saved.Saved, rows: Sequence[results.Row]) -> Sequence[str]:
-    """Notes that qualify the results."""
+    """Return the notes that qualify the results."""
     loaded = any(row.loaded for row in rows) or any(measure.loaded for measure in result.figures)
     return [*result.partial, *([results.LOADED_WORDS] if loaded else [])]
 
 
 def check(wanted: tuple[pathlib.Path | None, pathlib.Path | None]) -> None:
-    """Check that page and picture can be written, before the run. Raises `UsageError`."""
+    """Check before the run that the page and the image can be written. Raises `UsageError` if they cannot."""
     if wanted[1] is not None:
         png_plots.check()
     for path in wanted:
@@ -123,7 +123,7 @@ def check(wanted: tuple[pathlib.Path | None, pathlib.Path | None]) -> None:
 
 
 def save(result: saved.Saved, wanted: tuple[pathlib.Path | None, pathlib.Path | None]) -> None:
-    """Write the page and the picture, where requested. Raises `UsageError`."""
+    """Write the page and the image, if they were requested. Raises `UsageError` if that fails."""
     page, picture = wanted
     rows = results.rows(result.revisions)
     if page is not None:

@@ -13,7 +13,7 @@ from coordinator.support import decoding, redaction
 
 
 class Saved(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of some files."""
+    """The content of one or more result files."""
 
     revisions: Sequence[results.Result] = ()
     missing: Sequence[results.Missing] = ()
@@ -42,7 +42,7 @@ def _part(path: pathlib.Path) -> Saved:
 
 
 def opened(file: BinaryIO, name: str, shown: str) -> Saved:
-    """The content of one file, which messages call `shown`. Raises `UsageError`."""
+    """Read one file, which messages refer to as `shown`. Raises `UsageError` if it contains no results."""
     try:
         return of(decoding.document(file.read()).split("\n"), name)
     except (msgspec.DecodeError, errors.UsageError) as wrong:
@@ -53,7 +53,7 @@ def opened(file: BinaryIO, name: str, shown: str) -> Saved:
 
 
 def of(lines: Iterable[str], name: str) -> Saved:
-    """The content of one file. Raises `msgspec` errors."""
+    """Decode the content of one file. Raises the errors of `msgspec` if it is malformed."""
     revisions: list[results.Result] = []
     missing: list[results.Missing] = []
     figures: list[measures.Measure] = []

@@ -25,7 +25,7 @@ Pages = tuple[pathlib.Path | None, pathlib.Path | None]
 
 
 class Showing:
-    """The output of one run. `wanted` is the expected number of figures, 0 where it is unknown."""
+    """Prints the output of one run. `wanted` is the expected number of figures, or 0 if that is unknown."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class Showing:
         self._where: machine.Machine | None = None
 
     def begin(self) -> None:
-        """The first line describes the machine."""
+        """Print the first line, which describes the machine."""
         self._where = machine.described(self._directory)
         self._line(self._where)
 
@@ -65,7 +65,7 @@ class Showing:
             sys.stdout.flush()
 
     def end(self, why: str = "") -> None:
-        """Print tables and write pages; `why` is the reason for an early end."""
+        """Print the tables and write the pages. `why` is the reason for an early end."""
         self.ended = True
         partial = results.Partial(
             partial=why, have=len(self._results) + len(self._figures), wanted=self._wanted
@@ -89,7 +89,7 @@ class Showing:
 
 
 def lines(directory: pathlib.Path | None, figures: Iterable[measures.Measure]) -> None:
-    """The whole run as JSON lines, where it was shown in another format."""
+    """Return the whole run as JSON lines, if it was shown in another format."""
     shown = Showing("json", directory)
     shown.begin()
     for figure in figures:
@@ -141,7 +141,9 @@ def drain(shown: Showing, items: Iterable[Item]) -> int:
 
 
 def progress(text: str) -> None:
-    """Show a step: all of them on one line of a terminal; elsewhere only the start of each system."""
+    """Show the progress. A terminal shows every step on one line, and any other stream gets only the start of
+    each system.
+    """
     if sys.stderr.isatty():
         message(text)
     elif "starting" in text:

@@ -12,13 +12,13 @@ _ENDING = (signal.SIGTERM, signal.SIGHUP)
 
 
 def ending() -> Sequence[signal.Signals]:
-    """The signals besides Ctrl-C: SIGTERM, and the one of a closed terminal."""
+    """Return the signals that end a run in addition to Ctrl-C, which are SIGTERM and SIGHUP."""
     return [number for number in _ENDING if signal.getsignal(number) is not signal.SIG_IGN]
 
 
 @contextlib.contextmanager
 def as_interrupts() -> Iterator[None]:
-    """Until the end of the context these signals raise `KeyboardInterrupt`."""
+    """Make these signals raise `KeyboardInterrupt` for the duration of the context."""
     before = {number: signal.signal(number, signal.default_int_handler) for number in ending()}
     try:
         yield

@@ -21,7 +21,7 @@ from bench.propagation import cpu_load
 from coordinator import errors
 
 LOOKS_A_SECOND = 4
-"""How often MIC compares its picture for events."""
+"""How many times per second the coordinator inspects the system's state for new events."""
 FRAMES = """seconds => new Promise(done => {
   const begun = performance.now(); let frames = 0, last = begun, longest = 0;
   const next = now => {
@@ -49,7 +49,9 @@ KEYS = 20
 @click.option("--runs", type=click.IntRange(1, 100), default=5, show_default=True)
 @click.option("-o", "--output", type=click.Choice(("table", "json")), default="table", show_default=True)
 def pages(servers: int, sites: int, changes: int, runs: int, output: str) -> None:
-    """Measure the pages of many servers in Chromium: first data, elements, bytes and frames."""
+    """Measure the web UI of a large system in Chromium: the time to the first data, the numbers of elements and
+    bytes, and the frame times.
+    """
     watch = cpu_load.Watch()
     figures = asyncio.run(_measured(servers, min(sites, servers), changes, runs))
     case, foreign = f"{servers} servers", round(watch.beside_children(), 3)
@@ -66,7 +68,9 @@ def pages(servers: int, sites: int, changes: int, runs: int, output: str) -> Non
 
 @contextlib.asynccontextmanager
 async def _chromium() -> AsyncIterator[Any]:
-    """A browser of this machine. Raises `UsageError` where it or its driver is missing."""
+    """Return a browser that is installed on this machine. Raises `UsageError` if the browser or its driver is
+    missing.
+    """
     place = shutil.which("chromium") or shutil.which("google-chrome")
     if place is None or importlib.util.find_spec("playwright") is None:
         raise errors.UsageError("this needs Chromium and the Python package playwright")
@@ -119,7 +123,7 @@ async def _measured(servers: int, sites: int, changes: int, runs: int) -> dict[s
 
 
 async def _bytes(page: Any) -> list[int]:  # noqa: ANN401 playwright is imported late
-    """Bytes of each response, as they come, with headers."""
+    """Record the size of each response, including its headers, as it arrives."""
     received: list[int] = []
     protocol = await page.context.new_cdp_session(page)
     protocol.on("Network.loadingFinished", lambda event: received.append(int(event["encodedDataLength"])))
@@ -128,7 +132,7 @@ async def _bytes(page: Any) -> list[int]:  # noqa: ANN401 playwright is imported
 
 
 async def _typing(page: Any, place: str) -> float:  # noqa: ANN401 as above
-    """From a key in the active document until the frame that shows it."""
+    """Measure the time from a key press in the editor until the frame that shows the character."""
     await page.goto(f"{place}/#/change")
     text = page.get_by_label("Text of")
     await text.click()
@@ -142,7 +146,7 @@ async def _typing(page: Any, place: str) -> float:  # noqa: ANN401 as above
 
 
 async def _while_changing(held: stand.Stand, page: Any, changes: int) -> dict[str, float]:  # noqa: ANN401 as above
-    """Frames while so many servers a second change their state."""
+    """Measure the frame times while the given number of servers change their state every second."""
 
     async def change() -> None:
         while True:

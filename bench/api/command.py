@@ -31,7 +31,9 @@ Verb = base.Verb
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One figure; times in milliseconds. `cpu_ms` is that of this process, and the one to compare on a busy machine."""
+    """One measured figure, with times in milliseconds. `cpu_ms` is the CPU time of this process, which is the
+    value to compare on a busy machine.
+    """
 
     what: str
     median_ms: float
@@ -69,7 +71,9 @@ class Row(msgspec.Struct, frozen=True):
 )
 @click.option("-o", "--output", type=click.Choice(("table", "json")), default="table", show_default=True)
 def api(servers: int, sites: int, document: int, viewers: int, runs: int, output: str) -> None:
-    """Measure upload to plan, the status of many servers, events to many clients, and the start of a command."""
+    """Measure the time from an upload to its plan, the status of many servers, the delivery of events to many
+    clients, and the start-up time of a command.
+    """
     watch = cpu_load.Watch()
     rows = [*asyncio.run(_served(servers, min(sites, servers), (document, viewers, runs))), _started(runs)]
     if output == "json":
@@ -185,7 +189,7 @@ async def _get(session: aiohttp.ClientSession, path: str) -> bytes:
 
 
 async def _events(held: stand.Stand, viewers: int, runs: int) -> Row:
-    """The time from a server's change until the last client has received it."""
+    """Measure the time from a server's change until the last client has received the event."""
     async with (
         stand.serving(held) as client,
         client() as session,

@@ -32,7 +32,9 @@ LINK = names.LinkId(1)
 
 
 def document(sites: int, servers: int, *, note: str = "") -> model.Document:
-    """A valid document: `sites` sites with `servers` servers in all, each with one process; c1 on the first one."""
+    """Return a valid document with `servers` servers on `sites` sites. Each server runs one program, and c1 is on
+    the first site.
+    """
     plain: dict[str, Any] = {
         "schema": "tiercast/1",
         "general": {"master_domain": "acme"},
@@ -61,7 +63,7 @@ def document(sites: int, servers: int, *, note: str = "") -> model.Document:
 
 
 class Disk:
-    """Files in memory."""
+    """A fake disk that keeps its files in memory."""
 
     def __init__(self) -> None:
         self._files: dict[str, bytes] = {}
@@ -80,7 +82,7 @@ class Disk:
 
 
 class Link:
-    """Connects the HTTP server to MIC without a socket; counts the requests."""
+    """Connects the HTTP server to the coordinator without a socket, and counts the requests."""
 
     may_wait = limits.ASKS_WAITING
 
@@ -94,7 +96,7 @@ class Link:
 
 
 class Stand:
-    """The MIC with its simulated servers."""
+    """A coordinator together with its simulated servers."""
 
     def __init__(self, served: service.Mic, token: str, link: Link) -> None:
         self.served = served
@@ -105,7 +107,7 @@ class Stand:
         self._next = 0
 
     def everyone(self, *, linked: bool) -> None:
-        """Rows of one IC: all servers ready and linked, or all disconnected."""
+        """Report all servers of a site relay as connected and ready, or as disconnected."""
         picture, content = self.served.ctx.master.convergence, self.served.ctx.state.content
         self._epochs += 1
         epoch = names.Epoch(1, self._epochs)
@@ -130,7 +132,9 @@ class Stand:
         self.served.ctx.notifier.notify()
 
     def some_change(self, count: int) -> None:
-        """Send acks of so many servers: the next ones each time, each in another state than before."""
+        """Send acks for the given number of servers. Each call takes the next servers, and reports a different
+        state for each than before.
+        """
         picture, content = self.served.ctx.master.convergence, self.served.ctx.state.content
         servers = tuple(picture.asked)
         self._epochs += 1
@@ -145,7 +149,9 @@ class Stand:
         self.served.ctx.notifier.notify()
 
     async def ask(self, verb: base.Verb, request: msgspec.Struct) -> bytes:
-        """Send a request as WS does. Raises `AssertionError` where MIC refuses."""
+        """Send a request to the coordinator as a web role does. Raises `AssertionError` if the coordinator
+        rejects it.
+        """
         call = base.Call(self.token, "127.0.0.1", "", msgspec.json.encode(request))
         code, data = await self.served.answered(verb, messages.ChildKind.WS, msgspec.msgpack.encode(call))
         assert code == "", data
@@ -160,7 +166,7 @@ def _nobody(outputs: Iterable[object]) -> None:
 
 @contextlib.asynccontextmanager
 async def standing_mic(active: model.Document) -> AsyncIterator[Stand]:
-    """An active MIC with that document active from the start."""
+    """Start a coordinator that has this document as its active revision."""
     held = authority.create_authority(CLUSTER, CLOCK.wall())
     token = tokens.new_token(RANDOM)
     first = bootstrap.first_objects(held, bootstrap.First(FIRST, C1), active, token, CLOCK.wall())
@@ -178,7 +184,7 @@ async def standing_mic(active: model.Document) -> AsyncIterator[Stand]:
 
 @contextlib.asynccontextmanager
 async def serving(stand: Stand) -> AsyncIterator[Callable[[], aiohttp.ClientSession]]:
-    """The HTTP server without TLS; yields a factory of clients with the administrator's token."""
+    """Run the HTTP server without TLS, and yield a factory for clients that have the administrator's token."""
     app = server.application(stand.link, CLOCK, RANDOM, metrics.Metrics())
     runner = await server.serve(app, "127.0.0.1", 0, None)
     url = f"http://127.0.0.1:{runner.addresses[0][1]}"

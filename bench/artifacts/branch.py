@@ -1,6 +1,7 @@
-"""A head office and a branch of two servers, in two network namespaces with a throttled line between them.
+"""A head office and a branch of two servers, in two network namespaces with a throttled network link between
+them.
 
-This needs root, `ip` and `tc`. The line has a deep queue, like that of a typical modem.
+This needs root, `ip` and `tc`. The link has a deep queue, like that of a typical modem.
 """
 
 import contextlib
@@ -175,7 +176,7 @@ class Branch:
 
     @contextlib.contextmanager
     def line_down(self) -> Iterator[None]:
-        """Reset every connection that uses the line during the block. This needs `nft`."""
+        """Reset every connection that uses the network link during the block. This needs `nft`."""
         for site in ("hq", "north"):
             _run(site, "nft", "-f", "-", text=_RESET)
         try:

@@ -1,4 +1,6 @@
-"""Measures a running system: the bytes on a branch's line, the use of that line, the downtime and the memory."""
+"""Measures a running system: the bytes on a branch's network link, the utilisation of that link, the downtime and
+the memory.
+"""
 
 import pathlib
 import re
@@ -45,7 +47,7 @@ class Run:
         return self._system.document(str(self._version))
 
     def line_bytes(self, case: str, old: pathlib.Path, new: pathlib.Path) -> measures.Measure:
-        """Count everything that the line carries while both servers switch from one version to the next."""
+        """Count everything that the network link carries while both servers switch from one version to the next."""
         carried = 0
         for folder in (old, new):
             document = self._upload(releases.build(folder, str(self._version + 1), 0))
@@ -55,7 +57,9 @@ class Run:
         return _measure(case, "line_bytes", carried)
 
     def throttled(self) -> Iterator[measures.Measure]:
-        """Compare the relay's download rate with the line's raw rate, which also has to carry all headers."""
+        """Compare the relay's download rate with the network link's raw rate, which also has to carry all
+        headers.
+        """
         system, case = self._system, f"1 MB over {KBIT_PER_S} kbit/s"
         document = self._upload(self._build(THROTTLED_BYTES))
         system.throttle(KBIT_PER_S)

@@ -9,7 +9,7 @@ from coordinator import limits
 
 
 class Place(msgspec.Struct, frozen=True):
-    """One server."""
+    """The name, site and loopback address of one server of the demo."""
 
     name: str
     site: str

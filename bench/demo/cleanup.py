@@ -50,7 +50,9 @@ def sweep(directory: pathlib.Path) -> int:
 
 
 def _runs(process: observe.Process) -> bool:
-    """A dying process loses its environment first and its sockets later."""
+    """Return whether the process is still running. A dying process loses its environment before it releases its
+    sockets.
+    """
     stat = procfs.stat(process.pid)
     return stat is not None and stat.running and stat.start_ticks == process.start_ticks
 

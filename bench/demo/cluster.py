@@ -30,7 +30,7 @@ PREFIX = "tc-"  # short, because the paths of Unix sockets below it are limited
 
 
 class Ran(msgspec.Struct, frozen=True):
-    """A command that has ended."""
+    """The exit code and output of a command that has finished."""
 
     words: tuple[str, ...]
     code: int
@@ -45,18 +45,24 @@ class Ran(msgspec.Struct, frozen=True):
 
 
 class World:
-    """The running servers. A context manager: leaving it ends every process, also after an error."""
+    """The running servers of the demo. Use it as a context manager, which stops every process on exit, even after
+    an error.
+    """
 
     def __init__(self, places: Mapping[str, addresses.Place] = addresses.PLACES) -> None:
-        """`places` are the servers that it may run, by name."""
+        """Create the temporary directory. `places` maps the name of each server that may be started to its site
+        and address.
+        """
         self._places = places
         self.root = pathlib.Path(tempfile.mkdtemp(prefix=PREFIX))
         self.context_file = self.root / "contexts.yaml"
         self.shells: dict[str, subprocess.Popen[bytes]] = {}
         self.beside: list[subprocess.Popen[bytes]] = []
-        """Processes beside the servers."""
+        """The processes that run in addition to the servers."""
         self.inside: dict[str, Sequence[str]] = {}
-        """What starts a server in a network of its own, by name; under `""` the command line."""
+        """The command prefix that starts each server in its own network namespace, by name. The prefix under `""`
+        applies to the CLI.
+        """
         self._waiting: list[subprocess.Popen[str]] = []
         self._environment = {
             # the example's programs run `python3`, which may be available only here
@@ -79,7 +85,9 @@ class World:
                 signal.signal(signals, handler)
 
     def plant(self, code: str) -> None:
-        """Let every Python that is started here run this first: a fault that observers must notice."""
+        """Make every Python process that is started here run this code first, to inject a fault that the checks
+        must notice.
+        """
         place = self.root / "planted"
         place.mkdir()
         (place / "sitecustomize.py").write_text(code, encoding="utf-8")
@@ -109,7 +117,9 @@ class World:
         return running
 
     def ended(self, running: "subprocess.Popen[str]", words: tuple[str, ...], begun: float) -> Ran:
-        """The result of a command in the background. Raises `UnseenError`."""
+        """Wait for a background command and return its result. Raises `UnseenError` if it does not finish in
+        time.
+        """
         try:
             out, talk = running.communicate(timeout=COMMAND_S)
         except subprocess.TimeoutExpired:
@@ -122,15 +132,15 @@ class World:
     # --- servers ----------------------------------------------------------------------------------------------------
 
     def directory(self, name: str) -> pathlib.Path:
-        """Directory of a server."""
+        """Return the data directory of a server."""
         return self.root / name
 
     def log(self, name: str) -> pathlib.Path:
-        """Log of its ServerShell."""
+        """Return the path of a server agent's log."""
         return self.root / "logs" / f"{name}.log"
 
     def start(self, name: str, identity: pathlib.Path | None = None) -> None:
-        """Run a server; its outgoing connections come from its own address."""
+        """Start a server, which uses its own address for outgoing connections."""
         place = self._places[name]
         words = ["server", "run", "--dir", str(self.directory(name)), "--local-address", place.address]
         if identity is not None:
@@ -147,7 +157,7 @@ class World:
             )
 
     def launch(self, name: str, argv: list[str]) -> None:
-        """Run a program beside the servers."""
+        """Start a program in addition to the servers."""
         with self.log(name).open("ab") as log:
             self.beside.append(
                 subprocess.Popen(
@@ -162,7 +172,9 @@ class World:
             )
 
     def end_beside(self) -> list[int]:
-        """End the programs of `launch`; returns their exit statuses. Raises `UnseenError` where one does not end."""
+        """Stop the programs that `launch` started, and return their exit statuses. Raises `UnseenError` if one
+        does not stop.
+        """
         beside, self.beside = self.beside, []
         for running in beside:
             running.terminate()
@@ -172,7 +184,7 @@ class World:
             raise observe.UnseenError("an auxiliary process did not exit") from None
 
     def cut_power(self, names: list[str]) -> int:
-        """Kill all processes of these servers at once, ServerShells first so that none restarts anything."""
+        """Kill all processes of these servers. The server agents are killed first, so that they restart nothing."""
         killed = 0
         for name in names:
             shell = self.shells.pop(name)
@@ -184,7 +196,9 @@ class World:
         return killed
 
     def ends(self) -> dict[str, int]:
-        """Exit status of every ServerShell, once they have ended. Raises `UnseenError` where one does not."""
+        """Wait until all server agents have exited, and return their exit statuses. Raises `UnseenError` if one
+        does not exit.
+        """
         statuses = {}
         for name, shell in self.shells.items():
             try:
@@ -195,11 +209,11 @@ class World:
         return statuses
 
     def fallen(self) -> list[str]:
-        """Servers whose ServerShell has ended unexpectedly."""
+        """Return the servers whose agent has exited unexpectedly."""
         return [name for name, shell in self.shells.items() if shell.poll() is not None]
 
     def telling_logs(self) -> list[pathlib.Path]:
-        """Logs with warnings; without any, those of the ServerShells."""
+        """Return the logs that contain warnings or, if there are none, the logs of the server agents."""
         logs = sorted((*self.root.glob("logs/*.log"), *self.root.glob("*/logs/*.log")))
         loud = [log for log in logs if any(word in _read(log) for word in _LOUD)]
         return loud or [self.log(name) for name in self._places]
@@ -214,7 +228,7 @@ class World:
     # --- clean-up --------------------------------------------------------------------------------------------------
 
     def end(self) -> None:
-        """Kill every process and remove every file. Raises `UnseenError` where that fails."""
+        """Kill every process and remove every file. Raises `UnseenError` if that fails."""
         started: list[subprocess.Popen[str] | subprocess.Popen[bytes]] = [
             *self._waiting,
             *self.shells.values(),
@@ -238,7 +252,7 @@ class World:
 
 
 def _read(log: pathlib.Path) -> bytes:
-    """Its content; nothing where it has been removed or was never written."""
+    """Return the content of a file, or nothing if the file does not exist."""
     try:
         return log.read_bytes()
     except FileNotFoundError:
@@ -246,7 +260,9 @@ def _read(log: pathlib.Path) -> bytes:
 
 
 def command() -> str:
-    """Path of the `tiercast` command of this Python. Raises `UsageError`."""
+    """Return the path of the `tiercast` command of this Python environment. Raises `UsageError` if it is not
+    installed.
+    """
     result = shutil.which("tiercast", path=str(pathlib.Path(sys.executable).parent))
     if result is None:
         raise errors.UsageError(

@@ -59,7 +59,7 @@ def demo(keep: bool, web: bool, store: str) -> int:
 
 
 def _closing_line(world: "cluster.World", shown: "output.Show", kind: "engine.Kind", *, keep: bool) -> str:
-    """The closing line; empty where a check failed."""
+    """Run the demo and return its closing line, or an empty string if a check failed."""
     from bench.demo import documents, engine, figures, observe, release, steps, story, tree  # noqa: PLC0415 as above
     from coordinator.support import redaction  # noqa: PLC0415
 
@@ -117,13 +117,13 @@ def _keep(world: "cluster.World", shown: "output.Show", *commands: str) -> None:
 
 
 def _stopped(world: "cluster.World") -> list[str]:
-    """Servers that answer no command any more, even if their process has not ended yet."""
+    """Return the servers that no longer respond to commands, even if their process has not exited yet."""
     return [name for name in world.shells if not (world.directory(name) / "run" / "shell.sock").exists()]
 
 
 @contextlib.contextmanager
 def _terminable() -> Iterator[None]:
-    """SIGTERM and SIGHUP end the demo like Ctrl-C, with the same clean-up."""
+    """Make SIGTERM and SIGHUP stop the demo like Ctrl-C, with the same clean-up."""
 
     def interrupt(_signal: int, _frame: FrameType | None) -> None:
         raise KeyboardInterrupt

@@ -13,14 +13,14 @@ from coordinator import errors
 
 
 class Edit(msgspec.Struct, frozen=True):
-    """Replaces a piece of the text that occurs exactly once."""
+    """An edit that replaces a passage which occurs exactly once in the document."""
 
     old: str
     new: str
 
 
 class Greeter(msgspec.Struct, frozen=True):
-    """Answers a connection with one line that names the accepted revision."""
+    """A program that responds to each connection with one line, which names the accepted revision."""
 
     server: str
     port: int
@@ -31,7 +31,7 @@ class Greeter(msgspec.Struct, frozen=True):
 
 
 class Web(msgspec.Struct, frozen=True):
-    """Answers HTTP with a page."""
+    """A program that responds to HTTP requests with a page."""
 
     server: str
     port: int
@@ -43,7 +43,7 @@ class Web(msgspec.Struct, frozen=True):
 
 Program = Greeter | Web
 Programs = Mapping[str, Program]
-"""By role: the program's address and expected output."""
+"""The address and the expected output of each program, by role."""
 
 
 class Edition(msgspec.Struct, frozen=True):
@@ -55,7 +55,7 @@ class Edition(msgspec.Struct, frozen=True):
 
 
 BASIC = 1
-"""The revision that `server init` makes: mic, dc and ws on the first server."""
+"""The number of the revision that `server init` creates, which places `mic`, `dc` and `ws` on the first server."""
 
 _FIRST: Programs = {
     "greetc1": Greeter("c1", 9001, "good day"),
@@ -125,7 +125,7 @@ CORRECTED = Edition(
 
 
 def edited(text: str, edits: Sequence[Edit]) -> str:
-    """The text with all edits. Raises `UsageError` where a piece does not occur exactly once."""
+    """Return the text with all edits applied. Raises `UsageError` if a passage does not occur exactly once."""
     for edit in edits:
         result = text.count(edit.old)
         if result != 1:

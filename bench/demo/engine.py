@@ -30,17 +30,17 @@ _TOLD = {Kind.RAFT: "raft", Kind.ETCD: "etcd (1 member)", Kind.ETCD3: "etcd (3 m
 
 
 def title(kind: Kind) -> str:
-    """The engine's name for people."""
+    """Return the name of the storage backend for display."""
     return _TOLD[kind]
 
 
 def endpoints(kind: Kind) -> set[observe.Endpoint]:
-    """The addresses on which it will listen."""
+    """Return the addresses on which the backend will listen."""
     return {(host, port) for host in _HOSTS[: _MEMBERS[kind]] for port in (CLIENT_PORT, PEER_PORT)}
 
 
 def check(kind: Kind) -> None:
-    """Raises `NotFoundError` where there is no etcd to start."""
+    """Raise `NotFoundError` if etcd is needed but not installed."""
     if _MEMBERS[kind] and shutil.which("etcd") is None:
         raise errors.NotFoundError(
             "etcd is not installed on this machine", hint="on Debian: apt-get install etcd-server"
@@ -48,7 +48,7 @@ def check(kind: Kind) -> None:
 
 
 def words(kind: Kind) -> list[str]:
-    """Options for `server init`."""
+    """Return the options that select this backend in `server init`."""
     hosts = _HOSTS[: _MEMBERS[kind]]
     return (
         ["--store", f"etcd://{','.join(f'{host}:{CLIENT_PORT}' for host in hosts)}{PREFIX}"] if hosts else []
@@ -56,7 +56,7 @@ def words(kind: Kind) -> list[str]:
 
 
 def start(world: demo_cluster.World, kind: Kind) -> None:
-    """Start every member of etcd; nothing for the built-in engine. `leads` tells when there is a leader."""
+    """Start every etcd member, or do nothing for the built-in store. Use `leads` to wait for a leader."""
     members = list(zip(_NAMES, _HOSTS, strict=True))[: _MEMBERS[kind]]
     if not members:
         return

@@ -13,19 +13,21 @@ _HERE = pathlib.Path(__file__).resolve().parent
 
 
 def folder() -> pathlib.Path:
-    """Their folder: beside this file in a wheel, at the top of a checkout."""
+    """Return the folder of the examples, which is next to this file in a wheel and at the top level in a
+    checkout.
+    """
     packed = _HERE / "examples"
     return packed if packed.is_dir() else _HERE.parents[1] / "examples"
 
 
 def example_files() -> dict[str, pathlib.Path]:
-    """Files by name, without those that Python or an editor created."""
+    """Return the example files by name, without the files that Python or an editor has created."""
     files = sorted(folder().glob("[a-z]*.*"))
     return {file.stem.replace("_", "-"): file for file in files if file.suffix in SUFFIXES}
 
 
 def _summary(file: pathlib.Path) -> str:
-    """The first sentence of a file, or the description in one of JSON."""
+    """Return the first sentence of a file or, for a JSON file, its description."""
     if file.suffix == ".json":
         description: str = msgspec.json.decode(file.read_bytes())["description"]
         return description.partition(". ")[0].rstrip(".")
@@ -37,7 +39,10 @@ def _summary(file: pathlib.Path) -> str:
 @click.command()
 @click.argument("name", required=False)
 def example(name: str | None) -> None:
-    """Print the example NAME, to a file by `> FILE`; without NAME, list all."""
+    """Print the example NAME. Without NAME, list all examples.
+
+    To save an example, redirect the output with `> FILE`.
+    """
     files = example_files()
     if name is None:
         width = max(map(len, files))

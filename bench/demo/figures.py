@@ -38,7 +38,9 @@ def show(position: story.Story) -> None:
 
 
 def _converged_ms(position: story.Story) -> list[int]:
-    """MIC's figures, from the activation to the last ack of six servers; each revision changes one greeting."""
+    """Apply revisions that each change one greeting, and return the coordinator's measurements from the
+    activation to the last ack of the six servers.
+    """
     result, greeting = [], "how do you do"
     for number in range(CHANGES):
         new = f"how do you do ({number})"

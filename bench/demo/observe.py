@@ -32,7 +32,7 @@ class UnseenError(errors.TiercastError):
 
 
 class Process(msgspec.Struct, frozen=True):
-    """Identifies a process permanently: a pid alone is reused."""
+    """Identifies a process permanently. A pid alone is not enough, because the kernel reuses pids."""
 
     pid: int
     start_ticks: int
@@ -69,7 +69,7 @@ def answer(program: documents.Program) -> str:
 
 
 def answers(endpoint: Endpoint) -> bool:
-    """Whether a process accepts connections there."""
+    """Return whether a process accepts connections at this address and port."""
     try:
         with socket.create_connection(endpoint, TIMEOUT_S):
             return True
@@ -81,7 +81,7 @@ def answers(endpoint: Endpoint) -> bool:
 
 
 def holders(endpoints: Iterable[Endpoint]) -> dict[Endpoint, Process]:
-    """The process that listens on each port, from the kernel's tables; free ports are omitted."""
+    """Return the process that listens on each port, according to the kernel's tables. Free ports are omitted."""
     inodes = _listening()
     wanted = {inodes[endpoint]: endpoint for endpoint in endpoints if endpoint in inodes}
     result: dict[Endpoint, Process] = {}
@@ -121,7 +121,7 @@ def _sockets(pid: int) -> Iterable[bytes]:
 
 
 def holder(endpoint: Endpoint) -> Process:
-    """The process that listens there. Raises `UnseenError` where there is none."""
+    """Return the process that listens at this address and port. Raises `UnseenError` if there is none."""
     result = holders([endpoint])
     if endpoint not in result:
         raise UnseenError(f"nothing listens on {endpoint[0]}:{endpoint[1]}")
@@ -129,7 +129,7 @@ def holder(endpoint: Endpoint) -> Process:
 
 
 def resident_kib(pid: int) -> int:
-    """Resident memory of a process."""
+    """Return the resident memory of a process in KiB."""
     for row in pathlib.Path(f"/proc/{pid}/status").read_text(encoding="ascii", errors="replace").splitlines():
         if row.startswith("VmRSS:"):
             return int(row.split()[1])
@@ -144,7 +144,9 @@ def endpoint(program: documents.Program) -> Endpoint:
 
 
 def seen(programs: documents.Programs, revision: int) -> Mapping[str, Process]:
-    """Check the output of every program; returns the processes. Raises `UnseenError` with the first wrong one."""
+    """Check the output of every program, and return the programs' processes. Raises `UnseenError` at the first
+    wrong output.
+    """
     for role, program in programs.items():
         expected = program.answer(role, revision)
         where = f"{role} on {program.server} ({':'.join(map(str, endpoint(program)))})"
@@ -159,7 +161,7 @@ def seen(programs: documents.Programs, revision: int) -> Mapping[str, Process]:
 
 
 class Watch:
-    """Polls a value in a thread, and records every different one, in order."""
+    """Polls a value in a thread, and records each change in order."""
 
     def __init__(self, look: Callable[[], object]) -> None:
         self._look = look

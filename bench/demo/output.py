@@ -10,14 +10,14 @@ LINE_CHARACTERS = 220
 
 
 class Show:
-    """Prints every line at once, so that the progress is visible."""
+    """Prints the demo's output. Each line is printed immediately, so that the progress is visible."""
 
     def __init__(self) -> None:
         self._number = 0
         self._began = time.monotonic()
 
     def say(self, line: str = "") -> None:
-        """One line."""
+        """Print one line."""
         print(line, flush=True)
 
     def seen(self, *lines: str) -> None:
@@ -27,7 +27,7 @@ class Show:
 
     @contextlib.contextmanager
     def step(self, title: str) -> Iterator[None]:
-        """One step; prints its duration at the end, also after an error."""
+        """Announce a step, and print its duration when it ends, even after an error."""
         self._number += 1
         began = time.monotonic()
         self.say(f"{self._number:>2}. {title}")

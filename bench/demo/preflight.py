@@ -10,8 +10,8 @@ from coordinator.support import redaction
 
 
 def check(kind: engine.Kind = engine.Kind.RAFT) -> None:
-    """Raises `InUseError` where an address or port that the demo needs is not available, `NotFoundError` without the
-    engine.
+    """Raise `InUseError` if an address or port that the demo needs is not available, or `NotFoundError` if the
+    storage backend is not installed.
     """
     engine.check(kind)
     endpoints = sorted(needed() | engine.endpoints(kind))

@@ -11,7 +11,9 @@ def fate(
     before: observe.Process | None,
     now: observe.Process,
 ) -> str:
-    """A sentence; empty where no change was expected and none happened. Raises `UnseenError`."""
+    """Return a sentence that describes what happened to the role, or an empty string if no change was expected
+    and none happened. Raises `UnseenError` if the role did not behave as expected.
+    """
     if old is None or before is None:
         return f"{role} started on {new.server}, pid {now.pid}"
     if (old.server, old.port) == (new.server, new.port):

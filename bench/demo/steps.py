@@ -35,7 +35,7 @@ def begin(position: story.Story) -> None:
 
 
 def join(position: story.Story) -> None:
-    """Join the other servers, each by its own join line; MIC parks them."""
+    """Join the other servers, each with its own join token. They stay unassigned until a revision lists them."""
     with position.show.step(
         f"join five more servers, {' '.join(OTHERS)}: `token create`, `server join`, `server run`"
     ):
@@ -50,7 +50,7 @@ def join(position: story.Story) -> None:
 
 
 def _joining(position: story.Story, name: str) -> "tuple[subprocess.Popen[str], tuple[str, ...], float]":
-    """Start `server join`; five of them run at once."""
+    """Start `server join` in the background. Five of these commands run concurrently."""
     line = position.run("token", "create", "--server", name, "-o", "name").last
     where = ["--at", f"{addresses.MIC[0]}:{addresses.MIC[1]}", "--dir", str(position.world.directory(name))]
     local = ["--local-address", addresses.PLACES[name].address]
@@ -60,7 +60,7 @@ def _joining(position: story.Story, name: str) -> "tuple[subprocess.Popen[str], 
 
 
 def _status(position: story.Story) -> dict[str, Any]:
-    """The status; empty where the API does not answer."""
+    """Return the system's status, or an empty result if the API does not respond."""
     ran = position.world.run("status", "-o", "json")
     values: dict[str, Any] = {} if ran.code else json.loads(ran.out)
     return values
@@ -71,7 +71,7 @@ def _parked(position: story.Story) -> list[str]:
 
 
 def example(position: story.Story) -> None:
-    """Apply the example: from the basic document to two sites."""
+    """Apply the example document, which extends the initial system to two sites."""
     edition = documents.EXAMPLE
     with position.show.step("`tiercast apply two-sites.yaml --wait all`: two sites, six servers"):
         with observe.Watch(lambda: observe.holders([addresses.WS]).get(addresses.WS)) as web:
@@ -103,7 +103,7 @@ def _changed_lines(edition: documents.Edition) -> list[str]:
 
 
 def change(position: story.Story) -> None:
-    """Hot change, restart, move and start in one revision, and no other effect."""
+    """Apply one revision that reloads, restarts, moves and starts roles, and check that it has no other effect."""
     edition = documents.CHANGE
     with position.show.step(
         f"apply revision {edition.revision}: some roles reload in place, one restarts, one moves, and one is new"
@@ -140,7 +140,7 @@ def cut(position: story.Story) -> None:
 
 
 def without_north(position: story.Story) -> None:
-    """Apply a revision without that site."""
+    """Apply a revision while the site north is offline."""
     edition = documents.WITHOUT_NORTH
     with position.show.step(
         f"apply revision {edition.revision} while north is offline: `apply --wait reachable`"

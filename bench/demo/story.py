@@ -28,9 +28,11 @@ class Story:
         self.show = shown
         self.programs: documents.Programs = {}
         self.processes: dict[str, observe.Process] = {}
-        """By role, as last observed."""
+        """The process of each role, as it was last observed."""
         self.fixed: dict[observe.Endpoint, observe.Process] = {}
-        """The processes that hold the ports of MIC, WS and the ServerShells; checked after every step."""
+        """The processes that hold the ports of the coordinator, the web role and the server agents. They are
+        checked after every step.
+        """
         self.closing = ""
         """The closing line of the last rollout."""
         self._text = addresses.document().read_text(encoding="utf-8")
@@ -38,7 +40,7 @@ class Story:
     # --- the document ---------------------------------------------------------------------------------------------
 
     def file(self, edition: documents.Edition) -> pathlib.Path:
-        """Path of its text; the first one is the example file."""
+        """Return the path of a revision's document. The first revision uses the example file."""
         if not edition.edits:
             return addresses.document()
         return self.world.root / f"two-sites-{edition.revision}.yaml"
@@ -50,7 +52,7 @@ class Story:
         return documents.differing(old, self._text)
 
     def apply_words(self, edition: documents.Edition, level: str) -> tuple[str, ...]:
-        """The command that applies it."""
+        """Return the command that applies a revision."""
         return ("apply", str(self.file(edition)), "--yes", "--wait", level, "--timeout", WAIT)
 
     # --- processes -------------------------------------------------------------------------------------------------
@@ -64,7 +66,7 @@ class Story:
         return before
 
     def kept(self, before: dict[str, observe.Process]) -> None:
-        """Raises `UnseenError` where one of these has restarted."""
+        """Raise `UnseenError` if one of these roles has restarted."""
         for role, process in before.items():
             now = self.processes[role]
             if now != process:
@@ -78,7 +80,7 @@ class Story:
             self.fixed[endpoint] = observe.holder(endpoint)
 
     def held(self) -> None:
-        """Check that MIC, WS and the ServerShells have not restarted. Raises `UnseenError`."""
+        """Raise `UnseenError` if the coordinator, the web role or a server agent has restarted."""
         for endpoint, process in self.fixed.items():
             now = observe.holder(endpoint)
             if now != process:
@@ -90,11 +92,11 @@ class Story:
     # --- the command line -----------------------------------------------------------------------------------------
 
     def run(self, *words: str) -> cluster.Ran:
-        """Run a command that must succeed. Raises `UnseenError`."""
+        """Run a command. Raises `UnseenError` if it fails."""
         return good(self.world.run(*words))
 
     def until(self, condition: Callable[[], object], what: str) -> None:
-        """Return once the condition holds. Raises `UnseenError` on a timeout, or where a ServerShell has ended."""
+        """Return once the condition holds. Raises `UnseenError` on a timeout, or if a server agent has exited."""
         until = time.monotonic() + READY_S
         while not condition():
             if fallen := self.world.fallen():
@@ -105,7 +107,7 @@ class Story:
 
 
 def good(ran: cluster.Ran) -> cluster.Ran:
-    """Raises `UnseenError` where the command failed."""
+    """Return the result of a command. Raises `UnseenError` if the command failed."""
     if ran.code:
         text = f"{ran.out}\n{ran.talk}".strip()
         raise UnseenError(f"`tiercast {' '.join(ran.words)}` failed with exit code {ran.code}: {text}")
@@ -113,12 +115,12 @@ def good(ran: cluster.Ran) -> cluster.Ran:
 
 
 def converged(ran: cluster.Ran) -> str:
-    """The closing line of an apply that converged on all servers. Raises `UnseenError`."""
+    """Return the closing line of an apply. Raises `UnseenError` unless the apply converged on all servers."""
     if not good(ran).last.startswith("converged: "):
         raise UnseenError(f"expected `converged` in the last line, but it was {ran.last!r}")
     return ran.last
 
 
 def is_north(program: documents.Program) -> bool:
-    """Whether it runs on the site that is disconnected."""
+    """Return whether a program runs on the site that the demo disconnects."""
     return addresses.PLACES[program.server].site == NORTH

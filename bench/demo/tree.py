@@ -24,7 +24,7 @@ class Moment(msgspec.Struct, frozen=True):
 
 
 def show(position: story.Story, revision: int) -> None:
-    """Print the tree. Raises `UnseenError` where a level never reported the revision."""
+    """Print the tree. Raises `UnseenError` if a tier never reported the revision."""
     issued = _issued(position, revision)
     with position.show.step(f"show when each tier received revision {revision}"):
         position.show.seen(f"coordinator {addresses.FIRST.name:<26} r{revision} issued   {_clock(issued)}")
@@ -48,7 +48,9 @@ def _site(world: cluster.World, site: str, revision: int, issued: float) -> Iter
 
 
 def _ic(world: cluster.World, servers: tuple[addresses.Place, ...], revision: int) -> float:
-    """When the site's IC got it: from MIC, or at its start from the copy of its server."""
+    """Return when the site relay received the revision, either from the coordinator or, at its start, from its
+    server's copy.
+    """
     logs = [log for server in servers for log in (world.directory(server.name) / "logs").glob("*ic*@*.log")]
     lines = [moment for moment in _moments(logs, revision) if moment.event in ("mirrored", "node acks")]
     if not lines:
@@ -72,7 +74,7 @@ def _of_log(log: pathlib.Path, revision: str) -> Iterator[Moment]:
 
 
 def _first(lines: list[Moment], event: str, level: str) -> float:
-    """The time of its first entry."""
+    """Return the time at which an event was first logged."""
     result = [moment.wall_s for moment in lines if moment.event == event and level in ("", moment.level)]
     if not result:
         raise observe.UnseenError(f"no process logged {event!r} {level}".rstrip())

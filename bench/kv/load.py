@@ -24,7 +24,9 @@ _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
 class Used:
-    """CPU time of some processes and this one, and of all other programs, since it was created."""
+    """Measures, from its creation on, the CPU time of the given processes, of this process and of all other
+    programs.
+    """
 
     def __init__(self, pids: Sequence[int]) -> None:
         self._pids = pids
@@ -35,14 +37,14 @@ class Used:
         return cpu_s(self._pids) - self._stood
 
     def foreign(self) -> float:
-        """CPU share of other programs, of all cores."""
+        """Return the share of all cores that other programs have used."""
         own = self.cpu_s() + time.process_time() - self._own
         span = (time.monotonic() - self._began) * (os.cpu_count() or 1)
         return round(max(0.0, cpu_load.busy_s() - self._busy - own) / span, 3)
 
 
 def cpu_s(pids: Sequence[int]) -> float:
-    """CPU time of processes, some of which may have ended."""
+    """Return the CPU time of these processes, some of which may have exited."""
     total = 0
     for words in _read(pids, "stat"):
         fields = words.rpartition(")")[2].split()
@@ -106,8 +108,8 @@ async def _requests(
 
 
 async def events(system: systems.System, count: int) -> list[measures.Measure]:
-    """`WATCHERS` clients watch a prefix while 64 clients put `count` keys; measures until every watcher has all of
-    them.
+    """Measure the time until `WATCHERS` clients that watch a prefix have received all `count` keys, which 64
+    clients put.
     """
     seen, begun, done = [0] * WATCHERS, [asyncio.Event() for _ in range(WATCHERS)], asyncio.Event()
 

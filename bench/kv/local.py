@@ -28,7 +28,7 @@ def view(revision: int) -> local_view.Outlook:
 
 
 async def measure(watchers: int, changes: int) -> list[measures.Measure]:
-    """Measure memory, CPU per change, and the time until all watchers have it."""
+    """Measure the memory, the CPU time per change, and the time until all watchers have received a change."""
     with tempfile.TemporaryDirectory(prefix="tiercast-bench-") as directory:
         path = str(pathlib.Path(directory) / "view.sock")
         served = await asyncio.create_subprocess_exec(
@@ -45,7 +45,7 @@ async def measure(watchers: int, changes: int) -> list[measures.Measure]:
 
 
 async def _listens(path: str) -> bool:
-    """Whether it accepts connections; the socket's file exists before that."""
+    """Return whether the socket accepts connections. Its file exists before it does."""
     try:
         _reader, writer = await asyncio.open_unix_connection(path)
     except (FileNotFoundError, ConnectionRefusedError):

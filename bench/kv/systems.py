@@ -53,7 +53,9 @@ structure: {{central: {{c1: [mic1, dc1, ws1]}}}}
 
 
 class System(Protocol):
-    """Started before, closed after; raises `TiercastError` where it cannot be measured."""
+    """A key-value system to measure. It must be started before the measurement and closed afterwards, and raises
+    `TiercastError` if it cannot be measured.
+    """
 
     name: str
 
@@ -64,7 +66,7 @@ class System(Protocol):
     async def get(self, key: str) -> bytes | None: ...
 
     async def follow(self, content: Told) -> None:
-        """Until cancelled: watch all changes below `PREFIX`; calls `told(0)` once the watch is open."""
+        """Watch all changes below `PREFIX` until cancelled. Call `told(0)` as soon as the watch is open."""
         ...
 
 
@@ -74,7 +76,7 @@ def _pids(running: cluster.World) -> list[int]:
 
 @contextlib.asynccontextmanager
 async def ours() -> AsyncIterator[cluster.World]:
-    """One server with an active document."""
+    """Run one Tiercast server with an active document."""
     with cluster.World({"c1": C1}) as running:
         await asyncio.to_thread(begin, running)
         yield running
@@ -101,7 +103,7 @@ def succeed(running: cluster.World, *words: str) -> None:
 
 
 class Http:
-    """Tiercast over `/api/admin/v1/kv`."""
+    """Accesses Tiercast through `/api/admin/v1/kv`."""
 
     name = "tiercast https"
 

@@ -18,7 +18,7 @@ _REVISION_BYTES = 4
 
 
 class Watching(http2.Connection):
-    """Watches one key or range, from its connection on."""
+    """A connection that watches one key or range from the moment at which it is opened."""
 
     def __init__(self, key: bytes, end: bytes = b"") -> None:
         super().__init__()
@@ -26,7 +26,7 @@ class Watching(http2.Connection):
         self.watching = asyncio.Event()
         self._watch = 0
         self._unconfirmed: dict[int, tuple[bytes, bytes]] = {}
-        """Key and value of puts, by stream."""
+        """The key and value of each unconfirmed put, by stream."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -62,10 +62,10 @@ class Watching(http2.Connection):
                         self.changed(value)
 
     def changed(self, value: memoryview) -> None:
-        """A value of the watched range has changed."""
+        """Handle a change of a value in the watched range."""
 
     def was_put(self) -> None:
-        """A put is confirmed."""
+        """Handle the confirmation of a put."""
 
 
 class Agent(Watching):
@@ -99,7 +99,7 @@ class Publisher(Watching):
 
 
 async def publisher(line: program.Line) -> None:
-    """Arguments: port, agents."""
+    """Run the publisher. The arguments are the port and the number of agents."""
     acks = crowd.Acks(int(sys.argv[3]))
     made = await crowd.reached(lambda: Publisher(acks), int(sys.argv[2]))
     await made.watching.wait()
@@ -109,7 +109,7 @@ async def publisher(line: program.Line) -> None:
 
 
 async def agents(line: program.Line) -> None:
-    """Arguments: port, first, last (not included)."""
+    """Run a range of agents. The arguments are the port, the first agent and the end of the range (exclusive)."""
     port, first, last = (int(item) for item in sys.argv[2:5])
     receipts = crowd.Receipts()
     made = [Agent(number, receipts) for number in range(first, last)]

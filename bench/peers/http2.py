@@ -30,7 +30,7 @@ def _text(word: bytes) -> bytes:
 
 
 def headers(path: bytes) -> bytes:
-    """Headers of a gRPC request: from the static table where possible, literals elsewhere."""
+    """Encode the headers of a gRPC request, from the static table if possible and otherwise as literals."""
     return (
         b"\x83\x86\x04" + _text(path) + b"\x01" + _text(b"bench")
         + b"\x0f\x10" + _text(b"application/grpc") + b"\x00" + _text(b"te") + _text(b"trailers")
@@ -57,13 +57,15 @@ class Connection(asyncio.Protocol):
         self._transport.write(_PREFACE + frame(_SETTINGS, 0, 0, settings) + frame(_WINDOW, 0, 0, grant))
 
     def message(self, stream: int, payload: bytes) -> None:
-        """A complete gRPC message has arrived."""
+        """Handle a complete gRPC message."""
 
     def ended(self, stream: int) -> None:
-        """The server has ended the stream; without a message, it refused the request."""
+        """Handle the end of a stream. If no message has arrived on it, the server has rejected the request."""
 
     def call(self, path: bytes, payload: bytes, *, last: bool) -> int:
-        """Open a stream with one message; returns its number. `last`: no more messages follow."""
+        """Open a stream, send one message and return the stream's number. `last` means that no more messages
+        follow.
+        """
         self._stream += 2
         stream = self._stream
         self._stream_room[stream] = self._initial
@@ -148,7 +150,7 @@ class Connection(asyncio.Protocol):
 
 
 def field(number: int, value: bytes) -> bytes:
-    """A field with bytes or a message."""
+    """Encode a protobuf field that contains bytes or a message."""
     return bytes((number << 3 | 2,)) + _varint(len(value)) + value
 
 
@@ -162,7 +164,7 @@ def _varint(value: int) -> bytes:
 
 
 def fields(message: bytes | memoryview) -> Iterator[tuple[int, int | memoryview]]:
-    """Number and value of each field, in order."""
+    """Decode a protobuf message into the number and value of each field, in order."""
     view, position = memoryview(message), 0
     while position < len(view):
         key, position = _read_varint(view, position)

@@ -8,7 +8,7 @@ _SCRIPT = "zkServer.sh"
 
 
 def classpath() -> str:
-    """For `java -cp`; empty where there is none."""
+    """Return the class path for `java -cp`, or an empty string if ZooKeeper is not installed."""
     if DEBIAN.is_file():
         return str(DEBIAN)
     libraries = _libraries()

@@ -32,7 +32,7 @@ _BUCKET = {
 
 
 class Connection(asyncio.Protocol):
-    """The subset of the text protocol that is needed."""
+    """A connection that implements the necessary subset of the NATS text protocol."""
 
     transport: asyncio.Transport
 
@@ -75,16 +75,16 @@ class Connection(asyncio.Protocol):
             self.changed(payload)
 
     def changed(self, value: bytes) -> None:
-        """A watched key has changed."""
+        """Handle a change of a watched key."""
 
     def was_put(self) -> None:
-        """A put is confirmed."""
+        """Handle the confirmation of a put."""
 
     def put(self, subject: str, value: bytes) -> None:
         self.transport.write(f"PUB {subject} {self._inbox}.put {len(value)}\r\n".encode() + value + b"\r\n")
 
     async def ask(self, subject: str, question: object) -> bytes:
-        """Send one request to JetStream's API; returns the answer. Raises `TimeoutError`."""
+        """Send one request to the JetStream API, and return the response. Raises `TimeoutError` if none arrives."""
         self.requests = asyncio.get_running_loop().create_future()
         body = msgspec.json.encode(question)
         self.transport.write(f"PUB {subject} {self._inbox}.api {len(body)}\r\n".encode() + body + b"\r\n")
@@ -95,7 +95,7 @@ class Connection(asyncio.Protocol):
         await self.ask(f"$JS.API.STREAM.CREATE.{STREAM}", _BUCKET)
 
     async def watch(self, keys: str) -> None:
-        """Watch these keys. Raises `RuntimeError` where the server refuses."""
+        """Watch these keys. Raises `RuntimeError` if the server rejects the watch."""
         config = {
             "deliver_subject": f"{self._inbox}.watch", "deliver_policy": "new", "ack_policy": "none",
             "filter_subject": keys, "max_deliver": 1, "mem_storage": True, "num_replicas": 1,
@@ -138,7 +138,7 @@ class Publisher(Connection):
 
 
 async def publisher(line: program.Line) -> None:
-    """Arguments: port, agents."""
+    """Run the publisher. The arguments are the port and the number of agents."""
     acks = crowd.Acks(int(sys.argv[3]))
     made = await crowd.reached(lambda: Publisher(acks), int(sys.argv[2]))
     await made.create_bucket()
@@ -148,7 +148,7 @@ async def publisher(line: program.Line) -> None:
 
 
 async def agents(line: program.Line) -> None:
-    """Arguments: port, first, last (not included)."""
+    """Run a range of agents. The arguments are the port, the first agent and the end of the range (exclusive)."""
     port, first, last = (int(item) for item in sys.argv[2:5])
     receipts = crowd.Receipts()
     made = [Agent(number, receipts) for number in range(first, last)]

@@ -42,7 +42,7 @@ class Reader(asyncio.Protocol):
         del self._buffer[:position]
 
     def value(self, value: object) -> None:
-        """One answer or push."""
+        """Handle one response or push message."""
 
     def _value(self, position: int) -> tuple[object, int] | None:
         """The value at this position, and the position after it; None where it is incomplete."""
@@ -135,7 +135,7 @@ class Publisher(Reader):
 
 
 async def publisher(line: program.Line) -> None:
-    """Arguments: port, agents."""
+    """Run the publisher. The arguments are the port and the number of agents."""
     acks = crowd.Acks(int(sys.argv[3]))
     made = await crowd.reached(lambda: Publisher(acks), int(sys.argv[2]))
     await made.subscribed.wait()
@@ -144,7 +144,9 @@ async def publisher(line: program.Line) -> None:
 
 
 async def agents(line: program.Line) -> None:
-    """Arguments: port, first, last (not included), agents in all."""
+    """Run a range of agents. The arguments are the port, the first agent, the end of the range (exclusive) and
+    the total number of agents.
+    """
     port, first, last, wanted = (int(item) for item in sys.argv[2:6])
     receipts = crowd.Receipts()
     made = [Agent(number, wanted, receipts) for number in range(first, last)]

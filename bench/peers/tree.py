@@ -33,7 +33,7 @@ class End(asyncio.Protocol):
 
 
 class Child(End):
-    """Receives bodies."""
+    """The child's end of a connection, which receives documents."""
 
     def __init__(self, take: Callable[["Child", int, bytes], None]) -> None:
         super().__init__()
@@ -55,7 +55,7 @@ class Child(End):
 
 
 class Parent(End):
-    """Receives the number of acks."""
+    """The parent's end of a connection, which receives the number of acks."""
 
     def __init__(self, count: Callable[[int, int], None], linked: list["Parent"]) -> None:
         super().__init__()
@@ -95,7 +95,7 @@ async def listening(count: Callable[[int, int], None], linked: list[Parent]) -> 
 
 
 async def root(line: program.Line) -> None:
-    """Arguments: agents, file."""
+    """Run the root. The arguments are the number of agents and the file to write."""
     acks, linked, file = crowd.Acks(int(sys.argv[2])), list[Parent](), sys.argv[3]
     port = await listening(acks.add, linked)
     line.say(port=port)
@@ -110,7 +110,7 @@ async def root(line: program.Line) -> None:
 
 
 async def relay(line: program.Line) -> None:
-    """Arguments: port of the root, agents, file."""
+    """Run a relay. The arguments are the root's port, the number of agents and the file to write."""
     wanted, file, linked = int(sys.argv[3]), sys.argv[4], list[Parent]()
     answers = 0
 
@@ -134,7 +134,9 @@ async def relay(line: program.Line) -> None:
 
 
 async def agents(line: program.Line) -> None:
-    """Arguments: first, last (not included), ports of the relays."""
+    """Run a range of agents. The arguments are the first agent, the end of the range (exclusive) and the ports of
+    the relays.
+    """
     first, last, ports = int(sys.argv[2]), int(sys.argv[3]), [int(port) for port in sys.argv[4].split(",")]
     receipts = crowd.Receipts()
 

@@ -37,7 +37,7 @@ _REVISION_BYTES = 4
 
 
 def buffer(value: bytes) -> bytes:
-    """A string or a buffer."""
+    """Encode a string or a buffer."""
     return _LENGTH.pack(len(value)) + value
 
 
@@ -46,7 +46,7 @@ _ANYBODY = _LENGTH.pack(1) + _LENGTH.pack(31) + buffer(b"world") + buffer(b"anyo
 
 
 def hello() -> bytes:
-    """The connect request of a new session."""
+    """Encode the connect request of a new session."""
     return struct.pack(">iqiq", 0, 0, SESSION_MS, 0) + buffer(bytes(16)) + b"\0"
 
 
@@ -59,7 +59,7 @@ def changed(path: bytes, value: bytes) -> bytes:
 
 
 def together(operations: Sequence[tuple[int, bytes]]) -> bytes:
-    """A multi request: all operations or none."""
+    """Encode a multi request, which executes all of its operations or none."""
     parts = [_OPERATION.pack(kind, False, -1) + body for kind, body in operations]
     return b"".join(parts) + _OPERATION.pack(-1, True, -1)
 
@@ -72,7 +72,7 @@ def taken(view: memoryview, position: int) -> tuple[memoryview, int]:
 
 
 class Session(asyncio.Protocol):
-    """One connection with its session; the first frame answers `hello`."""
+    """One connection with its session. The first frame that it receives is the response to `hello`."""
 
     def __init__(self) -> None:
         self.opened = asyncio.Event()
@@ -90,7 +90,7 @@ class Session(asyncio.Protocol):
         self.opened.set()
 
     def ask(self, kind: int, body: bytes) -> int:
-        """Send one request; returns its number, which the answer repeats."""
+        """Send one request and return its number, which the response repeats."""
         self._xid += 1
         self._transport.write(buffer(_HEADER.pack(self._xid, kind) + body))
         return self._xid
@@ -127,10 +127,10 @@ class Session(asyncio.Protocol):
             self.answered(xid, wrong, body)
 
     def notified(self, kind: int, path: memoryview) -> None:
-        """A watch has fired."""
+        """Handle the notification of a watch."""
 
     def answered(self, xid: int, wrong: int, body: memoryview) -> None:
-        """A request is answered; `wrong` is 0, or an error code."""
+        """Handle the response to a request. `wrong` is the error code, or 0 on success."""
 
 
 class Agent(Session):
@@ -195,8 +195,8 @@ class Publisher(Session):
 
 
 async def reached(acks: crowd.Acks, port: int) -> Publisher:
-    """A publisher with an open session: a starting server already accepts connections, and closes or ignores them.
-    Raises `TimeoutError`.
+    """Return a publisher with an open session. The attempt is repeated, because a starting server accepts
+    connections but closes or ignores them. Raises `TimeoutError` if the server does not start in time.
     """
     async with asyncio.timeout(STARTED_S):
         while True:
@@ -211,7 +211,7 @@ async def reached(acks: crowd.Acks, port: int) -> Publisher:
 
 
 async def pinging(sessions: Sequence[Session]) -> None:
-    """Ping for ever, because silent sessions expire."""
+    """Keep sending pings, because a silent session expires."""
     while True:
         await asyncio.sleep(PING_S)
         for session in sessions:
@@ -219,7 +219,7 @@ async def pinging(sessions: Sequence[Session]) -> None:
 
 
 async def publisher(line: program.Line) -> None:
-    """Arguments: port, agents."""
+    """Run the publisher. The arguments are the port and the number of agents."""
     acks = crowd.Acks(int(sys.argv[3]))
     made = await reached(acks, int(sys.argv[2]))
     await made.prepare()
@@ -231,7 +231,7 @@ async def publisher(line: program.Line) -> None:
 
 
 async def agents(line: program.Line) -> None:
-    """Arguments: port, first, last (not included)."""
+    """Run a range of agents. The arguments are the port, the first agent and the end of the range (exclusive)."""
     port, first, last = (int(item) for item in sys.argv[2:5])
     receipts = crowd.Receipts()
     made = [Agent(number, receipts) for number in range(first, last)]

@@ -20,24 +20,24 @@ MEMORY = pathlib.Path("/proc/meminfo")
 
 
 class Need(msgspec.Struct, frozen=True, kw_only=True):
-    """The maximum needs of one run."""
+    """The most resources that one run needs."""
 
     agents: int
     links_of_one: int
-    """Connections of a single process."""
+    """The largest number of connections in a single process."""
     document_bytes: int
     programs: int
 
 
 def check(need: Need) -> None:
-    """Raises `UsageError` with the missing resource and a remedy."""
+    """Raise `UsageError`, with a remedy, if the machine lacks a resource that the run needs."""
     _descriptors(need.links_of_one + SPARE_DESCRIPTORS)
     _ports(need.agents)
     _memory(need.agents * (AGENT_BYTES + BODIES_HELD * need.document_bytes) + need.programs * PROCESS_BYTES)
 
 
 def _descriptors(needed: int) -> None:
-    """Raise the soft limit as far as needed; programs inherit it."""
+    """Raise the soft limit on open files as far as needed. Child processes inherit the limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY and hard < needed:
         raise errors.UsageError(
@@ -59,7 +59,7 @@ def _ports(needed: int) -> None:
 
 
 def _held(first: int, last: int) -> set[int]:
-    """Ports of this range in use; those in TIME_WAIT are free."""
+    """Return how many ports of this range are in use. Ports in TIME_WAIT count as free."""
     result: set[int] = set()
     for table in SOCKETS:
         try:
@@ -75,7 +75,7 @@ def _held(first: int, last: int) -> set[int]:
 
 
 def _left_bytes(group: pathlib.Path) -> float:
-    """The memory left for this container, where it has a limit."""
+    """Return the memory that is left for this container, if it has a limit."""
     try:
         most, used = ((group / name).read_text().strip() for name in ("memory.max", "memory.current"))
     except OSError:

@@ -12,7 +12,7 @@ _CORES = os.cpu_count() or 1
 
 
 class Watch:
-    """Measures from its creation on."""
+    """Measures the CPU load of other programs from the moment at which it is created."""
 
     def __init__(self) -> None:
         self._began = time.monotonic()
@@ -22,7 +22,9 @@ class Watch:
         self._stood: dict[int, float] = {}
 
     def foreign(self, made: running_system.Stand) -> float:
-        """Share of all cores used by other programs: neither by this process nor by the programs of `made`."""
+        """Return the share of all cores that other programs have used. This process and the programs of `made` do
+        not count.
+        """
         own = (
             time.process_time()
             - self._own
@@ -31,11 +33,15 @@ class Watch:
         return self._share(own)
 
     def beside_children(self) -> float:
-        """As `foreign`, for a benchmark whose programs are children that have started and ended since."""
+        """Return the same share as `foreign`, for a benchmark whose child processes have started and exited since
+        the watch began.
+        """
         return self._share(time.process_time() - self._own + _children_s() - self._children)
 
     def _share(self, own_s: float) -> float:
-        """Within its bounds: the kernel counts in hundredths of a second, which is much of a short span."""
+        """Return the share, clamped to its valid range. The kernel counts in hundredths of a second, which is a
+        large error in a short period.
+        """
         others_s = busy_s() - self._busy - own_s
         return min(1.0, max(0.0, others_s / ((time.monotonic() - self._began) * _CORES)))
 
@@ -53,13 +59,13 @@ def _all(made: running_system.Stand) -> list[programs.Program]:
 
 
 def _children_s() -> float:
-    """CPU time of all ended children and their children."""
+    """Return the CPU time of all exited child processes and their descendants."""
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     return used.ru_utime + used.ru_stime
 
 
 def busy_s() -> float:
-    """CPU seconds of the whole machine that were not idle."""
+    """Return the CPU seconds for which the whole machine has not been idle."""
     words = pathlib.Path("/proc/stat").read_text().splitlines()[0].split()
     user, nice, system, _idle, _wait, irq, soft, *_ = (int(word) for word in words[1:])
     return (user + nice + system + irq + soft) / _TICKS

@@ -30,7 +30,7 @@ def driven(
 
 
 def traffic(counted: link.Counters) -> dict[str, int]:
-    """Traffic in the format of a report."""
+    """Return a driver's traffic counters in the format of a report."""
     return {
         "messages_in": counted.frames_in,
         "messages_out": counted.frames_out,

@@ -32,34 +32,36 @@ _ENCODER = msgspec.msgpack.Encoder()
 _ACK_TAG = messages.SplitAck.__struct_config__.tag
 _READY = (messages.Level.READY.value, messages.Outcome.OK.value)
 _DETAILS = ("", "", (), ((0, 0), (0, 0), (0, 0)), "", "", 1)
-"""The fields of an ack behind its epoch, as the server of no real program has them."""
+"""The fields that follow the epoch in an ack, with the values of a server that runs no real program."""
 BODIES = 3  # the newest, and those before it as bases of deltas
 BEATS = 20  # heartbeats are sent in so many parts, so that none delays a revision
 
 
 class Bodies:
-    """The last bodies of a process: its agents share their memory, once each has decoded and checked its own.
+    """The latest documents of this process. The agents share one copy, after each has decoded and checked its
+    own.
 
-    The clients of the compared systems keep none at all; a copy for each agent would push everything else out of the caches.
+    The clients of the compared systems keep no documents at all. A copy for each agent would push everything else
+    out of the CPU caches.
     """
 
     def __init__(self) -> None:
         self._held: dict[str, tuple[bytes, prefix_digest.Trail]] = {}
 
     def take(self, digest: names.Digest, body: bytes, trail: prefix_digest.Trail = ()) -> None:
-        """An agent has this body, its digest checked."""
+        """Record that an agent has received this document and checked its digest."""
         if digest not in self._held:
             self._held[digest] = body, trail
             if len(self._held) > BODIES:
                 del self._held[next(iter(self._held))]
 
     def base(self, digest: str) -> tuple[bytes | None, prefix_digest.Trail]:
-        """A body for a delta, with its hash states."""
+        """Return the document to which a delta applies, with its hash states."""
         return self._held.get(digest, (None, ()))
 
 
 class Agent(asyncio.Protocol):
-    """One connection to an IC."""
+    """A minimal agent, which has one connection to a site relay."""
 
     def __init__(
         self,
@@ -74,18 +76,18 @@ class Agent(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._buffer = bytearray()
         self._others = objects.Numbers()
-        """What the parent serves of other objects than targets."""
+        """The serial numbers of the objects other than targets that the parent serves."""
         self._target: objects.Target | None = None
         self._offer = b""
         """The signed target that was offered last."""
         self._assembly: encoding.Assembly | None = None
         self._digest = names.Digest("")
-        """Of the body that this agent has."""
+        """The digest of the document that this agent has."""
         self._bodies = Bodies() if bodies is None else bodies
         self._acked: objects.Target | None = None
         self._seq = 0
         self.welcomed: asyncio.Future[bool]
-        """Whether the IC accepts this agent."""
+        """A future that says whether the site relay has accepted this agent."""
         self.lost: asyncio.Future[None]
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -123,7 +125,7 @@ class Agent(asyncio.Protocol):
             del self._buffer[:end]
 
     def beat(self) -> None:
-        """Send a heartbeat, where there is a connection."""
+        """Send a heartbeat if the agent is connected."""
         if self.lost.done():
             return
         self._send(messages.Heartbeat(b"", self._numbers, self._seq))
@@ -181,7 +183,7 @@ class Agent(asyncio.Protocol):
             self._send(messages.Pull(digest, self._digest, 0))
 
     def _whole(self, target: objects.Target, body: bytes) -> None:
-        """The body as it is, which is how small ones come."""
+        """Handle a document that arrives uncompressed, as small documents do."""
         digest = target.active.digest
         if hashlib.sha256(body).hexdigest() != digest:
             raise errors.ProtocolError("body has another digest than its target")
@@ -218,7 +220,9 @@ def _state(target: objects.Target, seq: int) -> messages.AckState:
 
 
 def _ack_frame(target: objects.Target, seq: int) -> bytes:
-    """The frame of an ack with this `_state`; a struct for each of its parts would take twice the time."""
+    """Encode the frame of an ack with this `_state`. Building a struct for each of its parts would take twice as
+    long.
+    """
     active = target.active
     version, own = (target.generation, active.revision), split_acks.OWN.pack(1, seq, 0, 0)
     payload = _ENCODER.encode((_ACK_TAG, (version, active.digest, *_READY, (0, 0), *_DETAILS), own))
@@ -234,11 +238,15 @@ class _Joining:
         self._staying: set[asyncio.Task[None]] = set()
         self._participants, self._ports = participants, ports
         self._contexts = {number: _context(participants, number) for number in numbers if participants.tls}
-        """Made before the first connection, so that the memory of each connection lies together."""
+        """The TLS contexts. They are created before the first connection, so that the memory of each connection
+        is contiguous.
+        """
         self._at_once = asyncio.Semaphore(CONNECTING)
 
     async def join(self, number: int) -> None:
-        """Connect until the IC accepts the agent, which it refuses without a configuration. Raises `TimeoutError`."""
+        """Keep connecting until the site relay accepts the agent, which the relay does only once it has a
+        configuration. Raises `TimeoutError` if that takes too long.
+        """
         made = Agent(self._participants.cluster, self.received, self.traffic, self._bodies)
         await self._accepted(made, number)
         self.joined.append(made)
@@ -246,7 +254,9 @@ class _Joining:
         self._staying.add(task)
 
     async def _stay(self, made: Agent, number: int) -> None:
-        """Connect again after a loss: on a busy machine, an IC may take its agents for silent."""
+        """Reconnect after a lost connection. On a busy machine, a site relay may consider its agents silent and
+        disconnect them.
+        """
         while True:
             await made.lost
             await self._accepted(made, number)
@@ -278,7 +288,9 @@ def _context(participants: roster.Roster, number: int) -> ssl.SSLContext:
 
 
 async def _beat(agents: list[Agent]) -> None:
-    """By the clock: while thousands of handshakes make each turn of the loop long, several parts are due at once."""
+    """Send heartbeats according to the clock. While thousands of handshakes slow down the event loop, several
+    groups of agents may be due at the same time.
+    """
     loop = asyncio.get_running_loop()
     due = loop.time()
     for part in itertools.cycle(range(BEATS)):
@@ -290,8 +302,10 @@ async def _beat(agents: list[Agent]) -> None:
 
 
 async def work(line: program.Line) -> None:
-    """Arguments: directory, first, last (not included), ports of the ICs. Questions: `settle`, `linked`, `report` (a
-    digest).
+    """Run a range of agents. The arguments are the directory, the first agent, the end of the range (exclusive)
+    and the ports of the site relays.
+
+    The process responds to the requests `settle`, `linked` and `report` (with a digest).
     """
     directory, first, last = pathlib.Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
     participants, ports = roster.load(directory / roster.FILE), [int(port) for port in sys.argv[4].split(",")]

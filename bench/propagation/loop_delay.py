@@ -11,7 +11,7 @@ _STATUS = pathlib.Path("/proc/self/status")
 
 
 class Lag:
-    """Measures from its creation on, in a running loop."""
+    """Measures the delays of the running event loop from the moment at which it is created."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -38,7 +38,9 @@ class Lag:
 
 
 def waits(late_s: float) -> Sequence[float]:
-    """The delays of all tasks that would have been due if the loop had been on time; an upper bound."""
+    """Return the delays of all tasks that would have been due if the loop had been on time. The result is an
+    upper bound.
+    """
     count = 1 + int(max(0.0, late_s) / EVERY_S)
     return [max(0.0, late_s - number * EVERY_S) for number in range(count)]
 

@@ -36,7 +36,7 @@ _CHANGES = change_summary.Summary("roles changed")  # an apply has this from its
 
 
 class RequestContext(context.RequestContext):
-    """MIC's request context; the roster names the asked servers."""
+    """The coordinator's request context, in which the roster determines the servers that must acknowledge."""
 
     def __init__(self, ctx: context.RequestContext, participants: roster.Roster) -> None:
         self._expanded, self._everyone = participants.expanded(), dict(participants.must_ack())
@@ -47,7 +47,7 @@ class RequestContext(context.RequestContext):
 
 
 class Watched:
-    """MIC's state machine; records the time of the last ack, after it was handled."""
+    """The coordinator's state machine, extended to record when the last ack has been handled."""
 
     def __init__(self, machine: driver.Machine, ctx: context.RequestContext) -> None:
         self._machine = machine
@@ -77,7 +77,7 @@ class Watched:
         self.converged.clear()
 
     async def until(self) -> None:
-        """Wait until it has converged. Raises `TimedOutError`."""
+        """Wait until the wanted version has converged. Raises `TimedOutError` if it does not."""
         try:
             async with asyncio.timeout(CONVERGED_S):
                 await self.converged.wait()
@@ -90,7 +90,7 @@ class Watched:
 
 
 async def opened(participants: roster.Roster, directory: pathlib.Path) -> RequestContext:
-    """An active MIC with a new store and an admission for every agent."""
+    """Start an active coordinator with a new store and a membership record for every agent."""
     means = context.Dependencies(
         participants.cluster,
         roster.MIC_ID,
@@ -119,7 +119,9 @@ async def opened(participants: roster.Roster, directory: pathlib.Path) -> Reques
 
 
 def activation(ctx: context.RequestContext, body: bytes, document: expansion.Expanded) -> context.Change:
-    """The transaction of an apply: record, target, body, rollout, notes and audit, conditional on the target."""
+    """Build the transaction of an apply, which writes the record, target, document, rollout, notes and audit
+    entry if the target is unchanged.
+    """
     past, digest = ctx.state, model.digest(body)
     before = past.content.target
     assert before is not None
@@ -189,7 +191,7 @@ def prepared(path: str) -> Prepared:
 
 
 async def publish(ctx: RequestContext, watched: Watched, ready: Prepared) -> dict[str, object]:
-    """Publish one revision; measures from the document in memory to the last ack."""
+    """Publish one revision, and measure the time from the document in memory to the last ack."""
     body, document = ready
     watched.want(names.Version(ctx.state.version.generation, ctx.state.version.revision + 1))
     began = drivers.CLOCK.monotonic()
@@ -205,8 +207,8 @@ async def publish(ctx: RequestContext, watched: Watched, ready: Prepared) -> dic
 
 
 def acks(judged: convergence.Convergence) -> int:
-    """The servers whose newest ack says that they run the revision, linked or not: on a busy machine, an IC may take one
-    for silent that has just sent it.
+    """Count the servers whose newest ack says that they run the revision, whether or not they are connected. On a
+    busy machine, a site relay may disconnect a server as silent just after its ack.
     """
     held = [judged.facts[server].ack for server in judged.asked]
     wanted = (judged.version, judged.digest, messages.Level.READY, messages.Outcome.OK)
@@ -216,7 +218,9 @@ def acks(judged: convergence.Convergence) -> int:
 
 
 async def rested(ctx: RequestContext) -> int:
-    """Commits so far, including the one with the result of the last rollout. Raises `TimeoutError`."""
+    """Wait until the result of the last rollout is stored, and return the number of commits so far. Raises
+    `TimeoutError` if it is not stored in time.
+    """
     async with asyncio.timeout(RESTED_S):
         while (last := ctx.state.rollouts.get(ctx.state.rollout)) is not None and last.converged_ms is None:  # noqa: ASYNC110 that commit has no event
             await asyncio.sleep(LOOK_S)
@@ -224,7 +228,9 @@ async def rested(ctx: RequestContext) -> int:
 
 
 async def work(line: program.Line) -> None:
-    """Questions: `prepare` and `publish` (a path), `acks`, `converged`, `rested`, `report`."""
+    """Run the coordinator. The process responds to the requests `prepare` and `publish` (each with a path),
+    `acks`, `converged`, `rested` and `report`.
+    """
     directory = pathlib.Path(sys.argv[1])
     participants = roster.load(directory / roster.FILE)
     ctx = await opened(participants, directory / "mic")

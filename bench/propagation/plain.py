@@ -21,10 +21,10 @@ _CLUSTER = names.ClusterId("bench")
 
 
 class PlainDriver(driver.Driver):
-    """`driver.Driver` with unencrypted links."""
+    """A `driver.Driver` whose connections are not encrypted."""
 
     server_id = names.ServerId("")
-    """Sent to every peer; set before the first link."""
+    """The id that is sent to every peer. It must be set before the first connection."""
 
     async def listen(self, address: str, port: int, strangers: serve.Strangers | None = None) -> serve.Server:
         assert strangers is None, "only peers with an identity connect here"
@@ -70,7 +70,7 @@ async def _dial(parent: events.Parent, own: names.ServerId, side: driver.Side) -
 
 
 async def connected(address: str, port: int, own: names.ServerId) -> socket.socket:
-    """A connection after the exchange of ids, for a client without a link."""
+    """Return a connection on which the ids have been exchanged, for a client that does not use `Link`."""
     return (await _reached(address, port, own))[0]
 
 

@@ -22,7 +22,9 @@ from coordinator.host import event_loop, logs
 from coordinator.support import redaction
 
 PROFILE = "TIERCAST_BENCH_PROFILE"
-"""A directory: every program writes its profile there when it ends."""
+"""The environment variable that names a directory into which every child process writes its profile when it
+exits.
+"""
 LOOP = "TIERCAST_BENCH_LOOP"
 LOOPS = ("uvloop", "asyncio")
 LINE_BYTES = 1024 * 1024
@@ -31,13 +33,13 @@ Question = dict[str, Any]
 
 
 class Line:
-    """stdin and stdout of this program."""
+    """The channel to the benchmark, which consists of this process's standard input and output."""
 
     def __init__(self, reader: asyncio.StreamReader) -> None:
         self._reader = reader
 
     async def next(self) -> Question | None:
-        """The next question; None at the end of stdin."""
+        """Return the next request, or None at the end of standard input."""
         line = await self._reader.readline()
         if not line:
             return None
@@ -75,7 +77,7 @@ def best_loop() -> str:
 
 
 def check_loops(wanted: Iterable[str]) -> None:
-    """Raises `UsageError` where uvloop is requested and missing."""
+    """Raise `UsageError` if uvloop is requested but not installed."""
     if "uvloop" in wanted and importlib.util.find_spec("uvloop") is None:
         raise errors.UsageError(
             "uvloop is not installed", hint="install tiercast[speed], or use --loop asyncio"
@@ -83,8 +85,8 @@ def check_loops(wanted: Iterable[str]) -> None:
 
 
 def settle() -> None:
-    """Exclude all present objects from garbage collection. Only for processes with many clients, never for a MIC or
-    an IC.
+    """Exclude all existing objects from garbage collection. Use this only in processes with many clients, never
+    in a coordinator or a site relay.
     """
     gc.collect()
     gc.freeze()

@@ -33,7 +33,7 @@ class FailedError(errors.TiercastError):
 
 
 class Program:
-    """One process."""
+    """One child process of the benchmark."""
 
     def __init__(self, name: str, process: asyncio.subprocess.Process, log: pathlib.Path) -> None:
         self.name = name
@@ -45,11 +45,11 @@ class Program:
         return self._process.pid
 
     async def ended(self) -> None:
-        """Wait until it has ended."""
+        """Wait until the process has exited."""
         await self._process.wait()
 
     async def hear(self, timeout_s: float = ANSWER_S) -> dict[str, Any]:
-        """Its next line. Raises `FailedError`."""
+        """Return the process's next line of output. Raises `FailedError` if the process has failed."""
         assert self._process.stdout is not None
         try:
             line = await asyncio.wait_for(self._process.stdout.readline(), timeout_s)
@@ -65,7 +65,7 @@ class Program:
         return answer
 
     async def ask(self, question: dict[str, Any], timeout_s: float = ANSWER_S) -> dict[str, Any]:
-        """One question and its answer. Raises `FailedError`."""
+        """Send one request and return the response. Raises `FailedError` if the process has failed."""
         assert self._process.stdin is not None
         try:
             self._process.stdin.write(msgspec.json.encode(question) + b"\n")
@@ -75,7 +75,7 @@ class Program:
         return await self.hear(timeout_s)
 
     async def end(self) -> None:
-        """End it: by closing its stdin, then by a signal."""
+        """Stop the process, first by closing its standard input and then with a signal."""
         assert self._process.stdin is not None
         self._process.stdin.close()
         for stop in (None, signal.SIGTERM, signal.SIGKILL):
@@ -92,7 +92,7 @@ class Program:
             self._process.send_signal(signal.SIGTERM)
 
     def weight(self) -> "Weight":
-        """CPU seconds and memory so far; zero once it has ended."""
+        """Return the process's CPU seconds and memory so far, or zeros after it has exited."""
         cpu_ns = 0
         root = pathlib.Path(f"/proc/{self.pid}")
         try:
@@ -111,7 +111,7 @@ class Program:
 
 
 class Weight(msgspec.Struct, frozen=True):
-    """CPU and memory of a process."""
+    """The CPU time and memory of a process."""
 
     cpu_s: float
     rss_bytes: int
@@ -120,7 +120,9 @@ class Weight(msgspec.Struct, frozen=True):
 async def start(
     name: str, argv: Sequence[str], directory: pathlib.Path, environment: Mapping[str, str] | None = None
 ) -> Program:
-    """Start it with its stderr in a file of `directory`. Raises `FailedError` where there is no such program."""
+    """Start a process, with its standard error in a file in `directory`. Raises `FailedError` if the program does
+    not exist.
+    """
     log = directory / f"{name}.log"
     with log.open("ab") as errors_file:
         try:

@@ -4,7 +4,7 @@ import time
 
 
 class Receipts:
-    """The newest revision of these agents, and how many of them are linked."""
+    """Tracks the newest revision of this process's agents, and how many of them are connected."""
 
     def __init__(self) -> None:
         self.linked = 0
@@ -14,7 +14,7 @@ class Receipts:
         self._last = 0.0
 
     def note(self, digest: str) -> None:
-        """One more agent has this revision, its digest checked."""
+        """Record that one more agent has received this revision and checked its digest."""
         if digest != self._digest:
             self._digest, self._count = digest, 0
         self._count += 1

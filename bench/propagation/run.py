@@ -37,7 +37,7 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     directory: pathlib.Path | None
     rounds_most: int = ROUNDS
     also_tls: bool = False
-    """Tiercast runs a second time in each round, over mutual TLS."""
+    """Whether Tiercast runs a second time in each round, over mutual TLS."""
 
     @property
     def rounds(self) -> int:
@@ -50,13 +50,13 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 Tell = Callable[[str], None]
 Series = Mapping[str, Sequence[Sequence[workload.Published]]]
-"""By change: the documents of each round."""
+"""The documents of each round, by the kind of change."""
 
 
 def entrants(
     wish: ChangeRequest, systems: Sequence[running_system.System]
 ) -> Sequence[tuple[ChangeRequest, running_system.System]]:
-    """What runs in each round, with its parameters."""
+    """Return the systems that run in each round, with their parameters."""
     result = []
     for system in systems:
         if not system.missing():
@@ -69,10 +69,10 @@ def entrants(
 async def run(
     wish: ChangeRequest, systems: Sequence[running_system.System], report: Tell
 ) -> AsyncGenerator[results.Result | results.Missing, None]:
-    """Yield the results as they arrive. Another system that fails is reported and left out from then on; a failure of
-    Tiercast raises `FailedError`.
+    """Run the benchmark, and yield the results as they arrive.
 
-    Every process has ended when this does.
+    If a compared system fails, it is reported and omitted from then on. A failure of Tiercast raises
+    `FailedError`. Every process has exited by the time the generator ends.
     """
     failed: set[str] = set()
     present = entrants(wish, systems)
@@ -114,7 +114,7 @@ def _series(wish: ChangeRequest, root: pathlib.Path) -> Series:
 async def _stood(
     wish: ChangeRequest, system: running_system.System, turn: int, series: Series, report: Tell
 ) -> AsyncGenerator[results.Result, None]:
-    """Start, measure and end one system."""
+    """Start, measure and stop one system."""
     made = running_system.Stand()
     with tempfile.TemporaryDirectory(
         prefix=f"{system.name}-", dir=next(iter(series.values()))[0][0].path.parent
@@ -199,7 +199,9 @@ def _result(
 
 
 def systems_of(peers: str, known: Mapping[str, running_system.System]) -> Sequence[running_system.System]:
-    """Tiercast and the requested systems: `none`, `all`, or names. Raises `UsageError`."""
+    """Return Tiercast and the requested systems, which are given as `none`, `all` or a list of names. Raises
+    `UsageError` for an unknown name.
+    """
     if peers == "none":
         return (tiercast_system.Tiercast(),)
     wanted = list(known) if peers == "all" else [name.strip() for name in peers.split(",")]

@@ -44,7 +44,7 @@ class Shape(msgspec.Struct, frozen=True):
 
 
 def bodies(shape: Shape, change: str) -> Iterator[bytes]:
-    """An endless series. Raises `FailedError` where the size is too small."""
+    """Yield an endless series of documents. Raises `FailedError` if the requested size is too small."""
     chance = random.Random(f"{shape.seed}/{change}")
     document, filling = _document(shape, chance), _text(chance, shape.size_bytes)
     while True:
@@ -150,7 +150,7 @@ def _small(document: model.Document, chance: random.Random) -> model.Document:
 
 
 def _filled_up(document: model.Document, filling: str, size_bytes: int) -> bytes:
-    """Its canonical bytes, filled up to the size with text of `filling`."""
+    """Return the document's canonical bytes, padded to the requested size with text from `filling`."""
     missing = size_bytes - len(_with_filling(document, ""))
     if missing < 0:
         least = size_bytes - missing
@@ -163,5 +163,5 @@ def _with_filling(document: model.Document, text: str) -> bytes:
 
 
 def _text(chance: random.Random, size: int) -> str:
-    """Random printable text without characters that JSON escapes."""
+    """Return random printable text without characters that JSON escapes."""
     return base64.b85encode(chance.randbytes(size)).decode()[:size]

@@ -64,7 +64,9 @@ def store(  # noqa: PLR0913 one for each option
     kills: int,
     output: str,
 ) -> None:
-    """Measure puts per second, recovery from a killed leader, pauses and memory, in comparison with etcd."""
+    """Measure the store's puts per second, its recovery from a killed leader, its pauses and its memory, in
+    comparison with etcd.
+    """
     sizes = (1, 3) if members == "both" else (int(members),)
     counting.begin()
     for question in QUESTIONS:
@@ -119,7 +121,9 @@ def _place(directory: pathlib.Path | None) -> Iterator[pathlib.Path]:
 async def _compare(
     directory: pathlib.Path | None, seconds: float, rounds: int, members: tuple[int, ...]
 ) -> list[load.Row]:
-    """Interleaved: every round measures every system once, each on an empty store of its own."""
+    """Compare the systems in interleaved rounds. Each round measures every system once, on an empty store of its
+    own.
+    """
     result: dict[tuple[str, int, int, int], list[load.Row]] = {}
     systems: dict[str, type[ours.Ours | etcd.Etcd]] = {"tiercast": ours.Ours, "etcd": etcd.Etcd}
     for _ in range(rounds):

@@ -17,5 +17,5 @@ def begin() -> None:
 
 
 def syncs() -> int:
-    """Syncs of journals and snapshots so far."""
+    """Return the number of fsyncs of journals and snapshots so far."""
     return Counted.count

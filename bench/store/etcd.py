@@ -28,11 +28,11 @@ class Client(http2.Connection):
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
 
     async def put(self, key: bytes, value: bytes) -> None:
-        """Raises `RefusedError`."""
+        """Write a key. Raises `RefusedError` if the write fails or its result is unknown."""
         await self._called(_PUT, http2.field(1, key) + http2.field(2, value))
 
     async def has(self, key: bytes) -> bool:
-        """Whether the key is there. Raises `RefusedError`."""
+        """Return whether the key exists. Raises `RefusedError` if the request fails."""
         answer = await self._called(_RANGE, http2.field(1, key))
         return any(number == 2 for number, _value in http2.fields(answer))
 
@@ -60,8 +60,10 @@ class Client(http2.Connection):
 
 
 def arguments(base: pathlib.Path, ports: Mapping[str, tuple[int, int]]) -> list[tuple[str, ...]]:
-    """The arguments of each member's process; `ports`: for clients and for members, by name. Members use TLS among
-    themselves, as those of Tiercast do.
+    """Return the arguments of each member's process. `ports` maps each member's name to its client port and its
+    peer port.
+
+    The members use TLS among themselves, as Tiercast's members do.
     """
     cluster = ",".join(f"{name}=https://{ours.HOST}:{peer}" for name, (_client, peer) in ports.items())
     result: list[tuple[str, ...]] = []
@@ -77,7 +79,7 @@ def arguments(base: pathlib.Path, ports: Mapping[str, tuple[int, int]]) -> list[
 
 
 def metric(port: int, name: str) -> float | None:
-    """A metric of a member; None where it does not answer. Blocking."""
+    """Return a metric of a member, or None if the member does not respond. The call blocks."""
     try:
         with urllib.request.urlopen(f"http://{ours.HOST}:{port}/metrics", timeout=METRICS_S) as answer:
             lines = answer.read().decode().splitlines()
@@ -87,7 +89,7 @@ def metric(port: int, name: str) -> float | None:
 
 
 class Etcd:
-    """One or three members; puts go to the first."""
+    """An etcd cluster with one or three members. Puts go to the first member."""
 
     name = "etcd"
 
@@ -100,12 +102,12 @@ class Etcd:
 
     @property
     def port(self) -> int:
-        """Port of the member that receives the puts."""
+        """Return the port of the member that receives the puts."""
         return self._ports["e0"][0]
 
     @property
     def pids(self) -> list[int]:
-        """Pids of its members."""
+        """Return the process ids of the members."""
         return [process.pid for process in self._processes]
 
     async def start(self) -> None:
@@ -131,7 +133,7 @@ class Etcd:
             return
 
     async def syncs(self) -> float:
-        """Syncs of the journal of the member that receives the puts."""
+        """Return the number of journal syncs of the member that receives the puts."""
         port = self._ports["e0"][0]
         return await asyncio.to_thread(metric, port, "etcd_disk_wal_fsync_duration_seconds_count") or 0.0
 

@@ -39,7 +39,7 @@ class Row(msgspec.Struct, frozen=True):
     p99_s: float
     worst_s: float
     lost: int
-    """Acknowledged writes that were missing at the end."""
+    """The number of acknowledged writes that were missing at the end."""
 
 
 class System(Protocol):
@@ -50,7 +50,7 @@ class System(Protocol):
     async def start(self) -> None: ...
 
     async def put(self, writer: int, member: int, key: bytes) -> None:
-        """Raises any exception where that member fails."""
+        """Write a key through one member. Any exception means that this member has failed."""
         ...
 
     async def kill_leader(self) -> float:
@@ -69,7 +69,7 @@ class System(Protocol):
 
 
 class Ours:
-    """Tiercast's store, its members as processes with a control socket each."""
+    """Tiercast's store, with each member in a process that has its own control socket."""
 
     name = "tiercast"
 
@@ -183,7 +183,7 @@ async def _until(holds: Callable[[], bool]) -> None:
 
 
 class _Writers:
-    """Write continuously, and record start and end of each acknowledged write."""
+    """Writes continuously, and records the start and end of each acknowledged write."""
 
     def __init__(self, system: System) -> None:
         self._system = system
@@ -213,7 +213,7 @@ class _Writers:
                 await asyncio.sleep(0.005)
 
     async def recovered(self, killed: float) -> float:
-        """Seconds from the kill to the first acknowledgement of a write that started after it."""
+        """Return the seconds from the kill to the first acknowledgement of a write that started after it."""
         async with asyncio.timeout(LIMIT_S):
             while True:
                 after = [end for begun, end in self.acks if begun >= killed]
@@ -223,7 +223,7 @@ class _Writers:
 
 
 async def measure(system: System, kills: int) -> Row:
-    """Kill so many leaders, one after the other."""
+    """Kill the given number of leaders one after the other, and measure each recovery."""
     await system.start()
     writers = _Writers(system)
     tasks = [asyncio.ensure_future(writers.write(number)) for number in range(WRITERS)]

@@ -42,7 +42,7 @@ class Member:
 
     @property
     def ended(self) -> int | None:
-        """The exit status, if it ended by itself."""
+        """Return the exit status if the process has exited on its own."""
         return None if self._process is None else self._process.poll()
 
     def start(self) -> None:
@@ -54,7 +54,7 @@ class Member:
             self._process.send_signal(number)
 
     def kill(self) -> None:
-        """Kill it and wait for its end; no effect where none runs."""
+        """Kill the process and wait until it has exited. Do nothing if it is not running."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
@@ -78,7 +78,9 @@ class Group:
         inside: Mapping[str, Sequence[str]] | None = None,
         module: str = "bench.store.member",
     ) -> None:
-        """`hosts`: the address of each, else loopback; `inside`: a prefix of each command, such as `ip netns exec`."""
+        """Describe the group. `hosts` gives the address of each member, and defaults to loopback. `inside` gives
+        a prefix for each member's command, such as `ip netns exec`.
+        """
         self.base = base
         self.names = tuple(f"m{number}" for number in range(1, count + 1))
         self._hosts = dict.fromkeys(self.names, ours.HOST) | dict(hosts or {})
@@ -112,7 +114,9 @@ class Group:
         await self.agreed(self.names)
 
     async def reach(self, name: str, limit_s: float = READY_S) -> service.Remote:
-        """A connection to it, once it listens. Raises `TimeoutError`, and `DamagedError` where it ends instead."""
+        """Connect to a member as soon as it listens. Raises `TimeoutError` if it does not listen in time, and
+        `DamagedError` if it exits instead.
+        """
         async with asyncio.timeout(limit_s):
             while True:
                 try:
@@ -125,7 +129,7 @@ class Group:
                     await asyncio.sleep(LOOK_S)
 
     async def look(self, name: str, limit_s: float = 1.0) -> tuple[port.StoreStatus, int] | None:
-        """Its status, and its number of syncs; None where it does not answer."""
+        """Return a member's status and its number of syncs, or None if it does not respond."""
         try:
             async with asyncio.timeout(limit_s):
                 link = await service.dial(self.base, name)
@@ -137,7 +141,9 @@ class Group:
             return None
 
     async def agreed(self, request: Sequence[str]) -> str:
-        """The leader, once all of these members name it and have applied the same entries. Raises `TimeoutError`."""
+        """Wait until all of these members name the same leader and have applied the same entries, and return that
+        leader. Raises `TimeoutError` if they do not.
+        """
         ends = time.monotonic() + READY_S
         for _ in itertools.count():
             lines = [await self.look(name) for name in request]
@@ -156,7 +162,7 @@ class Group:
         raise AssertionError("never reached")
 
     async def present(self) -> None:
-        """Return once every member answers and knows a leader. Raises `TimeoutError`."""
+        """Wait until every member responds and knows a leader. Raises `TimeoutError` if that takes too long."""
         async with asyncio.timeout(READY_S):
             for name in self.names:
                 while (report := await self.look(name)) is None or report[0].leader is None:  # noqa: ASYNC110 an election sends no event

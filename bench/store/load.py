@@ -14,7 +14,7 @@ KEYS = 64  # per client; written repeatedly, like a lease or an ack
 
 class Puts(Protocol):
     async def put(self, key: bytes, value: bytes) -> None:
-        """Return once it is durable."""
+        """Write a key, and return once the write is durable."""
         ...
 
     async def syncs(self) -> float:
@@ -23,7 +23,7 @@ class Puts(Protocol):
 
     @property
     def pids(self) -> list[int]:
-        """Pids of the members in their own processes."""
+        """Return the process ids of the members that run in their own processes."""
         ...
 
 
@@ -39,13 +39,13 @@ class Row(msgspec.Struct, frozen=True):
     p50_ms: float
     p99_ms: float
     syncs_per_put: float
-    """Syncs of one member's journal; concurrent puts share one."""
+    """The number of syncs of one member's journal per put. Concurrent puts share a sync."""
     cpu_ms_per_put: float
-    """CPU of all members and the clients; the figure to compare on a busy machine."""
+    """The CPU time of all members and clients per put, which is the figure to compare on a busy machine."""
 
 
 async def measure(store: Puts, label: tuple[str, int], clients: int, size_bytes: int, seconds: float) -> Row:
-    """Put for that time."""
+    """Send puts for the given time, and return the measurement."""
     ends = time.monotonic() + seconds
     taken: list[float] = []
     value = bytes(size_bytes)
@@ -77,11 +77,11 @@ async def measure(store: Puts, label: tuple[str, int], clients: int, size_bytes:
 
 
 def cpu_s(store: Puts) -> float:
-    """CPU seconds so far, of this process and the members."""
+    """Return the CPU seconds that this process and the members have used so far."""
     ticks = sum(sum(map(int, _fields(pid)[11:13])) for pid in store.pids)
     return time.process_time() + ticks / os.sysconf("SC_CLK_TCK")
 
 
 def _fields(pid: int) -> list[str]:
-    """Fields of `/proc/PID/stat` after the program's name, which may contain any character."""
+    """Return the fields of `/proc/PID/stat` that follow the program's name, which may contain any character."""
     return pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()

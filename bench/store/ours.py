@@ -48,7 +48,7 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 class Ours:
-    """One or three members; puts go to the member of this process, wherever the leader is."""
+    """Tiercast's store with one or three members. Puts go to the member in this process, wherever the leader is."""
 
     name = "tiercast"
 
@@ -83,12 +83,12 @@ class Ours:
         await self._store.commit(commands.Txn(success=(commands.put(key, value),)))
 
     async def syncs(self) -> float:
-        """Syncs of the journal of the member in this process."""
+        """Return the number of journal syncs of the member in this process."""
         return counting.syncs()
 
     @property
     def pids(self) -> list[int]:
-        """Pids of the members in other processes."""
+        """Return the process ids of the members in other processes."""
         return [process.pid for process in self._processes]
 
     async def close(self) -> None:
@@ -105,7 +105,7 @@ async def alone(directory: pathlib.Path) -> raft.RaftStore:
 
 
 async def opened(base: pathlib.Path, name: str) -> raft.RaftStore:
-    """This member, from the plan in `base`."""
+    """Open this member according to the plan in `base`."""
     plan = msgspec.msgpack.decode((base / "plan").read_bytes(), type=Plan)
     identity = plan.identities[name]
 

@@ -20,7 +20,7 @@ _HEAD = struct.Struct("<I")
 
 
 class Commit(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Commit a transaction; under its own request id, if it has one."""
+    """Requests the commit of a transaction, under the transaction's own request id if it has one."""
 
     number: int
     txn: commands.Txn
@@ -60,7 +60,7 @@ Request = Commit | Get | Scan | Open | Look | Break
 
 
 class Reply(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to any request; `code` of `coordinator.errors` where it failed."""
+    """The response to any request. If the request failed, `code` is the error code from `coordinator.errors`."""
 
     number: int
     code: str = ""
@@ -80,7 +80,7 @@ _REPLY = msgspec.msgpack.Decoder(Reply)
 
 
 def path(base: pathlib.Path, name: str) -> pathlib.Path:
-    """Path of a member's socket."""
+    """Return the path of a member's socket."""
     return base / f"{name}.socket"
 
 
@@ -99,7 +99,7 @@ class Service:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def serve(self, path: pathlib.Path) -> None:
-        """Until cancelled."""
+        """Serve requests until the task is cancelled."""
         await asyncio.to_thread(path.unlink, missing_ok=True)
         server = await asyncio.start_unix_server(self._attend, path)
         async with server:
@@ -166,7 +166,9 @@ class Remote:
         return self._reading.done()
 
     async def commit(self, txn: commands.Txn) -> Reply:
-        """Raises `TiercastError`, `ConnectionError`."""
+        """Commit a transaction. Raises `TiercastError` if the store rejects it, and `ConnectionError` if its
+        result is unknown.
+        """
         return await self._request(Commit(self._next(), txn))
 
     async def get(self, key: bytes) -> port.KeyValue | None:
@@ -180,7 +182,7 @@ class Remote:
         return (await self._request(Open(self._next()))).session
 
     async def look(self) -> tuple[port.StoreStatus, int]:
-        """Status, and the number of journal syncs."""
+        """Return the member's status and the number of journal syncs."""
         reply = await self._request(Look(self._next()))
         assert reply.status is not None
         return reply.status, reply.syncs
@@ -227,11 +229,11 @@ class Remote:
 
 
 KINDS = {kind.code: kind for kind in errors.TiercastError.__subclasses__()}
-"""Exceptions by the code in an answer."""
+"""The exception class for each error code in a response."""
 
 
 async def dial(base: pathlib.Path, name: str) -> Remote:
-    """Raises `OSError` where no process listens."""
+    """Connect to a member's socket. Raises `OSError` if no process listens on it."""
     return Remote(*await asyncio.open_unix_connection(path(base, name)))
 
 

@@ -17,7 +17,7 @@ TICK_S = 0.001
 
 
 class Memory(msgspec.Struct, frozen=True):
-    """Memory of every member in MiB; for the followers, the median."""
+    """The memory of the members in MiB. For the followers, it is the median."""
 
     system: str
     members: int
@@ -26,7 +26,9 @@ class Memory(msgspec.Struct, frozen=True):
 
 
 class Pause(msgspec.Struct, frozen=True):
-    """The longest blocking of the loop in each of several snapshots, and without one for the same time."""
+    """The longest time for which the event loop was blocked during each of several snapshots, and during an
+    equally long period without one.
+    """
 
     size_mib: int
     took_s: tuple[float, ...]
@@ -35,7 +37,7 @@ class Pause(msgspec.Struct, frozen=True):
 
 
 def resident_mib(pid: int) -> int:
-    """Resident memory of a process."""
+    """Return the resident memory of a process in MiB."""
     lines = pathlib.Path(f"/proc/{pid}/status").read_text(encoding="ascii").splitlines()
     (line,) = (line for line in lines if line.startswith("VmRSS:"))
     return int(line.split()[1]) >> 10
@@ -71,7 +73,7 @@ async def etcd_weighs(base: pathlib.Path, members: int) -> Memory:
 
 
 async def pause(base: pathlib.Path) -> Pause:
-    """The blocking by a store in this process, as in MIC."""
+    """Measure how long a store that is embedded in this process, as in the coordinator, blocks the event loop."""
     store = await ours.alone(base / "store")
     async with store:
         for puts in _filling():
@@ -98,7 +100,7 @@ async def _stall(during: "asyncio.Future[None]") -> float:
 
 
 def _filling() -> list[tuple[commands.Put, ...]]:
-    """Transactions that create a store of 50 MB."""
+    """Return the transactions that create a store of 50 MB."""
     value = bytes(VALUE_BYTES)
     return [
         tuple(commands.put(b"/weight/%08d" % number, value) for number in range(position, position + AT_ONCE))

@@ -9,11 +9,13 @@ import msgspec
 from bench.propagation.report import results
 
 TREES: Mapping[str, str] = {"tree-c": "of the C tree", "tree-python": "of the Python tree"}
-"""By system, the title of the column with the ratio to it."""
+"""For each minimal tree, the title of the column that shows the ratio to that tree."""
 
 
 def times(row: results.Row, rows: Sequence[results.Row]) -> Sequence[str]:
-    """The ratio to each tree with the same documents and agents; empty where it did not run."""
+    """Return the ratio to each minimal tree with the same documents and agents. A cell is empty if that tree did
+    not run.
+    """
     found = {other.kind.system: other for other in rows if _same_work(row.kind, other.kind)}
     return [
         f"{row.convergence_ms / found[tree].convergence_ms:.1f}" if tree in found else "" for tree in TREES
@@ -21,7 +23,7 @@ def times(row: results.Row, rows: Sequence[results.Row]) -> Sequence[str]:
 
 
 def sentences(rows: Sequence[results.Row]) -> Sequence[str]:
-    """The same of Tiercast, for tables without such columns."""
+    """Describe Tiercast's ratios to the minimal trees in sentences, for tables without such columns."""
     lines = []
     for row in rows:
         if row.kind.system == "tiercast":
@@ -35,7 +37,7 @@ def sentences(rows: Sequence[results.Row]) -> Sequence[str]:
 
 
 def tls_sentences(rows: Sequence[results.Row]) -> Sequence[str]:
-    """How many times longer the same system takes with mutual TLS than without."""
+    """Describe how many times longer the same system takes with mutual TLS than without."""
     return [
         f"mutual TLS, {row.kind.change} change of {results.size(row.kind.document_bytes)}:"
         f" {row.convergence_ms / plain.convergence_ms:.2f} times plain"

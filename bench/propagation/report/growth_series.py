@@ -26,7 +26,7 @@ class Axis(enum.StrEnum):
 
 
 class Curve(msgspec.Struct, frozen=True):
-    """Points in the order of the growing parameter."""
+    """A series of results, ordered by the parameter that grows."""
 
     axis: Axis
     rows: tuple[results.Row, ...]
@@ -57,7 +57,7 @@ class Curve(msgspec.Struct, frozen=True):
         )  # fmt: skip
 
     def cells(self, row: results.Row) -> Sequence[str]:
-        """One row of the table; bytes and messages are down + up."""
+        """Return one row of the table. Bytes and messages are given as downward + upward."""
         return (
             self.label(row), f"{row.convergence_ms:.1f}", f"{row.worst_ms:.1f}", _words(_mic_ms(row), 1),
             _words(row.commits, 0), f"{row.server_us_per_agent:.0f}", f"{row.agents_us_per_agent:.0f}",
@@ -83,7 +83,7 @@ class Curve(msgspec.Struct, frozen=True):
         return f"{self.axis} x{times:,.4g}: {', '.join(answer)}{loaded}"
 
     def series(self) -> Sequence[tuple[str, Sequence[float | None]]]:
-        """Milliseconds per revision at every point, by name."""
+        """Return the milliseconds per revision at every point, by the name of the figure."""
         return (
             ("converged", [row.convergence_ms for row in self.rows]),
             ("CPU of all servers", [_servers_ms(row) for row in self.rows]),
@@ -143,7 +143,7 @@ def _without(axis: Axis, kind: results.Kind) -> results.Kind:
 
 
 def _mic_ms(row: results.Row) -> float | None:
-    """Until MIC has stored the result of the revision, where that was measured."""
+    """Return the coordinator's CPU time until it had stored the result of the revision, if that was measured."""
     return None if row.mic_us is None else (row.mic_us + (row.mic_after_us or 0.0)) / 1000
 
 

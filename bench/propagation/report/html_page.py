@@ -41,9 +41,9 @@ class Told(msgspec.Struct, frozen=True, kw_only=True):
     rows: Sequence[results.Row]
     missing: Sequence[results.Missing] = ()
     figures: Sequence[Sequence[str]] = ()
-    """Of other benchmarks: benchmark, case, figure, value, machine."""
+    """The rows of the other benchmarks, each with its benchmark, case, figure, value and machine."""
     lacks: Mapping[str, str] = {}
-    """By system, the features that it lacks."""
+    """The features that each system lacks."""
     partial: Sequence[str] = ()
     where: machine.Machine | None = None
 
@@ -96,7 +96,7 @@ def _head(where: machine.Machine | None) -> str:
 
 
 def _latency(rows: Sequence[results.Row]) -> str:
-    """Bars of the medians, with a whisker to the slowest revision."""
+    """Draw bars for the medians, each with a whisker to the slowest revision."""
     most = max(row.worst_ms for row in rows)
     lines = []
     for row in rows:
@@ -110,7 +110,7 @@ def _latency(rows: Sequence[results.Row]) -> str:
 
 
 def _cpu(rows: Sequence[results.Row]) -> str:
-    """CPU of servers and clients, stacked."""
+    """Draw stacked bars for the CPU time of the servers and the clients."""
     most = max(row.server_us_per_agent + row.agents_us_per_agent for row in rows)
     lines = []
     for row in rows:

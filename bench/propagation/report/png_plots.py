@@ -13,7 +13,7 @@ OURS, THEIRS = "#0b6e4f", "#7d8ca3"
 
 
 def check() -> None:
-    """Raises `UsageError` where matplotlib is missing."""
+    """Raise `UsageError` if matplotlib is not installed."""
     if importlib.util.find_spec("matplotlib") is None:
         raise errors.UsageError(
             "writing a PNG file requires matplotlib", hint="install tiercast[bench], or use --html"
@@ -44,7 +44,7 @@ def save(rows: Sequence[results.Row], path: pathlib.Path, partial: Sequence[str]
 
 
 def _labels(rows: Sequence[results.Row]) -> Sequence[str]:
-    """Another one for each row: bars with the same label would be drawn over one another."""
+    """Return a distinct label for each row, because bars with the same label would be drawn on top of each other."""
     return [
         f"{row.name} {row.kind.change} {results.size(row.kind.document_bytes)}, {row.kind.agents}/{row.kind.sites}"
         f" ({row.kind.mode})" + (" *" if row.loaded else "")

@@ -11,14 +11,14 @@ import msgspec
 from bench.propagation import running_system
 
 LOADED = 0.1
-"""Share of the machine used by other programs from which on a figure is marked."""
+"""The share of the machine that other programs must use for a figure to be flagged as measured under load."""
 
 
 LOADED_WORDS = f"loaded: others used more than {LOADED:.0%} of the machine; read the CPU, not the clock"
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """One revision of one system."""
+    """The measurement of one revision on one system."""
 
     system: str
     mode: str
@@ -35,16 +35,18 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     payload_ms: float
     convergence_ms: float
     server_cpu_s: float
-    """CPU of all processes except the agents and, for systems without relays, the publisher's client."""
+    """The CPU time of all processes except the agents and, for systems without relays, the publisher's client."""
     processes: tuple[running_system.Process, ...]
     hops: Mapping[str, running_system.Flow]
     foreign: float
-    """Share of all cores that other programs used during the run."""
+    """The share of all cores that other programs used during the run."""
     loaded: bool
     commits: int | None = None
-    """Commits of MIC's store for this revision, Tiercast only."""
+    """The number of commits in the coordinator's store for this revision. Only Tiercast reports it."""
     after_cpu_s: float | None = None
-    """CPU of MIC from the last ack until it had stored the result of the revision, Tiercast only."""
+    """The coordinator's CPU time from the last ack until it had stored the result of the revision. Only Tiercast
+    reports it.
+    """
 
 
 class Missing(msgspec.Struct, frozen=True, kw_only=True):
@@ -58,10 +60,10 @@ class Partial(msgspec.Struct, frozen=True, kw_only=True):
     """The last line of an incomplete run: the results before it are valid."""
 
     partial: str
-    """The reason."""
+    """The reason why the run ended early."""
     have: int
     wanted: int
-    """0: unknown."""
+    """The number of results that a complete run would have had, or 0 if that is unknown."""
 
     @property
     def words(self) -> str:
@@ -90,7 +92,7 @@ class Kind(msgspec.Struct, frozen=True):
 
 
 class Row(msgspec.Struct, frozen=True):
-    """Medians of one kind."""
+    """The medians of all revisions that have the same parameters."""
 
     kind: Kind
     publish_ms: float
@@ -101,14 +103,14 @@ class Row(msgspec.Struct, frozen=True):
     agents_us_per_agent: float
     bytes_per_agent: float | None
     mic_us: float | None
-    """CPU of MIC per revision, Tiercast only."""
+    """The coordinator's CPU time per revision. Only Tiercast reports it."""
     foreign: float
     commits: float | None = None
-    """Commits of MIC's store, Tiercast only."""
+    """The number of commits in the coordinator's store. Only Tiercast reports it."""
     mic_after_us: float | None = None
-    """CPU of MIC after the last ack until it has stored the result; Tiercast only."""
+    """The coordinator's CPU time from the last ack until it has stored the result. Only Tiercast reports it."""
     hops: Mapping[str, running_system.Flow] = {}
-    """Medians."""
+    """The median traffic of each hop."""
 
     @property
     def case(self) -> str:
@@ -120,7 +122,7 @@ class Row(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """Name of the system for people."""
+        """Return the name of the system for display."""
         return f"{self.kind.system} (mutual TLS)" if self.kind.transport == "tls" else self.kind.system
 
 

@@ -12,7 +12,7 @@ from bench.propagation.report import growth_series
 WIDTH_PX, HEIGHT_PX = 750, 280
 LEFT_PX, RIGHT_PX, TOP_PX, BOTTOM_PX = 70, 190, 26, 34
 KINDS = ("ours", "theirs", "faint")
-"""Style classes of the series, in their order."""
+"""The CSS classes of the series, in order."""
 
 
 class _Scale:
@@ -36,7 +36,7 @@ class _Scale:
 
 
 def drawn(curve: growth_series.Curve) -> str:
-    """One plot."""
+    """Draw one plot as SVG."""
     xs = [float(curve.value_of(row)) for row in curve.rows]
     series = [(name, _known(xs, values)) for name, values in curve.series()]
     series = [(name, points) for name, points in series if points]
@@ -58,7 +58,7 @@ def _known(xs: Sequence[float], ys: Sequence[float | None]) -> list[tuple[float,
 
 
 def _frame(curve: growth_series.Curve, scale: _Scale) -> str:
-    """Labels of both axes."""
+    """Draw the labels of both axes."""
     base, right = HEIGHT_PX - BOTTOM_PX, WIDTH_PX - RIGHT_PX
     lines = [f'<line class="grid" x1="{LEFT_PX}" x2="{right}" y1="{base}" y2="{base}"/>']
     for value in scale.decades():
@@ -77,7 +77,7 @@ def _frame(curve: growth_series.Curve, scale: _Scale) -> str:
 
 
 def _linear(points: Sequence[tuple[float, float]], scale: _Scale) -> str:
-    """The line of linear growth through the first point, up to the edge."""
+    """Draw the line of linear growth from the first point to the edge of the plot."""
     (x, y), most = points[0], 10.0**scale.y_most
     end = min(10.0**scale.x_most, x * most / y)
     return (
