@@ -18,6 +18,7 @@ from coordinator.config.rules import (
     rollouts,
     rule_input,
     site_bandwidth,
+    site_heartbeats,
     standbys,
     start_order,
 )
@@ -52,6 +53,7 @@ _RULES: tuple[Callable[[rule_input.Scope, findings.Findings], None], ...] = (
     rollouts.settings,
     rollouts.time_zones,
     site_bandwidth.valid,
+    site_heartbeats.valid,
 )
 
 

@@ -23,6 +23,7 @@ from coordinator.support import redaction
 from coordinator.trust import peers
 
 WEED_S = 5.0  # a parent of 1,000 children then has 200 handshakes a second
+PROGRESS_S = 0.5  # the shortest time between two checks for frames that arrive slowly
 
 _LOG = logs.Log("hop")
 
@@ -131,6 +132,7 @@ class Driver:
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
+        self._progress_at = 0.0
         self._closed = False
         if ground.own is not None:
             ground.own.watch(self._weed)
@@ -267,7 +269,16 @@ class Driver:
         if due > self._now():
             self._wake_at(due)  # it was set for something that has been done meanwhile
         else:
+            self._report_slow_frames()
             self.feed(events.Tick())
+
+    def _report_slow_frames(self) -> None:
+        """Report the connections on which a frame is still arriving, before the state machine checks for silence."""
+        now = self._now()
+        if now >= self._progress_at:
+            self._progress_at = now + PROGRESS_S
+            for link_id in [made.id for made in self._links.values() if made.is_receiving()]:
+                self.feed(events.Receiving(link_id))
 
     def _weed(self) -> None:
         """Close the connections whose peer has a certificate from a retired CA, so that the peers reconnect with
@@ -345,6 +356,11 @@ class Driver:
 
     def _write(self, links: tuple[names.LinkId, ...], frame: messages.AnyFrame, encoded: bytes) -> None:
         known = self._links
+        if isinstance(frame, messages.Rollup):
+            for uplink in filter(None, map(known.get, links)):
+                is_plain = uplink.local or uplink.id in self._older
+                (uplink.send_encoded if is_plain else uplink.send_packed)(encoded)
+            return
         bulk, piece = isinstance(frame, link.BULK), isinstance(frame, messages.Chunk)
         if not bulk and not piece:
             sent = link.send_to_all(map(known.get, links), encoded)

@@ -24,7 +24,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.host import logs
-from coordinator.propagation.protocol import messages, wire
+from coordinator.propagation.protocol import messages, packing, wire
 from coordinator.support import rate_limit, redaction
 from coordinator.trust import peers
 
@@ -40,6 +40,7 @@ WRITE_HIGH_BYTES = (
 BULK = (messages.Ask, messages.Answer)
 BULK_BYTES = 2 * limits.ASK_BYTES  # the largest request and its answer at once; above it the peer is too slow
 SMALL_BULK_BYTES = limits.WRITE_BUFFER_BYTES  # over a link without documents
+UNPACKED_BYTES = 2048  # for the rate limit, so many decompressed bytes count as one more frame
 FRAME_OVERHEAD_BYTES = 64  # Python's overhead per queued frame, which would otherwise make small ones free
 
 _UCRED = struct.Struct("3i")  # pid, uid, gid
@@ -138,9 +139,37 @@ class Link(asyncio.Protocol):
     """One connection, from the end of the handshake on."""
 
     __slots__ = (
-        "_abort_timer", "_buffer", "_bulk", "_bulk_bytes", "_bulk_limit_bytes", "_drained", "_events", "_frames", "_free",
-        "_known", "_limit_bytes", "_loop", "_lost", "_paced", "_reason", "_recognise", "_resting", "_taken", "_transport",
-        "acks", "counters", "id", "local", "open", "peer", "piling", "refused", "write",
+        "_abort_timer",
+        "_buffer",
+        "_bulk",
+        "_bulk_bytes",
+        "_bulk_limit_bytes",
+        "_drained",
+        "_events",
+        "_frames",
+        "_free",
+        "_known",
+        "_limit_bytes",
+        "_loop",
+        "_lost",
+        "_paced",
+        "_packer",
+        "_progress",
+        "_reason",
+        "_recognise",
+        "_resting",
+        "_taken",
+        "_transport",
+        "_unpacker",
+        "acks",
+        "counters",
+        "id",
+        "local",
+        "open",
+        "peer",
+        "piling",
+        "refused",
+        "write",
     )  # fmt: skip
 
     peer: Peer
@@ -175,6 +204,10 @@ class Link(asyncio.Protocol):
         """
         self._abort_timer: asyncio.TimerHandle | None = None
         self._paced = True
+        self._packer: packing.Packer | None = None
+        self._unpacker: packing.Unpacker | None = None
+        self._progress = (0, 0)
+        """The numbers of received frames and bytes at the last call of `is_receiving`."""
         self._resting = False
         self._frames = rate_limit.Bucket(PACE, self._loop.time())
         self._taken, self._free = 0, limits.FRAMES_AT_ONCE - 1
@@ -192,6 +225,14 @@ class Link(asyncio.Protocol):
     def unsent_bytes(self) -> int:
         """Return the number of bytes that were written but not yet passed to the kernel."""
         return self._transport.get_write_buffer_size() if self.open else 0
+
+    def is_receiving(self) -> bool:
+        """Return whether bytes have arrived since the last call without completing a frame."""
+        frames, size_bytes = self._progress
+        self._progress = (self.counters.frames_in, self.counters.bytes_in)
+        return (
+            bool(self._buffer) and self.counters.frames_in == frames and self.counters.bytes_in > size_bytes
+        )
 
     def authenticated(self, *, documents: bool = False) -> None:
         """Mark the peer as authorized, which allows large frames. With `documents`, whole documents are allowed
@@ -235,6 +276,11 @@ class Link(asyncio.Protocol):
         self._write_bulk()
         if self._bulk_bytes > self._bulk_limit_bytes:
             self.drop("slow")
+
+    def send_packed(self, data: bytes) -> None:
+        """Compress the result of `wire.encode` and send it. The peer must use the newest protocol."""
+        self._packer = self._packer or packing.Packer()
+        self.send_encoded(self._packer.pack(data))
 
     async def drained(self) -> None:
         """Wait until the write buffer has space or the connection has closed."""
@@ -360,6 +406,10 @@ class Link(asyncio.Protocol):
 
     def _take_frame(self, payload: bytes | memoryview) -> None:
         self.counters.frames_in += 1
+        if payload and payload[0] == packing.MARK:
+            self._unpacker = self._unpacker or packing.Unpacker()
+            payload = self._unpacker.unpack(bytes(payload), self._limit_bytes)
+            self._taken += len(payload) // UNPACKED_BYTES
         try:
             frame = wire.decode(payload)
         except wire.UnknownFrameError as unknown:

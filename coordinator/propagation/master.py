@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from coordinator import errors, limits, names
-from coordinator.config import core_params, expansion, topology
+from coordinator.config import core_params, expansion, site_heartbeat, topology
 from coordinator.propagation import convergence, mirror, store_signs
 from coordinator.propagation.parent import authorization, drain, parked_servers, publisher, requests
 from coordinator.propagation.protocol import events, messages, objects, split_acks, versions
@@ -126,6 +126,7 @@ class Master:
         """The store positions that servers have seen in freshness objects."""
         self.asks = requests.Asks()
         self.publisher = publisher.Publisher(cluster, server_id, served.content, shelf, self._authorize)
+        self.publisher.metered.intervals_s = _relay_intervals_s(served.expanded)
         self._cluster = cluster
         self._drain = drain.Drain()
         self._recovering = False
@@ -182,6 +183,7 @@ class Master:
         admissions_changed = content.admissions is not self.served.content.admissions
         if served.expanded is not self.served.expanded:
             self._replaced = _replaced(self._replaced, self.served.expanded, served.expanded)
+            self.publisher.metered.intervals_s = _relay_intervals_s(served.expanded)
         was_temporary, self.served = _is_temporary(self.served.content), served
         if admissions_changed:
             self.sightings.keep(self._membership.parked)
@@ -487,6 +489,17 @@ def _is_temporary(content: mirror.Content) -> bool:
     """
     target = None if content.target is None else content.target.content
     return target is not None and (target.early is not None or target.unconfirmed is not None)
+
+
+def _relay_intervals_s(expanded: expansion.Expanded) -> Mapping[names.ServerName, int]:
+    """Return the heartbeat interval for each server that runs a relay of a metered site."""
+    by_site = site_heartbeat.intervals_s(expanded)
+    relays = expanded.by_type.get(core_params.IC, ()) if by_site else ()
+    return {
+        relay.server: by_site[relay.site]
+        for relay in relays
+        if relay.server and relay.site and relay.site in by_site
+    }
 
 
 def _replaced(

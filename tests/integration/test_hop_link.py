@@ -102,6 +102,26 @@ def test_frames_go_both_ways_between_peers_who_know_each_other(run: Run, ours: a
     run(main)
 
 
+def test_packed_frames_and_a_frame_that_arrives_in_parts(run: Run, ours: authority.Authority) -> None:
+    async def main() -> None:
+        async with listening(ours) as (server, parent):
+            up = await dial.dial(ADDRESS, server.port, of(ours, "child"), linkends.Recorder())
+            encoded = wire.encode(large(1000))
+            up.send_packed(encoded)
+            up.send(BEAT)
+            up.send_packed(encoded)
+            await parent.until(lambda: len(parent.frames) == 3)
+            assert parent.frames == [large(1000), BEAT, large(1000)]
+            down = parent.links[0]
+            assert not down.is_receiving()
+            up.write(encoded[:500])
+            await linkends.eventually(down.is_receiving)
+            assert not down.is_receiving()
+            up.close("done")
+
+    run(main)
+
+
 def test_large_frames_pass_only_after_authentication(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
         async with listening(ours) as (server, parent):

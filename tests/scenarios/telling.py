@@ -13,6 +13,7 @@ writes the answers anew; read the difference before you keep it.
     full S ROLE | room S ROLE | said
     again S | replay S | starts S
     off S | on S | cut PLACE [PLACE] | heal | crash SERVER ROLE | restart S | wipe S
+    meter SITE INTERVAL    the heartbeat setting of a site, from the next apply on
     picky S | easy S | forget S | maintain S | done S
     wait SECONDS | settle | status | accepted S | parent S | stale S | processes S | sent S
 """
@@ -235,6 +236,9 @@ class Story:
         ours = self._design.sites.get(place, [place])
         theirs = self._design.sites.get(other, [other]) if other else list(self.stage.servers)
         self._heals.append(self.stage.network.cut(list(ours), [one for one in theirs if one not in ours]))
+
+    def do_meter(self, site: str, interval: str) -> None:
+        self._design.heartbeats[site] = interval
 
     def do_heal(self) -> None:
         while self._heals:

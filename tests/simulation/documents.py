@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from coordinator import names
-from coordinator.config import model
+from coordinator.config import model, site_heartbeat
 
 MASTER_SITE = "central"
 MASTER = "c1"
@@ -28,6 +28,8 @@ class Design(msgspec.Struct):
     """How many roles were ever made."""
     padding: int = 0
     """Bytes that make the document too large to travel inside an offer."""
+    heartbeats: dict[str, str] = {}
+    """The heartbeat interval of each metered site."""
 
     def document(self) -> model.Document:
         """As it stands now."""
@@ -40,6 +42,8 @@ class Design(msgspec.Struct):
             "roles": {kind + "1": {"type": kind, "order": 1} for kind in ("mic", "dc", "ws")},
             "structure": {site: {one: [] for one in servers} for site, servers in self.sites.items()},
         }
+        for site, interval in self.heartbeats.items():
+            plain["sites"][site]["labels"] = {site_heartbeat.LABEL: interval}
         plain["structure"][MASTER_SITE][MASTER] += ["mic1", "dc1", "ws1"]
         for site, servers in self.sites.items():
             self._ics(plain, site, servers)

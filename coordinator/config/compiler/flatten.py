@@ -13,7 +13,15 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator import role as role_api
-from coordinator.config import core_params, expansion, findings, model, networks, second_schema
+from coordinator.config import (
+    core_params,
+    expansion,
+    findings,
+    model,
+    networks,
+    second_schema,
+    site_heartbeat,
+)
 from coordinator.config.compiler import layout, origins, parameters, placeholders, source, values
 
 Path = findings.Path
@@ -276,11 +284,12 @@ class _Flattener:
     def _site(self, site: layout.Site) -> model.Site:
         blueprint = site.blueprint
         private = {networks.LABEL: networks.PRIVATE} if blueprint.field("network") == networks.PRIVATE else {}
+        heartbeat = {site_heartbeat.LABEL: text} if (text := blueprint.field("heartbeat")) else {}
         return model.Site(
             type=blueprint.field("type"),
             domains=blueprint.field("domains") or (),
             description=blueprint.field("description") or "",
-            labels=site.labels | private,
+            labels=site.labels | private | heartbeat,
             former=self._source.sites[names.SiteName(site.name)].former,
             timezone=blueprint.field("timezone") or "",
             bandwidth=blueprint.field("bandwidth") or "",

@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from coordinator.config import findings, networks
+from coordinator.config import findings, networks, site_heartbeat
 from coordinator.config.compiler import layout, source
 
 Path = findings.Path
@@ -66,9 +66,11 @@ class Origins:
         layers = site.blueprint.layers
         if not below:
             return next((path for path, layer in layers if layer.roles), layers[0][0])
-        return self._deepest(
-            (path for path, _layer in layers), ("network",) if below == ("labels", networks.LABEL) else below
-        )
+        fields: dict[Path, Path] = {
+            ("labels", networks.LABEL): ("network",),
+            ("labels", site_heartbeat.LABEL): ("heartbeat",),
+        }
+        return self._deepest((path for path, _layer in layers), fields.get(below, below))
 
     def _of_structure(self, path: Path) -> Path:
         server = self._layout.servers.get(str(path[2])) if len(path) > 2 else None

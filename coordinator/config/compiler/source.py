@@ -91,6 +91,12 @@ class SiteTemplate(_Struct, frozen=True):
             "The maximum bandwidth for artifact transfers to the site, such as `256kbit` or `2Mbit`. The default is no limit."
         ),
     ] = None
+    heartbeat: Annotated[
+        str | None,
+        described(
+            "The interval of the heartbeats between the coordinator and the idle site, from `2s` (the default) to `30s`. A longer interval saves traffic, but the site is seen as offline later."
+        ),
+    ] = None
     network: Annotated[
         Literal["routed", "private"] | None,
         described("`private` if the site is behind NAT. The default is `routed`."),

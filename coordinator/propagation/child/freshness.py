@@ -29,6 +29,8 @@ class Freshness(msgspec.Struct):
     """When this child started to expect freshness objects, in monotonic seconds."""
     withheld: float | None = None
     """The monotonic time since which the parent has withheld objects that the freshness object announces."""
+    interval_s: float = 0.0
+    """The longer heartbeat interval of a metered site, by which each freshness object may be late, or 0."""
     order: tuple[int, int, int] = (0, 0, 0)
     spoken: objects.Numbers = objects.Numbers()
     wall: float = 0.0
@@ -78,7 +80,7 @@ class Freshness(msgspec.Struct):
     def is_quiet(self, now: float) -> bool:
         """Return whether the coordinator has been silent for longer than a leader failover takes."""
         last = self.received if self.received is not None else self.since
-        return last is not None and now - last > QUIET_S
+        return last is not None and now - last > QUIET_S + self.interval_s
 
     def stale_since(self, now: float) -> float | None:
         """Return the monotonic time since which the data has been stale, or None if it is not stale.

@@ -9,6 +9,7 @@ limit. The limit is higher for a parent that has reported overload, because ever
 """
 
 import enum
+import math
 
 import msgspec
 
@@ -41,6 +42,10 @@ class Attempt(msgspec.Struct):
     """The connection's id, or 0 while the dial is in progress."""
     peer: names.ServerId = names.ServerId("")
     heard: float = 0.0
+    receiving_at: float = -math.inf
+    """When a frame from this parent was last found to be arriving slowly."""
+    interval_s: float = 0.0
+    """The heartbeat interval that the parent has announced for a metered site, or 0 for the default."""
     behind: int = 0
     """The number of consecutive heartbeats in which the parent announced newer objects than this child has."""
     ahead: int = 0

@@ -7,16 +7,20 @@ parent never appears offline.
 The subscriber follows these rules:
 
 - If the parent has older objects, the subscriber offers it the newer ones.
-- If the parent is silent for `limits.SILENT_S`, the subscriber disconnects.
+- If the parent is silent for `limits.SILENT_S`, the subscriber disconnects. A frame that is still arriving is not
+  silence, and a longer heartbeat interval that the parent has announced is added to that time.
 - If the parent forwards no newer freshness object for `limits.STALE_S`, the subscriber stays connected, reports
   itself as stale, and tries another parent.
 - The server that hosts a site relay asks other parents sooner, and switches to one that has a newer target,
   because the relay may have missed a move of the coordinator. Only that one server per site asks early.
 """
 
+import math
+
 import msgspec
 
 from coordinator import errors, limits, names
+from coordinator.config import site_heartbeat
 from coordinator.propagation import store_signs
 from coordinator.propagation.child import freshness, handshake, intake, parent_search, referrals
 from coordinator.propagation.protocol import events, messages, objects, versions
@@ -103,7 +107,7 @@ class Subscriber:
         self._referrals = referrals.Referrals(())
         self._unplaced = False
         self._check_at = 0.0
-        self._beat_at = 0.0
+        self._last_beat_at = -math.inf
 
     # --- called by the owner ---------------------------------------------------------------------------------------
 
@@ -196,6 +200,8 @@ class Subscriber:
                 return self._failed(event, now)
             case events.Gone():
                 return self._gone(event.link, event.reason, now)
+            case events.Receiving():
+                return self._receiving(event.link, now)
             case events.Arrived():
                 return ()
 
@@ -210,7 +216,7 @@ class Subscriber:
         self._check_at = now + limits.HEARTBEAT_S / 2
         outputs: list[Output] = []
         for attempt in self._search.attempts:
-            if attempt.phase is _Phase.LINKED and now - attempt.heard > limits.SILENT_S:
+            if attempt.phase is _Phase.LINKED and now - attempt.heard > attempt.interval_s + limits.SILENT_S:
                 outputs += self._drop(attempt, "silent", now)
             elif attempt.phase is _Phase.GREETING and now - attempt.since > limits.HELLO_S:
                 outputs += self._drop(attempt, "no welcome", now)
@@ -220,12 +226,28 @@ class Subscriber:
         own = self.intake.content.admissions.get(self.me.server_id)
         parked = own is not None and own.content.state is objects.AdmissionState.PARKED
         self.freshness.compare(mine, unserved=parked or self.intake.refusing(announced.target), now=now)
-        if self.link is not None and now >= self._beat_at:
-            self._beat_at = now + limits.HEARTBEAT_S
-            sign = self._unreported_freshness.pop() if self._unreported_freshness else b""
-            beat = messages.Heartbeat(sign, self.intake.content.numbers, self.acked)
-            outputs += [*self.send(beat), *self.intake.nudge(self.link)]
+        if (main := self._search.linked) is not None:
+            outputs += self._beat(main, now)
         return (*outputs, *self._seek(now))
+
+    def _beat(self, main: _Attempt, now: float) -> tuple[Output, ...]:
+        """Send a heartbeat if one is due, and repeat unanswered requests.
+
+        While a frame is arriving slowly, an empty offer replaces the heartbeat. A heartbeat would report the frame's
+        objects as missing, and the parent would send them again.
+        """
+        is_receiving = now - main.receiving_at <= limits.HEARTBEAT_S
+        is_idle = not (is_receiving or self._unreported_freshness or self.intake.busy)
+        if now < self._last_beat_at + (
+            main.interval_s if is_idle and main.interval_s else limits.HEARTBEAT_S
+        ):
+            return ()
+        self._last_beat_at = now
+        if is_receiving:
+            return self.send(messages.Offer((), None))
+        sign = self._unreported_freshness.pop() if self._unreported_freshness else b""
+        beat = messages.Heartbeat(sign, self.intake.content.numbers, self.acked)
+        return (*self.send(beat), *self.intake.nudge(main.link))
 
     def _drop_revoked(self, now: float) -> tuple[Output, ...]:
         """Disconnect from any parent whose identity has been revoked."""
@@ -289,6 +311,12 @@ class Subscriber:
         return (Down(reason),) if self._search.forget(attempt, now) else ()
 
     # --- frames ----------------------------------------------------------------------------------------------------
+
+    def _receiving(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
+        attempt = self._search.by_link(link)
+        if attempt is not None:
+            attempt.heard = attempt.receiving_at = now
+        return ()
 
     def _heard(self, event: events.Heard, now: float) -> tuple[Output, ...]:
         attempt = self._search.by_link(event.link)
@@ -407,6 +435,8 @@ class Subscriber:
 
     def _on_heartbeat(self, attempt: _Attempt, frame: messages.Heartbeat, now: float) -> tuple[Output, ...]:
         outputs: list[Output] = []
+        if self.me.kind is messages.ChildKind.IC:
+            attempt.interval_s = min(max(frame.told, 0), site_heartbeat.LONGEST_S)
         if frame.fresh:
             outputs += self._freshen(frame.fresh, now)
         mine = self.intake.content.numbers

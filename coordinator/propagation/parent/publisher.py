@@ -9,7 +9,8 @@ The publisher follows these rules:
 - An offer contains only objects that are newer than the child's. It is encoded once for all children that need it.
 - A target that a child has rejected is not sent to that child again.
 - At most `limits.SENDS_UNDER_WAY` chunks are in flight, and a slow child does not affect the others.
-- A child that is silent for `limits.SILENT_S` is disconnected.
+- A child that is silent for `limits.SILENT_S` is disconnected. `metered_sites` extends that time for the relays
+  of metered sites.
 """
 
 from collections.abc import Sequence
@@ -18,7 +19,14 @@ import msgspec
 
 from coordinator import limits, names, program
 from coordinator.propagation import mirror
-from coordinator.propagation.parent import child_acks, children, duplicate_identity, missing_objects, requests
+from coordinator.propagation.parent import (
+    child_acks,
+    children,
+    duplicate_identity,
+    metered_sites,
+    missing_objects,
+    requests,
+)
 from coordinator.propagation.protocol import (
     ack_bounds,
     events,
@@ -100,6 +108,7 @@ class Publisher:
         self.deadline = 0.0
         """When `Tick` is due."""
         self._beat_at = 0.0
+        self.metered = metered_sites.Schedule()
         self.fresh = b""
         self._referrals: tuple[objects.ParentAddress, ...] = ()
 
@@ -199,6 +208,9 @@ class Publisher:
                 self._waiting[event.link] = now
                 self._peers[event.link] = event
                 return ()
+            case events.Receiving() if event.link in self.children:
+                self.children[event.link].heard = now
+                return ()
             case events.Gone():
                 return self._gone(event.link, event.reason)
             case _:
@@ -224,18 +236,21 @@ class Publisher:
             if now - since > limits.HELLO_S:
                 outputs += self._drop(link, "no hello")
         for child in list(self.children.values()):
-            if now - child.heard > limits.SILENT_S:
+            if now - child.heard > limits.SILENT_S and not self.metered.excuses(child, now):
                 outputs += self._drop(child.link, SILENT)
             elif child.doubled and not self._duplicates.doubled(_key(child), now):
                 child.doubled = False
                 outputs.append(ChildRemarked(child.link))
+        for child, interval_s in self.metered.due(self.children.values(), self.content.numbers, now):
+            beat = messages.Heartbeat(self.fresh, missing_objects.due(self.content, child), interval_s)
+            outputs.append(events.Send((child.link,), beat))
         if now >= self._beat_at:
             self._beat_at = now + limits.HEARTBEAT_S
             outputs += self._beat()
         return (*outputs, *self._bodies.tick(now))
 
     def _beat(self) -> list[Output]:
-        groups = missing_objects.announced(self.content, self.children.values())
+        groups = missing_objects.announced(self.content, self.metered.others(self.children.values()))
         return [
             events.Send(tuple(links), messages.Heartbeat(self.fresh, numbers, 0))
             for numbers, links in groups.items()
@@ -455,6 +470,7 @@ class Publisher:
         self._waiting.pop(link, None)
         self._peers.pop(link, None)
         self._bodies.gone(link)
+        self.metered.gone(link)
         child = self.children.pop(link, None)
         if child is None:
             return ()

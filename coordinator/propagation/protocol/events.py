@@ -78,6 +78,12 @@ class Heard(msgspec.Struct, frozen=True):
     frame: messages.AnyFrame
 
 
+class Receiving(msgspec.Struct, frozen=True):
+    """A frame is arriving slowly. The peer is alive, but its heartbeats are queued behind that frame."""
+
+    link: names.LinkId
+
+
 class Gone(msgspec.Struct, frozen=True):
     """The connection was closed by either side."""
 
@@ -189,5 +195,5 @@ class Note(msgspec.Struct, frozen=True):
     facts: Mapping[str, str | int | float]
 
 
-Input = Tick | Opened | DialFailed | Arrived | Heard | Gone | Stored | Judged
+Input = Tick | Opened | DialFailed | Arrived | Heard | Receiving | Gone | Stored | Judged
 HopOutput = Dial | Send | Authenticated | Close | Store | Judge | Accepted | Note

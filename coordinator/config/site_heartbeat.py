@@ -1,0 +1,45 @@
+"""Reads the interval of the heartbeats between the coordinator and the relays of a site.
+
+The compiler stores the `heartbeat` setting of a site in a label, because older servers accept labels.
+"""
+
+from collections.abc import Mapping
+
+from coordinator import limits, names
+from coordinator.config import expansion, model, references
+from coordinator.support import units
+
+LABEL = "tiercast.heartbeat"
+LONGEST_S = (
+    limits.STALE_S / 2
+)  # a site then finds a new coordinator before its servers report that they are stale
+
+
+def interval_s(document: model.Document, site: names.SiteName) -> int:
+    """Return the interval that a site has asked for in whole seconds, or 0 if the site uses the default."""
+    entry = document.sites.get(site)
+    if entry is None or LABEL not in entry.labels:
+        return 0
+    try:
+        seconds = int(min(units.seconds(entry.labels[LABEL]), LONGEST_S))
+    except ValueError:
+        return 0
+    return seconds if seconds > limits.HEARTBEAT_S else 0
+
+
+def intervals_s(expanded: expansion.Expanded) -> Mapping[names.SiteName, int]:
+    """Return the interval of each site that has longer intervals than the default."""
+    document = expanded.document
+    wanted = {site: seconds for site in document.sites if (seconds := interval_s(document, site))}
+    excluded = with_standbys(expanded) if wanted else {}
+    return {site: seconds for site, seconds in wanted.items() if site not in excluded}
+
+
+def with_standbys(expanded: expansion.Expanded) -> Mapping[names.SiteName, names.RoleName]:
+    """Return the sites that run an instance of a standby set, each with one such role.
+
+    These sites must keep the default. Their relay has to notice the loss of a coordinator quickly, because a lease
+    may depend on reaching the next coordinator.
+    """
+    roles = (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds)
+    return {placed.site: placed.name for placed in roles if placed.lease and placed.site is not None}

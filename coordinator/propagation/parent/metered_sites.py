@@ -1,0 +1,90 @@
+"""Schedules the coordinator's heartbeats to the relays of metered sites. This module does no I/O.
+
+Each such heartbeat announces the time until the next one, and the relay uses the same interval for its own
+heartbeats. After any change, the usual interval applies for `ACTIVE_S`, so that a rollout notices an
+offline site as quickly as it would without the setting.
+
+Invariants: a relay of an earlier release never gets a longer interval. A silent relay is disconnected at most the
+announced interval plus `limits.SILENT_S` after it was last heard.
+"""
+
+from collections.abc import Iterable, Mapping
+
+import msgspec
+
+from coordinator import limits, names
+from coordinator.propagation.parent import children
+from coordinator.propagation.protocol import messages, objects
+
+ACTIVE_S = 10.0
+PROTOCOL = 4
+"""The first protocol version whose relays follow an announced interval."""
+
+
+class _Announced(msgspec.Struct, frozen=True):
+    """The last heartbeat that announced a longer interval."""
+
+    interval_s: int
+    sent_at: float
+
+
+class Schedule:
+    """The heartbeat intervals that the relays of metered sites should have, and those that they were told."""
+
+    def __init__(self) -> None:
+        self.intervals_s: Mapping[names.ServerName, int] = {}
+        """The configured interval for each server that runs a relay of a metered site."""
+        self._announced: dict[names.LinkId, _Announced] = {}
+        self._excused_until: dict[names.LinkId, float] = {}
+        """For a relay whose interval was shortened, the time by which it must have responded."""
+        self._numbers: objects.Numbers | None = None
+        self._active_until = 0.0
+
+    def due(
+        self, connected: Iterable[children.Child], numbers: objects.Numbers, now: float
+    ) -> list[tuple[children.Child, int]]:
+        """Return the relays that need a heartbeat now, each with the interval to announce (0 for the default).
+        `numbers` are the serial numbers of the published objects.
+        """
+        if numbers != self._numbers:
+            self._numbers, self._active_until = numbers, now + ACTIVE_S
+        beats = []
+        for child in connected if self.intervals_s or self._announced else ():
+            wanted_s, last = self._wanted_s(child, now), self._announced.get(child.link)
+            if last is None and not wanted_s:
+                continue
+            if last is not None and wanted_s == last.interval_s and now < last.sent_at + wanted_s:
+                continue
+            if last is not None and wanted_s < last.interval_s:
+                self._excused_until[child.link] = min(now, child.heard + last.interval_s) + limits.SILENT_S
+            if wanted_s:
+                self._announced[child.link] = _Announced(wanted_s, now)
+            else:
+                del self._announced[child.link]
+            beats.append((child, wanted_s))
+        return beats
+
+    def _wanted_s(self, child: children.Child, now: float) -> int:
+        follows = child.hello.kind is messages.ChildKind.IC and child.hello.speaks >= PROTOCOL
+        is_idle = now >= self._active_until and not child.missing
+        return self.intervals_s.get(child.admit.server, 0) if follows and is_idle else 0
+
+    def others(self, connected: Iterable[children.Child]) -> Iterable[children.Child]:
+        """Return the children that currently get the usual heartbeats."""
+        return (
+            [child for child in connected if child.link not in self._announced]
+            if self._announced
+            else connected
+        )
+
+    def excuses(self, child: children.Child, now: float) -> bool:
+        """Return whether a longer interval explains why this child has been silent."""
+        last = self._announced.get(child.link)
+        if last is not None and now - child.heard <= last.interval_s + limits.SILENT_S:
+            return True
+        return now <= self._excused_until.get(child.link, 0.0)
+
+    def gone(self, link: names.LinkId) -> None:
+        """Forget a connection that has closed."""
+        self._announced.pop(link, None)
+        self._excused_until.pop(link, None)
