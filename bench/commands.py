@@ -18,6 +18,7 @@ COMMANDS = {
     "api": "bench.api.command:api",
     "jobs": "bench.api.jobs:jobs",
     "kv": "bench.kv.command:kv",
+    "lines": "bench.lines.command:lines",
     "pages": "bench.api.browser:pages",
     "propagation": "bench.propagation.command:propagation",
     "report": "bench.report:report",

@@ -5,12 +5,15 @@ It is as fast as Python allows, so that the results measure the system rather th
 
 import asyncio
 import hashlib
+import itertools
+import os
 import pathlib
 import socket
 import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from bench.lines import model
 from bench.propagation import program
 
 HOST = "127.0.0.1"
@@ -18,6 +21,7 @@ ACKS_S = 60.0
 STARTED_S = 30.0
 RETRY_S = 0.1
 CONNECTING = 64  # at once, below the length of a listener's backlog
+_ADDRESSES = itertools.cycle(os.environ.get(model.ADDRESSES, HOST).split(","))
 
 Connecting = TypeVar("Connecting", bound=asyncio.Protocol)
 
@@ -102,12 +106,12 @@ def _read(path: str) -> bytes:
 
 
 async def connect(protocol: asyncio.Protocol, port: int) -> None:
-    """One connection to this machine, without Nagle's delay."""
+    """One connection to this machine, directly or over an emulated line, without Nagle's delay."""
     loop = asyncio.get_running_loop()
     plugged = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     plugged.setblocking(False)
     plugged.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    await loop.sock_connect(plugged, (HOST, port))
+    await loop.sock_connect(plugged, (next(_ADDRESSES), port))
     await loop.create_connection(lambda: protocol, sock=plugged)
 
 

@@ -4,7 +4,7 @@ import pathlib
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from bench.peers import crowd, jars
 from bench.propagation import programs, running_system
@@ -124,7 +124,15 @@ async def _flat(
         )
         await publisher.hear()
         crowds = [
-            await run(running_system.AGENTS, running_system.AGENTS, str(port), str(first), str(last), *more)
+            await run(
+                running_system.AGENTS,
+                running_system.AGENTS,
+                str(port),
+                str(first),
+                str(last),
+                *more,
+                behind=range(first, last),
+            )
             for first, last in order.shares()
         ]
         for program in crowds:
@@ -139,10 +147,14 @@ class _Begin:
     def __init__(self, order: running_system.Order, made: running_system.Stand, *command: str) -> None:
         self._order, self._made, self._command = order, made, command
 
-    async def __call__(self, role: str, part: str, *arguments: str) -> programs.Program:
+    async def __call__(
+        self, role: str, part: str, *arguments: str, behind: Sequence[int] = ()
+    ) -> programs.Program:
+        """Start the process. `behind` has the numbers of its agents or its relay if they connect over a line."""
         name = f"{part}{len(self._made.programs.get(role, []))}"
         argv = (*self._command, part, *arguments)
-        return self._made.add(role, await programs.start(name, argv, self._order.directory))
+        environment = self._order.behind_lines(behind) if behind else {}
+        return self._made.add(role, await programs.start(name, argv, self._order.directory, environment))
 
 
 class _Python(_Begin):
@@ -196,7 +208,9 @@ async def _grow(order: running_system.Order, begin: _Begin, wanted: str) -> None
     port = str((await root.hear())["port"])
     held = [len(range(site, order.agents, order.sites)) for site in range(order.sites)]
     relays = [
-        await begin(RELAY, "relay", port, str(count), str(order.directory / f"relay{site}.body"))
+        await begin(
+            RELAY, "relay", port, str(count), str(order.directory / f"relay{site}.body"), behind=[site]
+        )
         for site, count in enumerate(held)
     ]
     ports = ",".join([str((await item.hear())["port"]) for item in relays])

@@ -132,6 +132,8 @@ static int listening(int *port) {
 
 static int connected(int port) {
     struct sockaddr_in a = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK), .sin_port = htons((uint16_t)port)};
+    const char *line = getenv("TIERCAST_BENCH_LINES"); /* set for a relay behind an emulated line */
+    if (line && inet_pton(AF_INET, line, &a.sin_addr) != 1) die("address of the line");
     int fd = socket(AF_INET, SOCK_STREAM, 0);
     if (fd < 0 || connect(fd, (void *)&a, sizeof a) < 0) die("connect");
     prepared(fd);

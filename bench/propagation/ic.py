@@ -2,9 +2,11 @@
 a ledger on disk.
 """
 
+import os
 import pathlib
 import sys
 
+from bench.lines import model
 from bench.propagation import drivers, loop_delay, program, roster
 from coordinator.hop import ledger
 from coordinator.host import disk
@@ -43,7 +45,7 @@ async def work(line: program.Line) -> None:
     driver = drivers.driven(timed_relay.TimedRelay(machine), participants, me.server_id, perform, book)
     server = await driver.listen(roster.ADDRESS, int(sys.argv[4]))
     driver.start()
-    parent = events.Parent(roster.MIC, roster.ADDRESS, port)
+    parent = events.Parent(roster.MIC, os.environ.get(model.ADDRESSES, roster.ADDRESS), port)
     driver.act(machine.follow((parent,), drivers.CLOCK.monotonic()))
     line.say(port=server.port)
     late = loop_delay.Lag() if sys.argv[5:] else None

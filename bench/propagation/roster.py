@@ -11,7 +11,7 @@ from collections.abc import Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.config import core_params, expansion, initial_document, model
+from coordinator.config import core_params, expansion, initial_document, model, site_heartbeat
 from coordinator.mic.state import bootstrap
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import objects
@@ -35,6 +35,8 @@ class Roster(msgspec.Struct, frozen=True):
     sites: int
     agents: int
     tls: bool
+    heartbeats: tuple[str, ...] = ()
+    """The `heartbeat` setting of the first sites."""
 
     @property
     def cluster(self) -> names.ClusterId:
@@ -73,11 +75,17 @@ class Roster(msgspec.Struct, frozen=True):
     def expanded(self) -> expansion.Expanded:
         """A document that places the ICs, for MIC's authorization."""
         relays = [(self.site(n), names.ServerName(f"relay{n}"), relay_role(n)) for n in range(self.sites)]
+        labels = {
+            self.site(n): {site_heartbeat.LABEL: text} for n, text in enumerate(self.heartbeats) if text
+        }
         return expansion.expand(
             model.Document(
                 schema=model.SCHEMA,
                 general=model.General(master_domain="bench"),
-                sites={site: model.Site(type="communication") for site, _, _ in relays},
+                sites={
+                    site: model.Site(type="communication", labels=labels.get(site, {}))
+                    for site, _, _ in relays
+                },
                 servers={server: model.Server(interfaces={"lan": ADDRESS}) for _, server, _ in relays},
                 roles={role: model.Role(type=core_params.IC, order=1) for _, _, role in relays},
                 structure={site: {server: (role,)} for site, server, role in relays},

@@ -7,11 +7,12 @@ right digest. Otherwise the run fails without a figure.
 import asyncio
 import itertools
 import pathlib
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
 import msgspec
 
+from bench.lines import model
 from bench.propagation import programs, workload
 
 T = TypeVar("T")
@@ -32,6 +33,16 @@ class Order(msgspec.Struct, frozen=True):
     """Directory of this system, empty."""
     loop: str = ""
     """Event loop of all Python programs; empty: the fastest installed."""
+    has_lines: bool = False
+    """Whether the sites reach the publisher's machine over emulated lines."""
+    heartbeats: tuple[str, ...] = ()
+    """The `heartbeat` setting of the first sites."""
+
+    def behind_lines(self, numbers: Iterable[int]) -> Mapping[str, str]:
+        """Return the environment of a process that connects the relays or agents with these numbers to the
+        publisher's machine.
+        """
+        return model.environment([number % self.sites for number in numbers]) if self.has_lines else {}
 
     def shares(self) -> Sequence[tuple[int, int]]:
         """First and last agent (exclusive) of each process."""

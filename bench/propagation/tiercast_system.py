@@ -1,6 +1,9 @@
 """Starts Tiercast's processes for the benchmark: the coordinator, one relay per site, and the agents."""
 
 import sys
+from collections.abc import Mapping
+
+import msgspec
 
 from bench.propagation import drivers, program, programs, roster, running_system
 from coordinator.trust import tokens
@@ -36,15 +39,12 @@ class Tiercast:
             wall=drivers.CLOCK.wall(),
             token=tokens.new_token(drivers.RANDOM),
         )
-        roster.save(participants, order.directory)
+        roster.save(msgspec.structs.replace(participants, heartbeats=order.heartbeats), order.directory)
         mic = made.add(running_system.PUBLISHER, await _start("mic", "mic", order))
         heard = await mic.hear()
         made.loop, made.prepares = heard["loop"], True
-        relays = [
-            made.add(IC, await _start(f"ic{n}", "ic", order, str(n), str(heard["port"]), ANY_PORT))
-            for n in range(order.sites)
-        ]
         self.mic_port = str(heard["port"])
+        relays = [made.add(IC, await self._start_relay(n, order, ANY_PORT)) for n in range(order.sites)]
         self.ports = [str((await item.hear())["port"]) for item in relays]
         ports = ",".join(self.ports)
         module = "lean_agents" if order.mode == roster.LEAN else "agents"
@@ -64,15 +64,23 @@ class Tiercast:
         self, number: int, order: running_system.Order, made: running_system.Stand
     ) -> programs.Program:
         """Replace an ended IC by a new process with its ledger and port; the delay of its loop is measured."""
-        started = await _start(
-            f"ic{number}", "ic", order, str(number), self.mic_port, self.ports[number], WATCHED
-        )
+        started = await self._start_relay(number, order, self.ports[number], WATCHED)
         made.programs[IC][number] = started
         await started.hear()
         return started
 
+    async def _start_relay(self, number: int, order: running_system.Order, *more: str) -> programs.Program:
+        arguments = (str(number), self.mic_port, *more)
+        return await _start(f"ic{number}", "ic", order, *arguments, environment=order.behind_lines([number]))
 
-async def _start(name: str, module: str, order: running_system.Order, *arguments: str) -> programs.Program:
+
+async def _start(
+    name: str,
+    module: str,
+    order: running_system.Order,
+    *arguments: str,
+    environment: Mapping[str, str] | None = None,
+) -> programs.Program:
     argv = (sys.executable, "-P", "-m", f"bench.propagation.{module}", str(order.directory), *arguments)
     loop = {program.LOOP: order.loop} if order.loop else {}
-    return await programs.start(name, argv, order.directory, loop)
+    return await programs.start(name, argv, order.directory, {**loop, **(environment or {})})

@@ -12,6 +12,7 @@ import signal
 P_PIDFD = 3
 _MFD_CLOEXEC = 1
 _PR_SET_PDEATHSIG = 1
+_CLONE_NEWNET = 0x40000000
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = (
     424,
     434,
@@ -51,6 +52,11 @@ def syncfs(path: os.PathLike[str]) -> None:
 def signal_on_parent_exit(number: int) -> None:
     """Make the kernel send this process a signal when its parent exits."""
     _checked(_LIBC.prctl(_PR_SET_PDEATHSIG, int(number), 0, 0, 0))
+
+
+def enter_new_network() -> None:
+    """Move this thread, and the processes that it starts from now on, to a new network namespace."""
+    _checked(_LIBC.unshare(_CLONE_NEWNET))
 
 
 def _call(*arguments: int) -> int:
