@@ -35,7 +35,7 @@ class Receipts:
         self._last = 0.0
 
     def note(self, body: bytes | memoryview) -> None:
-        """Record that one more client has this body."""
+        """Record that one more client has received this document."""
         digest = hashlib.sha256(body).hexdigest()
         if digest != self._digest:
             self._digest, self._count = digest, 0
@@ -43,7 +43,7 @@ class Receipts:
         self._last = time.monotonic()
 
     async def answer(self, line: program.Line) -> None:
-        """Answer questions until there are no more."""
+        """Respond to the benchmark's requests until there are no more."""
         while (question := await line.next()) is not None:
             if "settle" in question:
                 program.settle()
@@ -76,14 +76,14 @@ class Acks:
             self._all.set()
 
     async def all(self) -> float:
-        """The time of the last ack. Raises `TimeoutError`."""
+        """Wait for all acks, and return the time of the last one. Raises `TimeoutError` if some do not arrive."""
         async with asyncio.timeout(ACKS_S):
             await self._all.wait()
         return self._last_ack
 
 
 async def publishing(line: program.Line, acks: Acks, put: Callable[[int, bytes], Awaitable[float]]) -> None:
-    """Answer every `publish`; `put` publishes and returns the time."""
+    """Respond to every `publish` request. `put` publishes the document and returns the time."""
     revision = 0
     while (question := await line.next()) is not None:
         body = _read(question["publish"])
@@ -116,7 +116,7 @@ async def connect(protocol: asyncio.Protocol, port: int) -> None:
 
 
 async def reached(make: Callable[[], Connecting], port: int) -> Connecting:
-    """A connection to a server that may still be starting. Raises `TimeoutError`."""
+    """Connect to a server that may still be starting. Raises `TimeoutError` if it does not start in time."""
     async with asyncio.timeout(STARTED_S):
         while True:
             made = make()
@@ -129,7 +129,7 @@ async def reached(make: Callable[[], Connecting], port: int) -> Connecting:
 
 
 async def connect_all(protocols: list[asyncio.Protocol], ports: list[int]) -> None:
-    """Connect each to its port, a few at a time."""
+    """Connect each client to its port, a few at a time."""
     pairs = list(zip(protocols, ports, strict=True))
     for start in range(0, len(pairs), CONNECTING):
         await asyncio.gather(

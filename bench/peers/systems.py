@@ -15,7 +15,7 @@ _JUTE_BYTES = 8 << 20  # allows the largest document in one message; the default
 
 
 class Etcd:
-    """Without relays: every agent watches one key of one member, and acks with a put."""
+    """Runs etcd without relays. Every agent watches one key on one member, and acks with a put."""
 
     name = "etcd"
     flat = True
@@ -37,7 +37,7 @@ class Etcd:
 
 
 class Redis:
-    """Without relays: every agent subscribes to one channel, and acks with SET and INCR."""
+    """Runs Redis without relays. Every agent subscribes to one channel, and acks with SET and INCR."""
 
     name = "redis"
     flat = True
@@ -58,7 +58,9 @@ class Redis:
 
 
 class Nats:
-    """Without relays: every agent watches one key of a JetStream bucket on one server, and acks with a put."""
+    """Runs NATS without relays. Every agent watches one key of a JetStream bucket on one server, and acks with a
+    put.
+    """
 
     name = "nats"
     flat = True
@@ -79,8 +81,8 @@ class Nats:
 
 
 class ZooKeeper:
-    """Without relays: every agent watches one znode of one server, reads it again after each notification, and acks
-    by creating a znode.
+    """Runs ZooKeeper without relays. Every agent watches one znode of one server, reads it again after each
+    notification, and acks by creating a znode.
     """
 
     name = "zookeeper"
@@ -115,7 +117,7 @@ class ZooKeeper:
 async def _flat(
     module: str, port: int, order: running_system.Order, made: running_system.Stand, *more: str
 ) -> None:
-    """Start publisher and agents of a system without relays. Raises `FailedError`."""
+    """Start the publisher and the agents of a system without relays. Raises `FailedError` if one of them fails."""
     run = _Python(module, order, made)
 
     async def join() -> None:
@@ -165,7 +167,7 @@ class _Python(_Begin):
 
 
 class Tree:
-    """A minimal tree in Python, as lower bound."""
+    """A minimal tree in Python, which serves as a lower bound."""
 
     name = "tree-python"
     flat = False
@@ -179,7 +181,7 @@ class Tree:
 
 
 class CTree:
-    """A minimal tree in C, as lower bound."""
+    """A minimal tree in C, which serves as a lower bound."""
 
     name = "tree-c"
     flat = False
@@ -203,7 +205,7 @@ class CTree:
 
 
 async def _grow(order: running_system.Order, begin: _Begin, wanted: str) -> None:
-    """Start root, relays and agents."""
+    """Start the root, the relays and the agents."""
     root = await begin(running_system.PUBLISHER, "root", wanted, str(order.directory / "root.body"))
     port = str((await root.hear())["port"])
     held = [len(range(site, order.agents, order.sites)) for site in range(order.sites)]

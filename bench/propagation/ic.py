@@ -19,8 +19,10 @@ from coordinator.trust import signing
 
 
 async def work(line: program.Line) -> None:
-    """Arguments: directory, number, MIC's port, its own (0: any), `watched` to measure its loop. Questions: `report`,
-    `lag`.
+    """Run the relay. The arguments are the directory, the relay's number, the coordinator's port, the relay's own
+    port (0 for any), and `watched` if its event loop is to be measured.
+
+    The process responds to the requests `report` and `lag`.
     """
     directory, number, port = pathlib.Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
     participants = roster.load(directory / roster.FILE)

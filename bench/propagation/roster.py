@@ -52,7 +52,9 @@ class Roster(msgspec.Struct, frozen=True):
         return names.ServerId(f"id-relay{number}")
 
     def admissions(self) -> tuple[objects.Admission, ...]:
-        """Unsigned admissions of all participants except MIC, numbered after the seed's."""
+        """Return the unsigned membership records of all participants except the coordinator, numbered after those
+        of the initial configuration.
+        """
         places = [
             *((self.relay(n), f"relay{n}", self.site(n)) for n in range(self.sites)),
             *((self.agent(n), f"agent{n}", self.site(n)) for n in range(self.agents)),
@@ -66,14 +68,14 @@ class Roster(msgspec.Struct, frozen=True):
         )
 
     def must_ack(self) -> Mapping[names.ServerId, convergence.Asked]:
-        """The acks that are required: those of all agents."""
+        """Return the servers that must acknowledge each revision, which are all agents."""
         return {
             self.agent(n): convergence.Asked(names.ServerName(f"agent{n}"), self.site(n))
             for n in range(self.agents)
         }
 
     def expanded(self) -> expansion.Expanded:
-        """A document that places the ICs, for MIC's authorization."""
+        """Return a document that places the site relays, so that the coordinator can authorize them."""
         relays = [(self.site(n), names.ServerName(f"relay{n}"), relay_role(n)) for n in range(self.sites)]
         labels = {
             self.site(n): {site_heartbeat.LABEL: text} for n, text in enumerate(self.heartbeats) if text
@@ -108,7 +110,7 @@ def make(*, sites: int, agents: int, tls: bool, wall: float, token: tokens.Token
 
 
 def save(roster: Roster, directory: pathlib.Path) -> pathlib.Path:
-    """Write one file, for this user only, because it contains the keys of this run."""
+    """Write the roster to a file that only this user can read, because it contains the keys of this run."""
     path = directory / FILE
     path.touch(mode=0o600)
     path.write_bytes(msgspec.msgpack.encode(roster))

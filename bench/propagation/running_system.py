@@ -28,11 +28,11 @@ class Order(msgspec.Struct, frozen=True):
     tls: bool
     mode: str
     processes: int
-    """Number of processes that share the agents."""
+    """The number of processes among which the agents are divided."""
     directory: pathlib.Path
-    """Directory of this system, empty."""
+    """An empty directory for this system."""
     loop: str = ""
-    """Event loop of all Python programs; empty: the fastest installed."""
+    """The event loop of all Python programs. If it is empty, the fastest installed loop is used."""
     has_lines: bool = False
     """Whether the sites reach the publisher's machine over emulated lines."""
     heartbeats: tuple[str, ...] = ()
@@ -45,7 +45,7 @@ class Order(msgspec.Struct, frozen=True):
         return model.environment([number % self.sites for number in numbers]) if self.has_lines else {}
 
     def shares(self) -> Sequence[tuple[int, int]]:
-        """First and last agent (exclusive) of each process."""
+        """Return the range of agents of each process, as its first agent and its end (exclusive)."""
         cuts = [self.agents * n // self.processes for n in range(self.processes + 1)]
         return [(first, last) for first, last in itertools.pairwise(cuts) if last > first]
 
@@ -58,25 +58,27 @@ class System(Protocol):
 
     @property
     def flat(self) -> bool:
-        """Whether one process has the links of all agents."""
+        """Return whether one process holds the connections of all agents."""
         ...
 
     @property
     def lacks(self) -> str:
-        """The features of Tiercast that it lacks."""
+        """Return the features of Tiercast that this system lacks."""
         ...
 
     def missing(self) -> str:
-        """Why it cannot run here; empty if it can."""
+        """Return why this system cannot run here, or an empty string if it can."""
         ...
 
     async def start(self, order: Order, stand: "Stand") -> None:
-        """Start its programs and add each to `stand` at once. Raises `FailedError`."""
+        """Start the system's programs, and add each to `stand` immediately. Raises `FailedError` if one of them
+        fails.
+        """
         ...
 
 
 class Process(msgspec.Struct, frozen=True):
-    """CPU and memory of one process for one revision."""
+    """The CPU time and memory of one process for one revision."""
 
     role: str
     name: str
@@ -85,7 +87,7 @@ class Process(msgspec.Struct, frozen=True):
 
 
 class Flow(msgspec.Struct, frozen=True):
-    """Traffic of a hop for one revision, including heartbeats."""
+    """The traffic of one hop for one revision, including heartbeats."""
 
     messages_down: int
     bytes_down: int
@@ -103,9 +105,11 @@ class Measured(msgspec.Struct, frozen=True):
     processes: tuple[Process, ...]
     hops: Mapping[str, Flow]
     commits: int | None = None
-    """Commits of the publisher's store, until it has stored the result of this revision."""
+    """The number of commits in the publisher's store until it has stored the result of this revision."""
     after_cpu_s: float | None = None
-    """CPU of the publisher from the last ack until then; `processes` covers the time before."""
+    """The publisher's CPU time from the last ack until it has stored the result. `processes` covers the time
+    before the last ack.
+    """
 
 
 class Stand:
@@ -116,10 +120,10 @@ class Stand:
         self.servers: list[programs.Program] = []
         """Programs that do not read their stdin."""
         self.hops: dict[str, tuple[str, str]] = {}
-        """By name: the role whose counters describe the hop, and which of `in` and `out` is its downward direction."""
+        """For each hop, the role whose counters describe it, and whether `in` or `out` is its downward direction."""
         self.loop = ""
         self.prepares = False
-        """The publisher decodes a document beforehand, and counts acks afterwards, outside of the measured time and CPU."""
+        """Whether the publisher decodes a document before the measurement and counts the acks after it."""
 
     def add(self, role: str, made: programs.Program) -> programs.Program:
         self.programs.setdefault(role, []).append(made)
@@ -135,7 +139,7 @@ class Stand:
             await agents.ask({"settle": True})
 
     async def measure(self, published: workload.Published, agents: int) -> Measured:
-        """Publish it and wait for all acks. Raises `FailedError` where anything is missing."""
+        """Publish a revision and wait for all acks. Raises `FailedError` if an ack or a receipt is missing."""
         if self.prepares:
             await self.publisher.ask({"prepare": str(published.path)})
         commits = await self._rested()
@@ -166,14 +170,14 @@ class Stand:
         )
 
     async def _rested(self) -> int | None:
-        """Commits of the publisher so far, where it has a store."""
+        """Return the number of the publisher's commits so far, if it has a store."""
         if not self.prepares:
             return None
         return int((await self.publisher.ask({"rested": True}))["commits"])
 
     async def served(self, act: Coroutine[Any, Any, T]) -> T:
-        """The result of `act`. Raises `FailedError` at once where a server has ended, for instance because its port
-        was taken.
+        """Return the result of `act`. Raises `FailedError` immediately if a server exits, for example because its
+        port was taken.
         """
         work = asyncio.ensure_future(act)
         ends = [asyncio.ensure_future(program.ended()) for program in self.servers]
@@ -189,23 +193,23 @@ class Stand:
             await asyncio.gather(work, *ends, return_exceptions=True)
 
     async def watched(self, seconds: float) -> tuple[Sequence[Process], Mapping[str, Flow]]:
-        """CPU and traffic while nothing is published."""
+        """Measure the CPU time and the traffic while nothing is published."""
         flows, weights = await self._traffic(), self._weights()
         await asyncio.sleep(seconds)
         return self._used(weights), self._flows(flows, await self._traffic())
 
     async def linked(self) -> int:
-        """The number of agents that are linked to their parent."""
+        """Return the number of agents that are connected to their parent."""
         answers = [await program.ask({"linked": True}) for program in self.programs[AGENTS]]
         return sum(answer["linked"] for answer in answers)
 
     async def returned(self) -> Sequence[float]:
-        """The times at which agents were linked since the last question."""
+        """Return the times at which agents have connected since the last call."""
         answers = [await program.ask({"returned": True}) for program in self.programs[AGENTS]]
         return [up for answer in answers for up in answer["ups"]]
 
     async def end(self) -> None:
-        """End all programs, clients first."""
+        """Stop all programs, starting with the clients."""
         order = (AGENTS, *(role for role in self.programs if role != AGENTS))
         for server in self.servers:
             server.stop()

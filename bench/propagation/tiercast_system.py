@@ -63,7 +63,9 @@ class Tiercast:
     async def again(
         self, number: int, order: running_system.Order, made: running_system.Stand
     ) -> programs.Program:
-        """Replace an ended IC by a new process with its ledger and port; the delay of its loop is measured."""
+        """Replace a stopped site relay with a new process that has the same cache and port, and measure the delay
+        of its event loop.
+        """
         started = await self._start_relay(number, order, self.ports[number], WATCHED)
         made.programs[IC][number] = started
         await started.hear()

@@ -15,7 +15,7 @@ Counts = Mapping[str, int]
 
 
 class Drafts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """All saved drafts, newest first; their number is bounded."""
+    """The list of all saved drafts, newest first. The coordinator keeps only a limited number of drafts."""
 
 
 class DraftsView(msgspec.Struct, frozen=True):
@@ -58,7 +58,7 @@ class Nodes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class NodeRow(msgspec.Struct, frozen=True):
-    """One worker process. `state` is the worst state among its roles."""
+    """One row in the list of worker processes. `state` is the worst state among the roles of the process."""
 
     node: str
     server: str
@@ -92,7 +92,9 @@ class Roles(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class RoleRow(msgspec.Struct, frozen=True):
-    """One role. `state` is `ready`, the problem that the role reports, or the state of its server."""
+    """One row in the list of roles. `state` is `ready`, the problem that the role reports, or the state of its
+    server.
+    """
 
     role: str
     type: str
@@ -111,7 +113,9 @@ class RoleRow(msgspec.Struct, frozen=True):
 
 
 class RolesView(msgspec.Struct, frozen=True):
-    """A page of roles. `counts` by type and state covers everything that matches the request, not only this page."""
+    """One page of the list of roles. `counts` gives the number of roles by type and state for everything that
+    matches the request, not only for this page.
+    """
 
     version: names.Version
     total: int
@@ -119,11 +123,13 @@ class RolesView(msgspec.Struct, frozen=True):
     roles: tuple[RoleRow, ...]
     next: str
     artifacts: Mapping[str, Counts] = {}
-    """By artifact, the matching roles that run it: `running`, `offline`, `fell_back`, `failed` or `updating`."""
+    """For each artifact, the number of matching roles that run it, by state: `running`, `offline`, `fell_back`,
+    `failed` or `updating`.
+    """
 
 
 class State(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Request the deviations from the desired state."""
+    """Requests the list of servers and roles that deviate from the desired state."""
 
     after: str = ""
     limit: int = 500
@@ -143,8 +149,8 @@ class Deviation(msgspec.Struct, frozen=True):
 
 
 class StateView(msgspec.Struct, frozen=True):
-    """The deviations from the desired state; none means healthy. `total` counts servers. An unhealthy server is
-    followed by its unhealthy roles.
+    """The servers and roles that deviate from the desired state. The list is empty if the system is healthy. Each
+    unhealthy server is followed by its unhealthy roles, and `total` counts only the servers.
     """
 
     version: names.Version
@@ -155,7 +161,9 @@ class StateView(msgspec.Struct, frozen=True):
 
 
 class Diff(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The differences from `old` to `new`; an empty source is the active revision."""
+    """Requests the differences between the documents `old` and `new`. An empty source stands for the active
+    revision.
+    """
 
     old: base.Source | None = None
     new: base.Source | None = None
@@ -186,7 +194,9 @@ class Events(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
 
 class Event(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One change since the event before; intermediate states may be missing."""
+    """One change in the state of the system. States that lasted only briefly between two events may not be
+    reported.
+    """
 
     id: str
     kind: str
@@ -197,7 +207,7 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     revision was confirmed) or `hold` (a maintenance period or a freeze started or was ended early).
     """
     wall: float
-    """Seconds since 1970."""
+    """The time is given in seconds since 1970 (Unix time)."""
     version: names.Version
     site: str = ""
     server: str = ""
@@ -232,7 +242,7 @@ class PastEvents(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     """Requests the newest stored events that match the filters."""
 
     since: float = 0.0
-    """Seconds since 1970."""
+    """The time is given in seconds since 1970 (Unix time)."""
     site: str = ""
     server: str = ""
     before: int = 0
@@ -251,7 +261,7 @@ class PastEventsView(msgspec.Struct, frozen=True):
 
 
 class Metrics(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Request the metrics of the system, or of one server."""
+    """Requests the metrics of the whole system or of one server."""
 
     server: str = ""
 

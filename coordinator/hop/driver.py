@@ -37,7 +37,7 @@ class Machine(Protocol):
         ...
 
     def handle(self, event: Any, now: float) -> tuple[object, ...]:  # noqa: ANN401 each tier has inputs of its own beside the hop's
-        """Handle one input; returns outputs in the order in which they are to be carried out."""
+        """Handle one input, and return the outputs in the order in which they must be performed."""
         ...
 
     def drained(self, link: names.LinkId, now: float) -> tuple[object, ...]: ...
@@ -153,7 +153,7 @@ class Driver:
 
     async def listen(self, address: str, port: int, strangers: serve.Strangers | None = None) -> serve.Server:
         """Listen for children over TLS. `strangers` handles unauthenticated clients, such as joining machines.
-        Raises `InUseError` or `UnreachableError`.
+        Raises `InUseError` if the port is in use, and `UnreachableError` if the address is not local.
         """
         assert self._ground.own is not None
         own, side = self._ground.own, Side(self, None)
@@ -162,7 +162,9 @@ class Driver:
         return server
 
     async def listen_unix(self, path: str) -> serve.Server:
-        """Accept children over a Unix socket. Raises `InUseError`, `UsageError`."""
+        """Accept children over a Unix socket. Raises `InUseError` if another process listens on it, and
+        `UsageError` if its path is too long.
+        """
         server = await serve.serve_unix(path, Side(self, None))
         self._servers.append(server)
         return server

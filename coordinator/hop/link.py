@@ -73,7 +73,9 @@ class Own(Protocol):
     def client(self) -> ssl.SSLContext: ...
 
     def peer(self, transport: asyncio.BaseTransport) -> peers.PeerIdentity:
-        """Return the peer's identity after a completed handshake. Raises `IdentityError`."""
+        """Return the peer's identity after a completed handshake. Raises `IdentityError` if the peer's
+        certificate is not trusted.
+        """
         ...
 
     def counts(self, peer: peers.PeerIdentity) -> bool:

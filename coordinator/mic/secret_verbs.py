@@ -1,7 +1,7 @@
 """The API operations that set, read and remove a secret.
 
-A new value for a secret that is in use is a rotation: it is stored in the same transaction as the revision that pins it,
-and passes the same guards as any other change.
+A new value for a secret that is in use is a rotation: it is stored in the same transaction as the revision that
+selects this version, and passes the same guards as any other change.
 """
 
 import hmac
@@ -180,7 +180,9 @@ async def remove(
 async def reveal(
     ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Reveal
 ) -> secrets.Value:
-    """Write the request to the audit log, and then return the secret's value. Raises `NotFoundError`."""
+    """Write the request to the audit log, and then return the secret's value. Raises `NotFoundError` if the
+    requested version is not stored.
+    """
     name = arguments.name
     access.check(caller, name)
     async with ctx.write_lock:

@@ -22,28 +22,30 @@ _NO_LINK = names.LinkId(0)
 
 
 class Released(msgspec.Struct, frozen=True):
-    """Output: the server no longer runs any earlier revision, so it can become unassigned."""
+    """An output which reports that the server no longer runs any earlier revision, so it can become unassigned."""
 
     server: names.ServerId
 
 
 class NewerAdmission(msgspec.Struct, frozen=True):
-    """Output: a server presented a newer membership record than the store has, so the store was restored from an
-    older copy.
+    """An output which reports that a server presented a newer membership record than the store has, so the store
+    was restored from an older copy.
     """
 
     admission: objects.Admission
 
 
 class NeedsRecovery(msgspec.Struct, frozen=True):
-    """Output: a server holds a newer target than the store."""
+    """An output which reports that a server holds a newer target than the store."""
 
     version: names.Version
     reason: str
 
 
 class Drained(msgspec.Struct, frozen=True):
-    """Output: every connected server has accepted the newest configuration, or the drain has timed out."""
+    """An output which reports that every connected server has accepted the newest configuration, or the drain has
+    timed out.
+    """
 
 
 class Served(msgspec.Struct, frozen=True):
@@ -84,7 +86,8 @@ _Inner = publisher.Output | requests.Output
 class _Membership(msgspec.Struct, frozen=True):
     """An index of the servers whose acks count, which excludes expelled and revoked servers.
 
-    Every row of a roll-up needs it, so it is computed only when the membership records or revocations change.
+    It is needed for every server in a site relay's report, so it is computed only when the membership records or
+    revocations change.
     """
 
     admissions: Mapping[names.ServerId, mirror.SignedAdmission]
@@ -285,13 +288,15 @@ class Master:
         return self._process(self.publisher.drained(link, now), now)
 
     def drain(self, now: float) -> tuple[Output, ...]:
-        """Prepare to stop."""
+        """Start draining, so that the coordinator stops only after the connected servers have the newest
+        configuration.
+        """
         self._drain.start(now)
         return self.handle(events.Tick(), now)
 
     def _received(self, link: names.LinkId, ask: messages.Ask) -> tuple[requests.Output, ...]:
-        """Handle part of a request. Only the WS and DC roles get the higher limits, because they forward user
-        requests, which may be large or long-polling.
+        """Handle part of a request. Only web roles and domain centres get the higher limits, because they forward
+        user requests, which may be large or long-polling.
         """
         if self.publisher.children[link].hello.kind not in messages.PEOPLE:
             return self.asks.received(link, ask)
@@ -346,7 +351,9 @@ class Master:
             self.convergence.row(_NO_LINK, messages.Row(event.peer, False, None, event.reason), now)
 
     def _on_rollup(self, link: names.LinkId, rollup: messages.Rollup, now: float) -> list[Output]:
-        """Record a relay's roll-up. Its report counts only for the servers of its own site (I11)."""
+        """Record a site relay's report of its servers' acks. The report counts only for the servers of the
+        relay's own site (invariant I11).
+        """
         child = self.publisher.children[link]
         site = topology.site_of_ic(self.served.expanded, child.admit.server)
         site = self._replaced.get((child.admit.server, child.hello.name), site)
@@ -381,8 +388,8 @@ class Master:
         return [output for row in rows for output in self._after_row(row)]
 
     def _trusted_rows(self, rows: Sequence[messages.Row], site: names.SiteName) -> Sequence[messages.Row]:
-        """Return the rows to trust: those of the site's own servers, and only disconnects for other servers,
-        which may have become unassigned in the meantime.
+        """Return the entries of a site relay's report that can be trusted. These are the entries for the site's
+        own servers, and only the disconnects of other servers, which may have become unassigned in the meantime.
         """
         trusted: list[messages.Row] = []
         sites = self._membership.sites
@@ -408,8 +415,8 @@ class Master:
         return self._after_row(row)
 
     def _after_row(self, row: messages.Row) -> tuple[Output, ...]:
-        """Do the bookkeeping for a row that was just recorded, and emit `Released` if a removed server has
-        finished.
+        """Do the bookkeeping after a server's reported state has been recorded, and emit `Released` if a removed
+        server has finished.
         """
         request = self.convergence.asked.get(row.server)
         if row.ack is not None:

@@ -45,7 +45,9 @@ class Node:
     """
 
     def __init__(self, given: spec.Spec) -> None:
-        """Set up the worker process inside the running event loop. Raises `SignatureError`."""
+        """Set up the worker process inside the running event loop. Raises `SignatureError` if the trust bundle
+        that it was given is invalid.
+        """
         self._spec = given
         self._given_up = given.given_up
         self._layout = settings.Layout(given.server_directory)

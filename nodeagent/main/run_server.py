@@ -57,7 +57,9 @@ def adopt(layout: settings.Layout, bundle: authority.Bundle) -> None:
 
 
 def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
-    """Read the server's directory. Raises `NotFoundError` or `DamagedError`."""
+    """Read the server's directory. Raises `NotFoundError` if it contains no server, and `DamagedError` if the
+    identity is corrupt.
+    """
     root = disk.DirectoryDisk(layout.root)
     identity = authority.Identity.load(root)
     trust = mend_identity.mend(layout, identity, shell.open_book(layout))
@@ -75,7 +77,8 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
 
 def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
     """Store additional addresses at which this server looks for the system. They are tried before other addresses
-    that are not in the document. Raises `UsageError` or `NotFoundError`.
+    that are not in the document. Raises `UsageError` for an invalid address, and `NotFoundError` if the directory
+    has no server.
     """
     found = [join_client.place(text) for text in places]
     if not layout.identity.is_dir():

@@ -53,7 +53,9 @@ class Reader:
         self._published = published
 
     async def read(self, selection: Selection) -> kv.LocalKeys:
-        """Return the selected keys. Raises `UsageError`, `NotAllowedError` or `UnreachableError`."""
+        """Return the selected keys. Raises `UsageError` if they are not published to this server,
+        `NotAllowedError` if the user may not read them, and `UnreachableError` if the server has no copy yet.
+        """
         await self._copy.loaded.wait()
         current = None
         with anyio.move_on_after(FIRST_COPY_S):
@@ -70,7 +72,9 @@ class Reader:
         )
 
     async def watch(self, selection: Selection) -> AsyncGenerator[kv.LocalChanges]:
-        """Yield the selected keys, and then their changes. Raises `UsageError` or `NotAllowedError`."""
+        """Yield the selected keys, and then their changes. Raises `UsageError` if they are not published to this
+        server, and `NotAllowedError` if the user may not read them.
+        """
         await self._copy.loaded.wait()
         seen: snapshot.Snapshot | None = None
         allowed: tuple[bytes, ...] = ()
@@ -151,7 +155,7 @@ class LocalKeys:
         self.adopt = self._follower.adopt
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Keep this server's copy of the published keys up to date until the task is cancelled."""
         self.notify()
         await self._follower.run()
 

@@ -30,8 +30,8 @@ class LinuxLauncher:
     """Starts, signals and awaits processes of this machine."""
 
     def __init__(self, *, bound: bool = False) -> None:
-        """If `bound` is true, the kernel signals each child when the thread that started it exits, so `spawn`
-        must be called from the main thread.
+        """Create the launcher. If `bound` is true, the kernel signals each child when the thread that started it
+        exits, so `spawn` must be called from the main thread.
         """
         self._bound = bound
         self._children: set[effects.ProcessId] = set()

@@ -56,7 +56,9 @@ class Reads:
         return current
 
     def range_(self, request: Any) -> Any:
-        """Read a key or a range of keys. Raises `EtcdError`."""
+        """Read a key or a range of keys. Raises `EtcdError` if the keys or the requested revision are not
+        available on this relay.
+        """
         ranges.check(request)
         wanted = spans.span(request.key, request.range_end)
         current, positions = self.covering(wanted), self.copy.span(*wanted.bounds)
@@ -102,7 +104,7 @@ class WatchStream:
         self._turn = anyio.Lock()
 
     async def serve(self, requests: AsyncIterator[Any]) -> None:
-        """Serve until the client disconnects."""
+        """Serve the stream's watches until the client disconnects."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._follow)
             async for request in requests:

@@ -38,7 +38,7 @@ class Upstream(Protocol):
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
         """Send a request and return its error code and data. The code is empty on success; otherwise the data is
-        a JSON `Problem` or empty. Raises `TiercastError`.
+        a JSON `Problem` or empty. Raises `TiercastError` if the request cannot be sent.
         """
         ...
 
@@ -91,7 +91,7 @@ class Upward:
 
     async def ask(self, route: routes.Route, asking: Asking, request: msgspec.Struct | None) -> Answer:
         """Send the request. If the caller wants to wait longer than one poll may last, repeat the request. Raises
-        `TiercastError`.
+        `TiercastError` if no response can be obtained.
         """
         wait_s = getattr(request, "wait_s", 0.0)
         if wait_s <= 0:
@@ -144,7 +144,9 @@ class Upward:
         return None if answer is None else Answer("", answer.data, answer.header)
 
     async def events(self, asking: Asking, request: views.Events) -> views.EventsView:
-        """Fetch events for a client of the event stream. Raises `TiercastError`."""
+        """Fetch events for a client of the event stream. Raises `TiercastError` if the coordinator rejects the
+        request or is unreachable.
+        """
         code, data = await self._once(base.Verb.EVENTS, asking, request)
         if code:
             raise SaidNoError(problems.answered(code, data))

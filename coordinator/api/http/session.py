@@ -92,7 +92,9 @@ class Sessions:
         return _let_in(_OWN + issued.token, issued.expires - self._upward.clock.wall())
 
     async def link(self, request: web.Request, request_id: str) -> web.Response:
-        """Create a one-time code with which a browser can log in with the caller's token. Raises `TiercastError`."""
+        """Create a one-time code with which a browser can log in with the caller's token. Raises `TiercastError`
+        if the caller is not authenticated.
+        """
         held = token(request)
         await self._asked(base.Verb.WHOAMI, request, (held, request_id), kv.Nothing(), base.Who)
         code = self._random.token(CODE_BYTES)
@@ -102,7 +104,7 @@ class Sessions:
         return _json(sessions.Link(code, LINK_S), 201)
 
     async def shown(self, request: web.Request, request_id: str) -> web.Response:
-        """Return the current session and its account. Raises `TiercastError`."""
+        """Return the current session and its account. Raises `TiercastError` if there is no valid session."""
         held = _held(request)
         account = await self._asked(base.Verb.WHOAMI, request, (held, request_id), kv.Nothing(), base.Who)
         return _json(sessions.Session(account, _word(held)))
@@ -111,7 +113,7 @@ class Sessions:
         """End the session and revoke its token, unless the token belongs to the command line.
 
         If no coordinator is reachable, the browser still discards the token, which remains valid until it
-        expires. Raises `TiercastError`.
+        expires. Raises `TiercastError` if the logout is rejected.
         """
         held = token(request)
         if request.cookies.get(COOKIE, "").startswith(_OWN):

@@ -56,7 +56,7 @@ def compiled(
 
 
 class _Shape(msgspec.Struct, eq=False):
-    """Everything that the roles of one definition have in common."""
+    """The settings shared by all roles that are generated from one role definition."""
 
     role: model.Role
     """The role with its own parameters, whose placeholders are not filled in yet."""

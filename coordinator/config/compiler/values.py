@@ -41,7 +41,9 @@ class Shared:
         self.template_steps = 0
 
     def join(self, text: placeholders.Text, values: tuple[str, ...], path: Callable[[], Path]) -> str:
-        """Return the text with its slots filled. Equal results share one string. Raises `LimitError`."""
+        """Return the text with its placeholders filled in. Equal results share one string. Raises `LimitError` if
+        the document grows too large.
+        """
         result = self._joined.get((text, values))
         if result is None:
             pieces = [values[piece] if isinstance(piece, int) else piece for piece in text.pieces]
@@ -63,7 +65,9 @@ class Shared:
             )
 
     def intern(self, text: str, path: Callable[[], Path]) -> str:
-        """Return the shared string that equals a rendered text. Raises `LimitError`."""
+        """Return the shared string that equals a rendered text. Raises `LimitError` if the document grows too
+        large.
+        """
         if text not in self._interned:
             self._charge(len(text), path)
             self._interned[text] = text
@@ -207,7 +211,7 @@ class Context:
         return value
 
     def error(self, word: str, message: str, hint: str = "", *, severity: str = "error") -> str:
-        """Report a finding at a word of the current value, and return the word."""
+        """Report a validation error at a word of the current value, and return the word."""
         if not self.quiet:
             finding = findings.Pointed("S08", severity, self.path(), message, hint, word=word)
             self.shared.collector.add(finding, subject_of(self.role))

@@ -70,7 +70,7 @@ class Follower:
         self._is_configured = True
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Keep receiving updates from a parent, and reconnect when necessary, until the task is cancelled."""
         await self._copy.load()
         self._receiver = receiver.Receiver(self._copy.current)
         async with anyio.create_task_group() as tasks:
@@ -90,7 +90,8 @@ class Follower:
     async def adopt(self, whole_update: bytes, created: float) -> bool:
         """Adopt the keys from a bundle, unless the local copy is newer. Return False if no keys are expected yet.
 
-        Raises `SignatureError`, `ProtocolError` or `OSError`.
+        Raises `SignatureError` or `ProtocolError` if the keys are invalid, and `OSError` if they cannot be
+        stored.
         """
         route, clock = self._route, self._ground.clock
         if route is None or not self._copy.loaded.is_set():

@@ -29,8 +29,8 @@ _NAME = re.compile(rf"[A-Za-z][A-Za-z0-9_.-]{{0,{limits.NAME_CHARACTERS - 1}}}",
 
 
 def domain_meant(ctx: context.RequestContext, caller: context.Caller, domain: str) -> str:
-    """Return the requested domain, or the caller's domain if none was requested. Raises `NotAllowedError` or
-    `NotFoundError`.
+    """Return the requested domain, or the caller's domain if none was requested. Raises `NotAllowedError` if the
+    caller may not manage the domain, and `NotFoundError` if the document does not define it.
     """
     own, master = caller.person.domain, ctx.master_domain
     meant = domain or own
@@ -100,7 +100,7 @@ def note_meant(note: str) -> str:
 
 
 async def find(ctx: context.RequestContext, domain: str, name: str) -> accounts.PersonRecord:
-    """Return the account. Raises `NotFoundError`."""
+    """Return the account. Raises `NotFoundError` if it does not exist."""
     if name.startswith(sso.NAME_PREFIX):
         raise errors.NotFoundError(
             f"{name[:130]!r} logs in through single sign-on, and has no account, password or API tokens",
@@ -209,8 +209,8 @@ async def add(
 async def remove(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.RemovePerson
 ) -> apitypes_people.Done:
-    """Remove the account with all its tokens. Raises `NotFoundError`, `RefusedError` for the last administrator,
-    `NotAllowedError`.
+    """Remove an account and all its tokens. Raises `NotFoundError` if it does not exist, `RefusedError` if it is
+    the last administrator, and `NotAllowedError` if the caller may not manage it.
     """
     domain = domain_kept(ctx, caller, request.domain)
     async with ctx.write_lock:
@@ -259,7 +259,8 @@ async def set_password(
     """Set an account's password, and end the account's other logins.
 
     Users change their own password by giving the current one; only an administrator can set another user's.
-    Raises `UsageError`, `NotAllowedError`, `NotFoundError`, `UnauthenticatedError` or `CrowdedError`.
+    Raises `UsageError` for an unacceptable password, `NotAllowedError` if the caller may not set it,
+    `NotFoundError` for an unknown account, and the errors of `proven`.
     """
     domain, name = domain_meant(ctx, caller, request.domain), request.name or caller.person.name
     own = (domain, name) == (caller.person.domain, caller.person.name)
@@ -307,8 +308,8 @@ async def proven(
 ) -> None:
     """Verify an account's password, subject to the limits on login attempts.
 
-    The check takes just as long if the account does not exist (None). Raises `UnauthenticatedError` or
-    `CrowdedError`.
+    The check takes just as long if the account does not exist (None). Raises `UnauthenticatedError` if the name
+    or password is wrong, and `CrowdedError` after too many attempts.
     """
     if person is not None:
         tried = account(person.name, person.domain)

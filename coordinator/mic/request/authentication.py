@@ -47,7 +47,8 @@ class Reception:
         """
 
     async def known(self, caller: context.Caller, token: str, certified: str = "") -> context.Caller:
-        """Return the caller with the token's account. Raises `UnauthenticatedError`.
+        """Return the caller with the token's account. Raises `UnauthenticatedError` if the token is invalid or
+        its domain no longer exists.
 
         If the request has no token, the token with the id `certified` is used.
         """

@@ -51,7 +51,7 @@ class Inspected(msgspec.Struct, frozen=True):
     signed: int
     bodies: int
     version: names.Version
-    """Version of the target."""
+    """The configuration version that the stored target makes active."""
     findings: tuple[str, ...] = ()
 
 

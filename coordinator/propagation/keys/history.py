@@ -17,7 +17,9 @@ def replaced_size(old: snapshot.Snapshot, changes: list[snapshot.Change]) -> int
 
 
 class History:
-    """Snapshots of one generation. They share their unchanged keys."""
+    """The recent snapshots of a site's keys in one generation. The snapshots share the memory of their unchanged
+    keys.
+    """
 
     def __init__(self) -> None:
         self._recent: collections.deque[tuple[snapshot.Snapshot, int]] = collections.deque()

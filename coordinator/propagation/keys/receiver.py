@@ -15,7 +15,7 @@ DRAFT_PREFIXES = 4 * limits.PUBLISHED_PREFIXES
 
 
 class Receiver:
-    """The keys of one relay or server."""
+    """Receives and verifies the published keys for one relay or server."""
 
     def __init__(self, current: snapshot.Snapshot | None) -> None:
         self.current = current

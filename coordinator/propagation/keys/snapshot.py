@@ -14,7 +14,9 @@ _SORT_RUN = 10_000
 
 
 class Snapshot(msgspec.Struct, frozen=True, eq=False):
-    """Keys that match their signed head."""
+    """The published keys of a site at one revision, together with the coordinator's signed statement (head) that
+    they match.
+    """
 
     head: messages.Head
     signed: bytes

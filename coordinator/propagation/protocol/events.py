@@ -28,7 +28,7 @@ class Refusal(msgspec.Struct, frozen=True):
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """Time has passed."""
+    """An input that the driver sends when the state machine's `deadline` is reached."""
 
 
 class Proof(msgspec.Struct, frozen=True):
@@ -72,7 +72,7 @@ class Arrived(msgspec.Struct, frozen=True):
 
 
 class Heard(msgspec.Struct, frozen=True):
-    """A frame came in."""
+    """An input which reports that a frame has arrived on a connection."""
 
     link: names.LinkId
     frame: messages.AnyFrame
@@ -134,7 +134,9 @@ class Authenticated(msgspec.Struct, frozen=True):
 
     link: names.LinkId
     documents: bool = False
-    """Whether the connection carries whole documents, as it does between the coordinator and a WS or DC role."""
+    """Whether the connection carries whole documents, as it does between the coordinator and a web role or a
+    domain centre.
+    """
     protocol: int = messages.PROTOCOL
     """The negotiated protocol version. Only greetings are sent before the peer's hello or welcome arrives."""
 
@@ -153,7 +155,7 @@ class Store(msgspec.Struct, frozen=True):
     objects: Mapping[str, bytes]
     body: tuple[names.Digest, bytes] | None
     keep: tuple[names.Digest, ...]
-    """Bodies that must not be removed."""
+    """The digests of the stored documents that must not be removed."""
     frame: bytes = b""
     """`body` as a zstd frame, if it arrived as one, so that it need not be compressed again."""
     base: str = ""
@@ -173,7 +175,7 @@ class Judge(msgspec.Struct, frozen=True):
 
 
 class Accepted(msgspec.Struct, frozen=True):
-    """The version is durable and active: run it."""
+    """An output which reports that this version is stored durably and is active, so the caller must run it."""
 
     version: names.Version
     digest: names.Digest

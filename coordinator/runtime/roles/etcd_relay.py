@@ -42,7 +42,9 @@ class Active:
         self._known: tuple[names.ServerId, int, endpoints.Endpoint | None] | None = None
 
     async def find(self) -> endpoints.Endpoint | None:
-        """Return the active coordinator's etcd endpoint, or None if there is none. Raises `TiercastError`."""
+        """Return the active coordinator's etcd endpoint, or None if there is none. Raises `TiercastError` if the
+        store cannot be read.
+        """
         holder = await leadership.holder(self._store, self._own)
         target = await self._store.get(keys.TARGET)
         if holder is None or target is None:

@@ -99,7 +99,9 @@ class MicRole:
     # --- the host -------------------------------------------------------------------------------------------------
 
     async def start(self, params: core_params.MicParams, context: role.Context) -> None:
-        """Open the store, and become the leader or a standby. Raises `RoleRefusedError`."""
+        """Open the store, and become the leader or a standby. Raises `RoleRefusedError` if the coordinator cannot
+        start on this server.
+        """
         self._context, self._params = context, params
         view = context.view()
         self._mics.configured(view.digest, view.body)
@@ -205,7 +207,7 @@ class MicRole:
 
     async def _stand(self) -> None:
         """Become the leader if there is none. Otherwise act as a standby and redirect connecting servers to the
-        leader. Raises `TiercastError`.
+        leader. Raises `TiercastError` if the attempt fails.
         """
         assert self._store is not None
         try:
@@ -307,7 +309,9 @@ class MicRole:
         return made
 
     async def _occupied(self, store: engine.MicStore) -> role.Report | None:
-        """Return why this instance cannot become the leader now, or None if it can. Raises `NoQuorumError`."""
+        """Return why this instance cannot become the leader now, or None if it can. Raises `NoQuorumError` if the
+        store has no quorum.
+        """
         try:
             other = await leadership.holder(store, self._home.identity.server_id)
             (self._office.free if other is None else self._office.held)()
@@ -539,7 +543,9 @@ def _none(output: object) -> None:
 
 
 def _memory(here: server_state.Home, context: role.Context) -> startup.Memory:
-    """Load the coordinator's state that is kept outside the store. Raises `DamagedError`."""
+    """Load the coordinator's state that is kept outside the store. Raises `DamagedError` if that state is
+    corrupt.
+    """
     data = here.root.read(bootstrap.FILE)
     mark = high_water_mark.HighWater(disk.DirectoryDisk(context.state_directory))
     first = None if data is None else bootstrap.decode(data)

@@ -85,7 +85,9 @@ class Forwarding:
         return await self._member.result_at(answer.position)
 
     async def barrier(self) -> None:
-        """Wait until the local state contains everything acknowledged before the call. Raises `NoQuorumError`."""
+        """Wait until the local state contains everything acknowledged before the call. Raises `NoQuorumError` if
+        no leader with a majority can confirm that.
+        """
         if self._member.core.lead is not None:
             if not await self._member.barrier():
                 raise errors.NoQuorumError("the store's leader lost its majority")

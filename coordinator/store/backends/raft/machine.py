@@ -36,7 +36,7 @@ class Machine:
         self._moved = asyncio.Event()
 
     def commit(self, entries: Iterable[log.Entry]) -> None:
-        """Apply committed entries. Raises AboveLevelError."""
+        """Apply committed entries. Raises `AboveLevelError` if an entry needs a newer version of Tiercast."""
         now = self._clock.monotonic()
         for entry in entries:
             assert entry.index == self.applied + 1, "the log is applied in order"
