@@ -38,7 +38,7 @@ class _Place(msgspec.Struct, frozen=True):
     server: names.ServerName
     facts: convergence.Facts | None
     speaks: bool = False
-    """Whether the server is connected and its last ack refers to the active revision."""
+    """Whether the server is connected and its last ack refers to the revision that it is meant to run."""
     only: frozenset[names.RoleName] | None = None
     """The roles that the request selects, or None for all roles."""
 
@@ -124,7 +124,10 @@ def _places(
         if laid.server in selected.servers:
             facts = picture.facts.get(ids[laid.server]) if laid.server in ids else None
             ack = None if facts is None or not facts.links else facts.ack
-            speaks = ack is not None and ack.version == picture.version
+            staged = (
+                picture.expected.of(ids[laid.server], laid.site, ack) if ack and picture.expected else None
+            )
+            speaks = ack is not None and ack.version == (picture.version if staged is None else staged[0])
             result.append(_Place(laid.site, laid.server, facts, speaks, selected.roles))
     return result
 

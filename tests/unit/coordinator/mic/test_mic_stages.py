@@ -5,12 +5,14 @@ from typing import Any
 import msgspec
 import pytest
 
+from coordinator import names
 from coordinator.apitypes import base, holds, stages, traces, views
 from coordinator.config import model
 from coordinator.mic.rollout import controller
 from coordinator.mic.state import failover
 from coordinator.mic.state import state as mic_state
-from tests.support import builders, mic_world, shops
+from coordinator.propagation.protocol import effective
+from tests.support import builders, mic_world, shops, simulated_chain
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
@@ -352,3 +354,23 @@ async def test_what_cannot_go_in_stages_is_refused() -> None:
         assert code == "usage"
     code, _answer = await world.ask(at, Verb.STAGES, stages.Look())
     assert code == "not_found"
+
+
+async def test_only_the_failed_role_of_a_canary_is_listed_as_failed() -> None:
+    async with simulated_chain.running(1) as chain:
+
+        def canaries() -> list[str]:
+            chain.report()
+            target, site = chain.mic.ctx.state.content.target.content, names.SiteName("b001")
+            return [name for name, server in chain.ids.items() if effective.is_early(target, server, site)]
+
+        text = simulated_chain.source(1).replace('version: "1"', 'version: "2"')
+        await chain.apply(text, stages=("1", "rest"))
+        await mic_world.until(canaries)
+        (canary,) = canaries()
+        chain.crashing[canary] = f"shop-{canary}"
+        chain.report()
+        roles = (await chain.call(Verb.ROLES, views.Roles(server=canary)))["roles"]
+        states = {role["role"]: role["state"] for role in roles}
+        assert states.pop(f"shop-{canary}") == "failed"
+        assert set(states.values()) == {"ready"}
