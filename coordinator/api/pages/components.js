@@ -11,10 +11,10 @@ export function buttons(...children) {
   return element.hasChildNodes() && element;
 }
 
-// `trail` lists the breadcrumbs above the page as [text, address].
-export function heading(title, { trail = [], state = null, about = null, actions = [] } = {}) {
+// `trail` lists the breadcrumbs above the page as [text, address], and `crumb` is the last one.
+export function heading(title, { trail = [], crumb = title, state = null, about = null, actions = [] } = {}) {
   return h("div", { class: "heading" },
-    trail.length > 0 && h("nav", { "aria-label": "Breadcrumb" }, trail.map(([text, href]) => [h("a", { href }, text), " / "]), title),
+    trail.length > 0 && h("nav", { "aria-label": "Breadcrumb" }, trail.map(([text, href]) => [h("a", { href }, text), " / "]), crumb),
     h("h1", {}, title), state, buttons(actions), about && h("p", {}, about));
 }
 

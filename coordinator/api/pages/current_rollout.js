@@ -19,7 +19,7 @@ function segments({ state, servers, running, ready, absent }) {
 
 function stageList({ stages, stage: current, state }) {
   return h("ol", { class: "stages" }, stages.map((stage, index) => h("li", { "aria-current": IN_PROGRESS.has(state) && index + 1 === current && "step" },
-    h("strong", {}, `Stage ${index + 1}: ${stage.stage} `), badge(stage.state),
+    h("strong", {}, `Stage ${index + 1}${/^\d+$/.test(stage.stage) ? "" : `: ${stage.stage}`} `), badge(stage.state),
     bar(`${stage.ready} of ${stage.servers} ready`, segments(stage)),
     `${stage.ready} of ${stage.servers} ready`, stage.absent > 0 && `, ${stage.absent} offline`, h("small", {}, listing(stage.named, stage.servers, 3)))));
 }
@@ -105,7 +105,7 @@ export function watchRollout(who, alert, changed) {
     const options = [view.window && `maintenance window ${view.window}`, view.auto_revert && "reverts automatically on failure"].filter(Boolean);
     return card([title(view, prepared), badge(prepared ? "prepared" : view.state), buttons(who.role === "administrator" && controls(view), isSummary && linkButton("Details", "#/rollout"))],
       !prepared && situation(view),
-      h("p", { class: "quiet" }, view.message && `${view.message} · `, `started by ${view.author} at `, time(view.started), options.map((option) => ` · ${option}`)),
+      h("p", { class: "quiet" }, view.message && `${view.message} · `, `Started by ${view.author} at `, time(view.started), options.map((option) => ` · ${option}`)),
       prepared ? preparedDetails(prepared) : stageList(view), migration && migrationDetails(migration));
   };
   current.stop = poll(load, () => (current.inProgress() ? POLL_MS.inProgress : POLL_MS.idle));

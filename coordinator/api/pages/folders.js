@@ -10,7 +10,8 @@ const address = (page, folder) => `#/${page}${folder && `?folder=${encodeURIComp
 export function folderHeading(title, page, path, options = {}) {
   const parts = path.match(/[^/]*\/|[^/]+$/g) ?? [];
   const trail = parts.map((_, index) => [index ? parts[index - 1].slice(0, -1) : title, address(page, parts.slice(0, index).join(""))]);
-  return heading(parts.at(-1)?.replace(/(.)\/$/, "$1") ?? title, { trail, ...options });
+  const last = parts.at(-1)?.replace(/(.)\/$/, "$1") ?? title;
+  return heading(path && !path.endsWith("/") ? path : last, { trail, crumb: last, ...options });
 }
 
 // Returns a row for each subfolder, followed by `row(entry, name within the folder)` for each entry directly in the folder.

@@ -11,7 +11,7 @@ import { badge, count, listing, time, urgency } from "./words.js";
 const WHEN_BACK = [["", "Skip"], ["3600", "Queue for 1 hour"], ["86400", "Queue for 1 day"], ["604800", "Queue for 7 days"]];
 
 // An offline server keeps to its schedule, but it cannot report the runs that have become due.
-const isOutdated = (job) => !job.online && job.next_run > 0 && job.next_run * 1000 <= Date.now();
+const isOutdated = (job) => !job.online && Boolean(job.schedule) && job.next_run * 1000 <= Date.now();
 const resultOf = (job) => job.last_run?.result ?? (job.reported && !isOutdated(job) ? "never run" : "unknown");
 // The name that the copies of a job share, such as `backup` for `backup-b001`.
 const commonName = ({ role, server, site }) => `-${role}-`.replace(`-${server}-`, "-").replace(`-${site}-`, "-").slice(1, -1) || role;
@@ -23,7 +23,7 @@ function result(job) {
 }
 
 function nextRun(job) {
-  return [isOutdated(job) ? ["Unknown", note("No result yet for the run that was due at ", time(job.next_run))] : time(job.next_run),
+  return [isOutdated(job) ? ["Unknown", job.next_run > 0 && note("No result yet for the run that was due at ", time(job.next_run))] : time(job.next_run),
     job.queued_until > 0 && note("A run is queued until ", time(job.queued_until))];
 }
 

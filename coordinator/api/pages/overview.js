@@ -41,7 +41,7 @@ function headline(state) {
   const { asked } = everyone(state);
   const title = rollout.ready === asked ? `All servers run revision ${revision}` : `${rollout.ready.toLocaleString("en")} of ${count(asked, "server")} run revision ${revision}`;
   const next = state.next_revision;
-  const about = next ? `Revision ${next.version[1]} already runs on ${count(next.ready, "server")}.`
+  const about = next ? (next.ready ? `Revision ${next.version[1]} already runs on ${count(next.ready, "server")}.` : `No server is ready with revision ${next.version[1]} yet.`)
     : rollout.converged_after_ms > 0 && `The rollout converged in ${Math.round(rollout.converged_after_ms).toLocaleString("en")} ms.`;
   return heading(title, { state: badge(rollout.state), about });
 }

@@ -1,7 +1,7 @@
 // The page of one role: its log, followed by its command, parameters, files and exits.
 
 import { CFG, get, send } from "./api.js";
-import { banner, card, empty, facts, heading, link, tried, trouble } from "./components.js";
+import { banner, card, empty, facts, heading, link, linkButton, tried, trouble } from "./components.js";
 import { confirmed } from "./confirm.js";
 import { h, poll, refresh, show } from "./dom.js";
 import { logCard } from "./log.js";
@@ -13,6 +13,7 @@ const EXIT_CAUSES = {
   crash: "Crashed", change: "Parameters changed", probe: "Health check failed", request: "Restart requested", stop: "Stopped", done: "Finished",
   lost: "Worker process or machine went down",
 };
+const SECRET_PIN = /^secrets\..+\.pin$/; // the coordinator adds this to refer to a version of the secret
 
 // Lists nested parameters as [dotted path, value].
 function flattened(value, path = "") {
@@ -24,7 +25,7 @@ function configuration({ command, files, ...others }) {
   const text = (value) => h("pre", { class: "wrapped", tabindex: 0 }, typeof value === "string" ? value : JSON.stringify(value, null, 2));
   return [
     command && card("Command", text(Array.isArray(command) ? shellCommand(command.map(String)) : command)),
-    card("Parameters", table("Parameters", ["Name", "Value"], flattened(others).map(([path, value]) => [h("code", {}, path), h("code", {}, value)]), empty("All other parameters have their default values"))),
+    card("Parameters", table("Parameters", ["Name", "Value"], flattened(others).filter(([path]) => !SECRET_PIN.test(path)).map(([path, value]) => [h("code", {}, path), h("code", {}, value)]), empty("All other parameters have their default values"))),
     Object.keys(files ?? {}).length > 0 && card("Files", Object.entries(files).map(([name, content]) => h("details", {}, h("summary", {}, name), text(content)))),
   ];
 }
@@ -36,11 +37,11 @@ function summary(role, restart) {
   const trail = [["Roles", "#/roles"], role.server && [role.site, `#/site/${encodeURIComponent(role.site)}`], role.server && [role.server, `#/server/${encodeURIComponent(role.server)}`]].filter(Boolean);
   const restarts = sum(Object.values(role.restarts));
   return [
-    heading(role.role, { trail, state: badge(health), actions: restart, about: [
+    heading(role.role, { trail, state: badge(health), actions: [role.type === "job" && linkButton("Results", `#/jobs?text=${encodeURIComponent(role.role)}`), restart], about: [
       `Type ${role.type}`, role.state?.revision && ` · ${role.state.revision}`, role.began > 0 && [" · running since ", time(role.began)],
       restarts > 0 && ` · restarts: ${Object.entries(role.restarts).map(([cause, number]) => `${number} ${cause}`).join(", ")}`,
     ] }),
-    problem && tone !== "good" && banner(tone === "quiet" ? "warn" : tone, health === "failed" ? "This role has failed" : meaning, [problem, tone === "bad" && "Check the log below. If the last change caused the failure, roll it back on the History page."]),
+    problem && tone !== "good" && banner(tone === "quiet" ? "warn" : tone, { failed: "This role has failed", unknown: "The state of this role is unknown" }[health] ?? meaning, [problem, tone === "bad" && "Check the log below. If the last change caused the failure, roll it back on the History page."]),
   ];
 }
 

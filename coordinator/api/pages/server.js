@@ -8,7 +8,7 @@ import { stateOf } from "./fleet.js";
 import { maintenanceForm } from "./holds.js";
 import { live } from "./live.js";
 import { table } from "./table.js";
-import { badge, count, look } from "./words.js";
+import { age, badge, count, look } from "./words.js";
 
 export const roleProblem = ({ code, detail }) => [code, detail].filter(Boolean).join(": ");
 
@@ -25,6 +25,9 @@ export function started({ server, boot, nodes, reason }) {
 function situation({ server, reason }, roles) {
   const { tone, meaning } = look(stateOf(server));
   if (!server.reason && !reason && tone === "good") return null;
+  if (stateOf(server) === "offline") {
+    return banner("warn", "This server is offline", ["If the machine is still running, its programs keep their current configuration. The server catches up when it reconnects.", server.since_s > 0 && `It has been in this state for ${age(server.since_s)}.`]);
+  }
   const failed = !reason && roles.find((role) => ["bad", "warn"].includes(look(role.health).tone));
   return banner(tone === "good" || tone === "quiet" ? "warn" : tone, server.sync === "failed" ? "This server has failed" : meaning, [server.reason, reason !== server.reason && reason],
     failed && linkButton(`Open the log of ${failed.role}`, `#/role/${encodeURIComponent(failed.role)}`, "main"));

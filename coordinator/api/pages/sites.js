@@ -13,6 +13,7 @@ import { hasState, serverTable, stateFilter } from "./servers.js";
 import { compareNames } from "./table.js";
 import { badge, count, labelChips, lasting, listing, look, severity, worst } from "./words.js";
 
+const TILE_LABELS = 3; // the page of a site lists all labels
 const DRAW_MS = 500; // how long changes of state are collected before a large grid is redrawn
 
 function summary(name, servers) {
@@ -31,7 +32,7 @@ function tile({ name, state, converged, revisions, contact }, labels) {
   const { shape, tone, label } = look(state);
   return h("li", {}, h("a", { class: `tile ${tone}`, href: `#/site/${encodeURIComponent(name)}` },
     h("strong", {}, name), h("span", { "aria-hidden": "true" }, `${shape} `), `${label} · ${converged}`, h("small", {}, revisions && `${revisions} · `, contact),
-    labels && h("small", { class: "labels" }, labelChips(labels))));
+    labels && h("small", { class: "labels" }, labelChips(labels, TILE_LABELS))));
 }
 
 export function sites(main, { query }) {
@@ -39,7 +40,7 @@ export function sites(main, { query }) {
   const label = textInput({ type: "search", value: query.get("label") ?? "", placeholder: "key=value" });
   const state = stateFilter(query.get("state"));
   const total = h("p", { role: "status", class: "quiet" }, "Loading…");
-  const grid = h("div", {});
+  const [grid, states] = [h("div", {}), h("div", { class: "buttons" })];
   let [fleet, timer] = [null, 0];
 
   const draw = perFrame(() => {
@@ -47,6 +48,7 @@ export function sites(main, { query }) {
     const matching = all.filter((entry) => hasState(entry.state, state.value) && entry.name.toLowerCase().includes(text.value.trim().toLowerCase()))
       .sort((a, b) => severity(a.state) - severity(b.state) || compareNames(a.name, b.name));
     if (fleet.loaded) show(total, matching.length < all.length && `${matching.length.toLocaleString("en")} of `, count(all.length, "site"));
+    refresh(states, [...Map.groupBy(matching, (entry) => entry.state)].map(([name, members]) => badge(name, `${members.length.toLocaleString("en")} ${look(name).label}`)));
     refresh(grid, fleet.problem && trouble(fleet.problem),
       matching.length ? h("ul", { class: "tiles" }, matching.map((entry) => tile(entry, fleet.siteLabels.get(entry.name)))) : fleet.loaded && !fleet.problem && card("", empty("No site matches these filters")));
   });
@@ -60,7 +62,7 @@ export function sites(main, { query }) {
   };
   for (const input of [text, state]) input.addEventListener("input", filter);
   label.addEventListener("change", () => { watch(); filter(); });
-  show(main, heading("Sites", { about: "Sites that need attention come first. Each tile shows how many servers have converged." }),
+  show(main, heading("Sites", { state: states, about: "Sites that need attention come first. Each tile shows how many servers have converged." }),
     filters([["Search", text], ["Label", label], ["State", state]], total), grid);
   watch();
   return () => { fleet.stop(); draw.cancel(); clearTimeout(timer); };

@@ -110,8 +110,11 @@ export function listing(names, total = names.length, most = 5) {
 
 export const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
 
-// Displays a map of labels as chips.
-export const labelChips = (labels = {}) => Object.entries(labels).map(([key, value]) => [h("span", { class: "label" }, `${key}=${value}`), " "]);
+// Displays a map of labels as chips, and counts those beyond the first few.
+export function labelChips(labels, most = Infinity) {
+  const all = Object.entries(labels).map(([key, value]) => `${key}=${value}`);
+  return [all.slice(0, most).map((text) => [h("span", { class: "label", title: text }, text), " "]), all.length > most && `+${all.length - most}`];
+}
 
 // Joins words into a command for a POSIX shell, with quotes where they are needed.
 export function shellCommand(words) {
