@@ -1,8 +1,8 @@
 """Checks stages and maintenance windows, and reads the rollout settings and the site time zones of a document.
 
-Servers of releases 0.1.0 and 0.2.0 reject a document with keys that they do not know, and only the coordinator needs the
-newer rollout settings. `portable` therefore moves these settings into site labels, which every release accepts. Read
-them with `of` and `timezone`, never from the fields of the document.
+Servers of releases 0.1.0 and 0.2.0 reject a document with keys that they do not know. `portable` therefore moves the
+newer rollout settings into site labels, which every release accepts. Read them with `of` and `zone_name`,
+never from the fields of the document.
 """
 
 import datetime as dt
@@ -17,6 +17,7 @@ from coordinator import errors, limits, names
 from coordinator.config import bandwidth, model
 
 REST = "rest"
+UTC = "UTC"
 STAGE_TIME_MAX_S = 7 * 86400.0  # a longer stage is a typing mistake
 TIMEZONE_LABEL = "tiercast.timezone"
 ROLLOUT_LABEL = "tiercast.rollout"
@@ -105,16 +106,15 @@ class Window(msgspec.Struct, frozen=True):
 def zone_named(name: str) -> dt.tzinfo | None:
     """Return the IANA time zone with this name, or None if there is none."""
     try:
-        return zoneinfo.ZoneInfo(name)
+        return dt.UTC if name == UTC else zoneinfo.ZoneInfo(name)
     except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
         return None
 
 
-def timezone(document: model.Document, site: names.SiteName) -> dt.tzinfo:
-    """Return the time zone of a site. A site without one uses UTC."""
+def zone_name(document: model.Document, site: names.SiteName) -> str:
+    """Return the name of a site's time zone. A site without one uses UTC."""
     entry = document.sites.get(site)
-    name = "" if entry is None else entry.timezone or entry.labels.get(TIMEZONE_LABEL, "")
-    return (zone_named(name) if name else None) or dt.UTC
+    return ("" if entry is None else entry.timezone or entry.labels.get(TIMEZONE_LABEL, "")) or UTC
 
 
 def of(document: model.Document) -> model.Rollout:

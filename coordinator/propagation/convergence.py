@@ -74,12 +74,14 @@ class Convergence:
         self._by_link: dict[names.LinkId, dict[names.ServerId, Facts]] = {}
         """For each connection, the servers that are reported as connected through it."""
         self.expected = expected.Expected()
+        self._has_window = False
 
     # --- the target ------------------------------------------------------------------------------------------------
 
     def expect(self, target: objects.Target | None) -> None:
         """Set which servers should run a revision other than the target's active one. Call `activate` afterwards."""
         before, self.expected = self.expected, expected.Expected(target)
+        self._has_window = target is not None and target.window is not None
         asked = ((server, item.site) for server, item in self.asked.items())
         for server in self.expected.changed(before, asked):
             facts = self.facts[server]
@@ -362,6 +364,10 @@ class Convergence:
         reached = self._reached(facts.ack, leaving=request.leaving)
         if self.expected:
             reached = self._staged(server, facts.ack, request, reached)
+        if self.defers(server) and reached in {Sync.APPLYING, Sync.LEAVING}:
+            assert facts.ack is not None
+            reached = Sync.HELD if facts.ack.outcome is _OK else Sync.FAILED
+            facts.latched = bool(facts.links)  # the revision has not started, so it cannot cut the server off
         if facts.links:
             if facts.ack is None or facts.ack.epoch not in facts.links.values():
                 return (
@@ -435,6 +441,11 @@ class Convergence:
         """Return the current counts for the active revision's rollout, in constant time."""
         return self.expected.others(self._counts, self._reachable, len(self.asked))
 
+    def defers(self, server: names.ServerId) -> bool:
+        """Return whether the server's last ack says that it keeps an earlier revision until its maintenance window."""
+        ack = self.facts[server].ack if self._has_window else None
+        return ack is not None and ack.code in messages.DEFERRING
+
     def reason(self, server: names.ServerId) -> str:
         """Return why a server is not ready, as a sentence fragment. Warnings from its parent and from the server
         come first.
@@ -489,8 +500,12 @@ class Convergence:
                 return "disconnected while applying the revision"
             case Sync.UNKNOWN:
                 return "has not reported yet"
+            case Sync.PENDING if self.defers(server):
+                return "not connected; it has the revision and starts it in its maintenance window"
             case Sync.PENDING:
                 return "not connected"
+            case _ if ack is not None and self.defers(server):
+                return ack.detail
             case Sync.REVERTED if ack is not None:
                 return ack.detail
             case _ if (
@@ -519,6 +534,7 @@ def _remarks(ack: messages.AckState) -> bool:
         messages.REVERTED,
         messages.ARTIFACT_PENDING,
         role.SECRET_MISSING,
+        *messages.DEFERRING,
     )
 
 

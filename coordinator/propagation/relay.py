@@ -333,6 +333,8 @@ class Relay:
 
     def _settled(self, server: names.ServerId, ack: messages.AckState) -> bool:
         """Return whether no further ack is expected from this server."""
+        if ack.code in messages.DEFERRING:
+            return True
         version = self.content.version
         if self._expected:
             early = self._expected.of(server, self._site(server), ack)

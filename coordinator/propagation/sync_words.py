@@ -17,6 +17,7 @@ class Sync(enum.StrEnum):
     UNKNOWN = "unknown"
     PENDING = "pending"
     HELD = "held"
+    """The server has stored the revision and waits for its maintenance window."""
     LEAVING = "leaving"
     APPLYING = "applying"
     MAINTENANCE = "maintenance"
@@ -53,12 +54,12 @@ class Summary(msgspec.Struct, frozen=True):
 def summary(counts: Mapping[Sync, int], reachable: int, asked: int) -> Summary:
     """Summarise a rollout. `counts` is the number of targeted servers in each state."""
     ready = counts[Sync.CONVERGED]
-    if any(map(counts.__getitem__, MOVING)):
+    if counts[Sync.APPLYING] or counts[Sync.LEAVING]:
         state = RolloutState.RUNNING
     elif any(map(counts.__getitem__, BAD)):
         state = RolloutState.FAILED
     elif asked and ready == asked:
         state = RolloutState.CONVERGED
     else:
-        state = RolloutState.REACHED if ready else RolloutState.RUNNING
+        state = RolloutState.REACHED if ready and not counts[Sync.HELD] else RolloutState.RUNNING
     return Summary(state, ready, reachable, asked)

@@ -124,7 +124,12 @@ class Shell:
     @property
     def deadline(self) -> float:
         """When the next `Tick` is due."""
-        others = (self.asks.deadline, self.running.trial.deadline, *self.crew.deadlines)
+        others = (
+            self.asks.deadline,
+            self.running.trial.deadline,
+            self.running.deferral.deadline,
+            *self.crew.deadlines,
+        )
         known = (due for due in others if due is not None)
         return min(self.subscriber.deadline, self.peers.deadline, self.below.deadline, *known)
 
@@ -163,6 +168,8 @@ class Shell:
                 return ()  # many arrive each second, and neither the ack nor a node depends on them
         if self.running.trial.expires(now):
             outputs += self._changed(now)
+        if self.running.deferral.asks_for_time(now):
+            outputs.append(events.ReadClock())
         outputs += self._report_ack()  # accepted is reported before any process changes
         outputs += self._steer(now)
         return (*outputs, *self._report_ack())
@@ -267,7 +274,9 @@ class Shell:
     def _through(self, inner: Iterable[_Inner], now: float) -> list[Output]:
         outputs: list[Output] = []
         for changed in inner:
-            if isinstance(changed, _OUTWARD):
+            if isinstance(changed, hop.Store):
+                outputs += (*self._keep(), changed)
+            elif isinstance(changed, _OUTWARD):
                 outputs.append(changed)
             elif isinstance(changed, requests.Asked):
                 outputs += self._handle_request(changed, now)
@@ -332,15 +341,18 @@ class Shell:
         self.crew.trust = self.content.trust.raw
         own = self.admission
         begins = self.running.choose(own, now)
-        outputs: list[Output] = [events.ContentChanged()]
+        outputs: list[Output] = [*self._keep(), events.ContentChanged()]
         outputs += [events.TrialBegan(self.content.version)] if begins else []
         expanded, self.crew.chooses = self.expanded, self.running.content.runs is not None
-        self.crew.waits = bool(self.running.lost)
         self.crew.plan(placement.nodes(own, expanded))
         outputs += self._through(self.peers.publish(self.content), now)
         outputs += self._through(self.peers.refer(placement.referrals(own, expanded)), now)
         parents = placement.parents(own, expanded, self._joined)
         return outputs + self._through(self.subscriber.follow(parents, now, unplaced=not self.placed), now)
+
+    def _keep(self) -> list[Output]:
+        kept = self.running.to_keep()
+        return [] if kept is None else [events.Keep(kept)]
 
     # --- nodes -----------------------------------------------------------------------------------------------------
 
@@ -354,6 +366,9 @@ class Shell:
             case events.Downloads():
                 self._downloads = event
                 return []
+            case events.WallClock(wall):
+                self.running.deferral.read(wall, now)
+                return self._changed(now) if self.running.deferral.is_due else []
             case events.StopNodes():
                 self.crew.stop()
                 return []
@@ -387,6 +402,7 @@ class Shell:
         """Take one step towards the wanted worker processes. When no unwanted process is running any more, send
         the configuration to the wanted ones.
         """
+        self.crew.waits = bool(self.running.lost) or self.running.deferral.is_undecided
         step = self.crew.steer(now)
         outputs: list[Output] = list(step.outputs)
         if step.settled and self.below.content is not self.running.content:
@@ -507,6 +523,8 @@ class Shell:
         code, detail = (verdict.code, verdict.detail) if verdict.code else remark
         if why := self.running.reverted:
             code, detail = messages.REVERTED, why
+        elif refused is None and (wait := self.running.deferral.remark)[0]:
+            code, detail = wait[0], "; ".join(filter(None, (detail, wait[1])))[: limits.DETAIL_CHARACTERS]
         return msgspec.structs.replace(
             verdict, code=code, detail=detail, holds=content.numbers, issuer=self._papers.issuer
         )

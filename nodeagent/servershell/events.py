@@ -5,7 +5,7 @@ from collections.abc import Mapping
 import msgspec
 
 from coordinator import effects, names
-from coordinator.propagation.protocol import activity
+from coordinator.propagation.protocol import activity, effective
 
 
 class NodeAdopted(msgspec.Struct, frozen=True):
@@ -82,6 +82,12 @@ class Downloads(msgspec.Struct, frozen=True):
     roles: Mapping[names.RoleName, Download]
 
 
+class WallClock(msgspec.Struct, frozen=True):
+    """The outcome of `ReadClock`: the number of seconds since 1970."""
+
+    wall: float
+
+
 NodeInput = (
     NodeAdopted
     | NodeStarted
@@ -94,6 +100,7 @@ NodeInput = (
     | Refresh
     | RestartNodes
     | Downloads
+    | WallClock
 )
 
 
@@ -143,6 +150,16 @@ class TrialBegan(msgspec.Struct, frozen=True):
     version: names.Version
 
 
+class ReadClock(msgspec.Struct, frozen=True):
+    """Read the wall clock, and respond with `WallClock`."""
+
+
+class Keep(msgspec.Struct, frozen=True):
+    """Store which revision the server runs, before carrying out any later output."""
+
+    kept: effective.Kept
+
+
 class Renew(msgspec.Struct, frozen=True):
     """A local program requests another certificate, with a new key if `new_key` is set."""
 
@@ -164,5 +181,15 @@ class AllStopped(msgspec.Struct, frozen=True):
 
 
 NodeOutput = (
-    ContentChanged | SpawnNode | SignalNode | NodeGone | RaiseBoot | TrialBegan | Renew | Decided | AllStopped
+    ContentChanged
+    | SpawnNode
+    | SignalNode
+    | NodeGone
+    | RaiseBoot
+    | TrialBegan
+    | Renew
+    | Decided
+    | AllStopped
+    | ReadClock
+    | Keep
 )

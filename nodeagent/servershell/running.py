@@ -1,15 +1,20 @@
 """Choose which revision of the accepted target this server and its worker processes run. Pure.
 
-`effective.running` makes the choice, which takes effect as soon as the revision's document is stored here. A
-server and its worker processes always run the same revision. If the target is neither staged nor unconfirmed, its
-content is used unchanged.
+`effective.running` makes the choice, which takes effect as soon as the revision's document is stored here. If the target
+has a maintenance window, `deferral` decides when a newer revision starts, and until then the worker processes keep the
+target that they have. A server and its worker processes always run the same revision.
 """
 
-from coordinator import names
+from collections.abc import Callable
+
+import msgspec
+
+from coordinator import errors, names
 from coordinator.propagation import mirror
 from coordinator.propagation.child import intake, prepared_body
+from coordinator.propagation.parent import authorization
 from coordinator.propagation.protocol import effective, objects
-from nodeagent.servershell import trial
+from nodeagent.servershell import deferral, trial
 
 
 class Running:
@@ -21,6 +26,8 @@ class Running:
         self._server = server
         self._intake = accepted
         self.trial = trial.Trial(accepted.content.target)
+        self.deferral = deferral.Deferral()
+        self._kept: effective.Kept | None = None
         self.content: mirror.Content = accepted.content
         """The accepted objects; `version` and `digest` are those of the revision that runs."""
         self.refused: tuple[names.Version, names.Digest, intake.Refusal] | None = None
@@ -49,26 +56,82 @@ class Running:
         target = self._intake.content.target
         self.trial.resume(None if target is None else target.content, began, machine)
 
+    def restore(self, kept: effective.Kept, stored_body: Callable[[names.Digest], bytes | None]) -> None:
+        """Continue with the revision that an earlier agent ran under a maintenance window. If that revision is
+        outdated or cannot be read, the server runs the revision of its target.
+        """
+        accepted = self._intake.content
+        if accepted.target is None or accepted.target.content.window is None:
+            return
+        try:
+            signed = tuple(mirror.verify(raw, self._intake.keyring) for raw in kept.signed)
+        except errors.SignatureError:
+            return
+        content = accepted.take_all(signed).running(kept.runs)
+        body = stored_body(content.digest)
+        if body is not None and kept.under >= accepted.target.content.serial:
+            self._intake.shelf.add(content.digest, body)
+            self.content, self._kept, self._intake.in_use = content, kept, content.digest
+
+    def to_keep(self) -> effective.Kept | None:
+        """Return the record that must be stored now, if any. Call this before a target is stored and before the
+        choice takes effect.
+        """
+        accepted, content = self._intake.content.target, self.content
+        newest = self._intake.storing_target or (None if accepted is None else accepted.content)
+        if newest is None or newest.window is None or content.target is None or content.record is None:
+            return None
+        before, self._kept = (
+            self._kept,
+            effective.Kept(newest.serial, (content.record.raw, content.target.raw), content.runs),
+        )
+        return None if self._kept == before else self._kept
+
     def choose(self, own: objects.Admission | None, now: float) -> bool:
         """Choose again after the accepted objects or the time have changed. Return whether the timer of an
         unconfirmed revision starts now.
         """
-        content, self.refused = self._intake.content, None
-        if content.target is None:
-            self.content = content
-            return False
-        target = content.target.content
-        begins = self.trial.follow(target, now)
-        if target.early is None and target.unconfirmed is None:
-            self.content = content
-            return begins
+        accepted, self.refused = self._intake.content, None
+        begins = accepted.target is not None and self.trial.follow(accepted.target.content, now)
+        wanted, current = self._wanted(own), self.content
+        self.deferral.follow(self._schedule(own, wanted), now)
+        if self.deferral.schedule is None or self.deferral.is_due:
+            self.deferral.follow(None, now)
+            self.content = wanted
+        else:
+            self.content = msgspec.structs.replace(
+                accepted, target=current.target, record=current.record, runs=current.runs
+            )
+        self._intake.in_use = self.content.digest
+        return begins
+
+    def _wanted(self, own: objects.Admission | None) -> mirror.Content:
+        """Return the content with the revision that the target names for this server."""
+        content = self._intake.content
+        target = None if content.target is None else content.target.content
+        if target is None or (target.early is None and target.unconfirmed is None):
+            return content
         site = names.SiteName("") if own is None else own.site
         pointer = effective.running(target, self._server, site, expired=self.trial.expired)
         here = pointer is not target.active and pointer.digest in self._intake.shelf
-        self.content = content.running(pointer if here else None)
         if pointer is target.prepared and not here:
             self.refused = self._refusal(target, pointer)
-        return begins
+        return content.running(pointer if here else None)
+
+    def _schedule(self, own: objects.Admission | None, wanted: mirror.Content) -> deferral.Schedule | None:
+        """Return when the wanted revision may start, or None if it starts now. Returning to an earlier revision never
+        waits.
+        """
+        window = None if wanted.target is None else wanted.target.content.window
+        if window is None or own is None or own.state is not objects.AdmissionState.PLACED:
+            return None
+        if wanted.version <= self.content.version:
+            return None
+        reader, shelf = authorization.Reader(), self._intake.shelf
+        old, new = (reader.read(one.digest, shelf.get(one.digest)) for one in (self.content, wanted))
+        if old is None or new is None:
+            return None
+        return deferral.schedule(window, own, wanted.version.revision, old, new)
 
     def _refusal(
         self, target: objects.Target, pointer: objects.Pointer

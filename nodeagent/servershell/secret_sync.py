@@ -1,7 +1,7 @@
 """Keeps a server's encrypted copies of secrets in line with its revisions. `secret_needs` makes the decisions.
 
-The server needs the secrets of every revision that it may have to run: the active one, a prepared one, and the one to
-which an unconfirmed revision reverts.
+The server needs the secrets of every revision that it may have to run: the active one, a prepared one, the one to
+which an unconfirmed revision reverts, and the one that it keeps until its maintenance window opens.
 """
 
 import contextlib
@@ -99,19 +99,20 @@ class SecretSync:
             return None
         by_document = {}
         pointers = (target.content.active, *effective.others(target.content))
-        for pointer in pointers:
-            key, body = (pointer.digest, admission.name), self._machine.intake.shelf.get(pointer.digest)
+        digests = {self._machine.running.content.digest, *(pointer.digest for pointer in pointers)}
+        for digest in digests:
+            key, body = (digest, admission.name), self._machine.intake.shelf.get(digest)
             if key in self._by_document:
                 by_document[key] = self._by_document[key]
             elif body is not None and secret_references.may_be_in(body):
                 expanded = self._machine.expanded
-                if expanded is None or pointer.digest != self._machine.running.content.digest:
+                if expanded is None or digest != self._machine.running.content.digest:
                     expanded = await anyio.to_thread.run_sync(_expand, body)
                 by_document[key] = secret_references.of_server(expanded, admission.name)
             elif body is not None:
                 by_document[key] = frozenset()
         self._by_document = by_document
-        self._lacks_body = len(by_document) < len({pointer.digest for pointer in pointers})
+        self._lacks_body = len(by_document) < len(digests)
         return frozenset().union(*by_document.values())
 
     def _role_names(self) -> frozenset[str]:

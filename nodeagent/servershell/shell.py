@@ -130,6 +130,8 @@ class ServerShell:
         self.machine = core.Shell(me, content, shelf, boot, place.joined, floor)
         if (began := self._book.trial()) is not None:
             self.machine.running.resume(began, procfs.boot_id())
+        if (kept := self._book.kept()) is not None:
+            self.machine.running.restore(kept, self._book.body)
         self._mode = compatibility_mode.Mode(place.layout, content)
         self._timed = timed.Timed(self.machine)
         self.driver = driver.Driver(self._timed, place.ground, self._perform, self._book)
@@ -397,7 +399,18 @@ class ServerShell:
             case events.Decided() | requests.Asked():
                 self._tasks.start_soon(self._respond, output)
             case _:
-                raise AssertionError(f"unknown output {output!r}")
+                self._serve_window(output)
+
+    def _serve_window(self, output: object) -> None:
+        """Read the clock or store the running revision, for a revision that waits for a maintenance window."""
+        if isinstance(output, events.ReadClock):
+            self.driver.feed(events.WallClock(self._place.ground.clock.wall()))
+            return
+        assert isinstance(output, events.Keep), f"unknown output {output!r}"
+        try:
+            self._book.keep(output.kept)
+        except OSError as problem:
+            _LOG.error("could not store which revision is running", reason=redaction.reason(problem))
 
     def _store(self, output: events.RaiseBoot | events.TrialBegan) -> None:
         """Store a raised boot counter, or the start time of an unconfirmed revision.

@@ -46,6 +46,7 @@ class Office:
         self._prepared: tuple[model.Document, objects.Pointer] | None = None
         self._early: objects.Early | None = None
         self._unconfirmed: objects.Unconfirmed | None = None
+        self.window: objects.Window | None = None
 
     def _sign(self, kind: objects.Kind, content: msgspec.Struct) -> bytes:
         return self._signers[-1].sign(kind, objects.encode(content))
@@ -209,7 +210,9 @@ class Office:
         rollout = rollout or names.RolloutId(f"ro-{self._revision}")
         prepared = None if self._prepared is None else self._prepared[1]
         changing = (self._early, self._unconfirmed)
-        target = objects.Target(1, self._target_seq, active, prepared, rollout, max(self.term, 1), *changing)
+        target = objects.Target(
+            1, self._target_seq, active, prepared, rollout, max(self.term, 1), *changing, window=self.window
+        )
         recorded = mirror.SignedRecord(self._sign(objects.Kind.RECORD, record), record)
         signed = signed_revision.sign_target(self._signers[-1], target, recorded)
         self.content = self.content.take_all((recorded, signed))

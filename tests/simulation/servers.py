@@ -84,6 +84,10 @@ class ShellProcess(process.Process):
                 self._raise_boot(known + 1)
             case events.TrialBegan(version):
                 self._begin_trial(version)
+            case events.Keep(kept):
+                self._ledger.keep(kept)
+            case events.ReadClock():
+                self.call(_NodeInput(events.WallClock(self.now + self.ground.wall_offset_s), self.machine))
             case events.AllStopped() | requests.Asked() | requests.Answered():
                 pass
             case _:
@@ -170,6 +174,8 @@ class Server:
         made = core.Shell(me, content, shelf, boot, joined, floor)
         if (began := book.trial()) is not None:
             made.running.resume(began, self.machine)
+        if (kept := book.kept()) is not None:
+            made.running.restore(kept, book.body)
         self.shell = ShellProcess(self._ground, self, made, book)
         self._spawned = boot * BOOTS_PER_START
         self._ground.network.listen(self.socket, 0, self.shell)

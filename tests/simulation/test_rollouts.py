@@ -1,7 +1,7 @@
 """Plays random combinations of all rollout strategies, with failovers, offline sites and an interfering operator.
 
-After every action of the coordinator, the run checks `--keep` and the maintenance window against what the servers really
-run. At the end, every server must run the active revision, and that must be the goal or the document before it.
+After every action of the coordinator, and at every restart in a maintenance window, the run checks `--keep` and the
+window against what the servers really run. At the end, every server must run the active revision, and that must be the goal or the document before it.
 """
 
 import random
@@ -15,6 +15,7 @@ from coordinator.mic.config import returning
 from coordinator.mic.rollout import decide
 from coordinator.mic.state import rollout_store
 from coordinator.propagation.protocol import effective
+from nodeagent.servershell import deferral
 from tests.support import branches
 
 pytestmark = pytest.mark.anyio
@@ -27,6 +28,7 @@ STAGES = ((), ("1", "rest"), ("1", "50%", "rest"), ("label:ring=pilot", "rest"),
 @pytest.fixture(autouse=True)
 def _no_real_waits(monkeypatch):
     monkeypatch.setattr(returning, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(deferral, "TURN_S", 10.0)
 
 
 class Run:
@@ -35,6 +37,7 @@ class Run:
         self.chain = branches.Chain(self.rng)
         self.story = []
         self.seen = Counter()
+        self.chain.before_restart = self.check_restart
 
     def chance(self, probability):
         return self.rng.random() < probability
@@ -110,6 +113,8 @@ class Run:
                 if all(agent.pointer == chain.target.active for agent in chain.agents.values()):
                     await chain.run(6)
                     return
+                if any(agent.deferral.remark[0] == "window_closed" for agent in chain.agents.values()):
+                    chain.world.clock.now += 1800.0
                 chain.world.clock.now += 30.0  # a server that is cut off reverts when its own time ends
             elif record.state != "running":
                 await self.operate("resume" if record.state == "paused" else "abort")
@@ -134,6 +139,7 @@ class Run:
             before
             and before.current
             and before.current.is_gradual
+            and not before.policy.window
             and not chain.record.reverted_automatically
         ):
             await self.check_releases(before, target)
@@ -150,21 +156,33 @@ class Run:
         restarting = {agent for agent in agents if await chain.shop_in(told[agent], agent) != agent.shop}
         online = [agent for agent in agents if agent.id in chain.tree.links]
         for agent in restarting.intersection(released):
-            if policy.window:
-                zone = rollout_settings.timezone(self.goal, agent.site)
-                has_begun = any(
-                    effective.is_early(earlier, other.id, other.site)
-                    for other in agents
-                    if other.site == agent.site
-                )
-                is_open = rollout_settings.Window.parse(policy.window).is_open(chain.world.clock.wall(), zone)
-                assert is_open or (policy.by_site and has_begun), f"{agent.name} restarts outside its window"
-                self.seen["window"] += 1
             if agent in online and agent.is_up(chain.now):
-                replicas = [other for other in online if other.site == agent.site or not policy.keep_per_site]
-                up = sum(other.is_up(chain.now) and other not in restarting for other in replicas)
-                assert up >= min(policy.keep, len(replicas) - 1), f"--keep is violated by {agent.name}"
-                self.seen["keep"] += 1
+                self.check_keep(policy, agent, online, restarting)
+
+    def check_restart(self, agent, pointer):
+        """Check a server that is about to restart its shop for a newer revision of a rollout with a window."""
+        chain, record = self.chain, self.chain.record
+        if not (record and record.policy.window and pointer.revision == record.version.revision):
+            return
+        zone = rollout_settings.zone_named(branches.ZONES[agent.site])
+        window, wall = rollout_settings.Window.parse(record.policy.window), chain.world.clock.wall()
+        is_open = window.is_open(wall, zone) or window.is_open(wall - 2 * deferral.GRACE_S, zone)
+        assert is_open, f"{agent.name} restarts outside its window"
+        self.seen["window"] += 1
+        online = [
+            chain.agents[name] for name in branches.SERVERS if chain.agents[name].id in chain.tree.links
+        ]
+        is_gradual = record.steps[-1].is_gradual and record.in_progress
+        if is_gradual and agent in online and agent.line_is_up and agent.is_up(chain.now):
+            self.check_keep(record.policy, agent, online, {agent})
+
+    def check_keep(self, policy, agent, online, restarting):
+        at_site = [other for other in online if other.site == agent.site]
+        scopes = {"site": [(at_site, policy.keep)], "system": [(online, policy.keep)]}
+        for replicas, keep in scopes.get(policy.keep_per, [(at_site, 1), (online, policy.keep)]):
+            up = sum(other.is_up(self.chain.now) and other not in restarting for other in replicas)
+            assert up >= min(keep, len(replicas) - 1), f"--keep is violated by {agent.name}"
+        self.seen["keep"] += 1
 
 
 async def play(seed):

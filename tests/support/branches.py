@@ -11,11 +11,11 @@ import msgspec
 
 from coordinator import names
 from coordinator.apitypes import base, stages
-from coordinator.config import model
+from coordinator.config import expansion, model
 from coordinator.mic.rollout import controller
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, messages
-from nodeagent.servershell import trial
+from nodeagent.servershell import deferral, trial
 from tests.support import builders, mic_world
 
 ZONES = {"a": "Europe/Berlin", "b": "Europe/Berlin", "d": "Asia/Tokyo"}
@@ -64,6 +64,8 @@ class Agent:
         self.line_is_up = True
         self.target = self.pointer = self.shop = self.reported = None
         self.trial = trial.Trial(None)
+        self.deferral = deferral.Deferral()
+        self.speaks = messages.PROTOCOL
         self.ready_at = 0.0
         self.failing_roles = ()
         """Roles that fail whatever the revision is."""
@@ -84,8 +86,11 @@ class Chain:
         self.world = mic_world.World()
         self.agents = {}
         self.documents = {}
+        self.before_restart = lambda _agent, _pointer: None
         self.role_outcome = messages.Outcome.FAILED
         """How a failing role is reported."""
+        self.download = ""
+        """The progress that servers report for the artifacts of a prepared revision, until they are complete."""
         self._acks = 0
 
     async def open(self, first=None):
@@ -156,7 +161,8 @@ class Chain:
             checked = {
                 "revision": prepared.record.revision,
                 "digest": prepared.record.digest,
-                "stage": "held",
+                "stage": "coming" if self.download else "held",
+                "progress": self.download,
             }
             self.tree.answers[requests.CHECK] = ("", json.dumps({**checked, "troubles": []}).encode())
         await controller.reconcile(self.ctx)
@@ -164,8 +170,10 @@ class Chain:
     async def shop_in(self, pointer, agent):
         """Return what decides whether the shop of a server restarts: its version and the server's address."""
         if pointer.digest not in self.documents:
-            self.documents[pointer.digest] = model.decode(await self.ctx.body(pointer.revision))
-        found = self.documents[pointer.digest]
+            self.documents[pointer.digest] = expansion.expand(
+                model.decode(await self.ctx.body(pointer.revision))
+            )
+        found = self.documents[pointer.digest].document
         version = "" if agent.name == "c1" else found.templates["shop"].params["command"][1]
         return version, found.servers[agent.name].interfaces["lan"]
 
@@ -177,12 +185,27 @@ class Chain:
                 for pointer in (agent.target.active, *effective.others(agent.target)):
                     await self.shop_in(pointer, agent)
             agent.trial.expires(self.now)
-            agent.pointer = effective.running(agent.target, agent.id, agent.site, expired=agent.trial.expired)
-            shop = await self.shop_in(agent.pointer, agent)
-            if shop != agent.shop:
-                agent.shop, agent.ready_at = shop, self.now + self.rng.uniform(1.0, 5.0)
+            pointer = effective.running(agent.target, agent.id, agent.site, expired=agent.trial.expired)
+            shop = await self.shop_in(pointer, agent)
+            if self._may_start(agent, pointer):
+                if shop != agent.shop:
+                    self.before_restart(agent, pointer)
+                    agent.shop, agent.ready_at = shop, self.now + self.rng.uniform(1.0, 5.0)
+                agent.pointer = pointer
             self._report(agent)
         self.ctx.master.convergence.tick(self.now)
+
+    def _may_start(self, agent, pointer):
+        schedule = None
+        if agent.target.window and pointer.revision > agent.pointer.revision:
+            own = self.ctx.state.content.admissions[agent.id].content
+            old, new = self.documents[agent.pointer.digest], self.documents[pointer.digest]
+            schedule = deferral.schedule(agent.target.window, own, pointer.revision, old, new)
+        agent.deferral.follow(schedule, self.now)
+        agent.deferral.read(self.world.clock.wall(), self.now)
+        if agent.deferral.is_due:
+            agent.deferral.follow(None, self.now)
+        return agent.deferral.schedule is None
 
     def _report(self, agent):
         if not agent.line_is_up or agent.is_cut_off:
@@ -201,15 +224,17 @@ class Chain:
         roles = [messages.RoleAck(role, messages.Level.APPLIED, self.role_outcome) for role in failing]
         if failing and level is not messages.Level.READY:
             roles.append(messages.RoleAck(shop, level, messages.Outcome.OK))
+        code, detail = agent.deferral.remark
         ack = messages.AckState(
             effective.version(agent.target, agent.pointer),
             agent.pointer.digest,
             level,
             messages.Outcome.FAILED if failing else messages.Outcome.OK,
             names.Epoch(1, 0),
-            messages.REVERTED if agent.trial.expired else "exited" if failing else "",
+            code or (messages.REVERTED if agent.trial.expired else "exited" if failing else ""),
+            detail,
             roles=tuple(roles),
-            speaks=messages.PROTOCOL,
+            speaks=agent.speaks,
         )
         if ack != agent.reported:
             agent.reported, self._acks = ack, self._acks + 1

@@ -110,7 +110,8 @@ def superseded(ctx: context.RequestContext, rollout: state_records.Rollout) -> s
     """Return the active rollout with the outcome that it keeps once the next revision replaces it."""
     final, view = now(ctx, rollout), ctx.master.convergence
     has_failures = any(
-        view.facts[server].sync is convergence.Sync.FAILED and not view.expected.is_ahead(server)
+        view.facts[server].sync is convergence.Sync.FAILED
+        and not (view.expected.is_ahead(server) or view.defers(server))
         for server in view.asked
     )
     was_failing = not ctx.settled and rollout.state == _FAILED  # the servers have not reported yet

@@ -10,9 +10,10 @@ from coordinator.mic.config import prepare_status, returning, revision_traces
 from coordinator.mic.migration import actions
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import decide, engine, observation, request, transaction
+from coordinator.mic.rollout import decide, engine, observation, request, strategy, transaction
 from coordinator.mic.state import rollout_progress, rollout_record
 from coordinator.mic.state.rollout_record import Record, State
+from coordinator.propagation.protocol import objects
 
 POLL_S = 0.5  # timers and the reports of single servers do not wake the loop
 ACTION_POLL_S = 0.1  # most actions of a migration end soon after they begin
@@ -66,9 +67,7 @@ async def _reconcile(ctx: context.RequestContext) -> float | None:
                 await _count_action(ctx, record)  # the planner no longer proposes it, so it has finished
             elif isinstance(decision, decide.Wait):
                 _show(ctx, decision)
-                is_long = (
-                    decision.code in {"operator", "window", "offline"} and not record.awaits_confirmation
-                )
+                is_long = decision.code in {"operator", "window"} and not record.awaits_confirmation
                 return POLL_S * (4 if is_long else 1)
             else:
                 await carry_out(ctx, record, decision, observed)
@@ -105,6 +104,8 @@ async def _decided(
     """Add the writes of a decision to the transaction, and return the record that results."""
     ctx, state_before = txn.ctx, record.state
     match decision:
+        case objects.Hold():
+            txn.retarget(window=strategy.window(record, decision))
         case decide.Release(servers):
             record = engine.release(txn, record, decide.early(record, observed, servers))
         case decide.Activate():

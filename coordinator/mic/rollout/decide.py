@@ -10,12 +10,14 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from coordinator import names
+from coordinator import limits, names
+from coordinator.config import replica_sets
 from coordinator.config.migration import kinds, steps
 from coordinator.host import durations
 from coordinator.mic.rollout import cohorts
 from coordinator.mic.state import rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
+from coordinator.propagation.protocol import objects
 from coordinator.support import wording
 
 DEADLINE_S = 600.0  # a server that is still not ready after this long will not recover without help
@@ -23,8 +25,7 @@ RETRY_GRACE_S = 60.0  # after a retry, a failed program may need this long to st
 OFFLINE_GRACE_S = 120.0  # a longer outage of one healthy server does not delay a stage that others can prove
 SKIP = "tiercast rollout skip"
 
-ReplicaSet = tuple[str, str]
-"""The name of a set of replicas, and the site that they are counted in, which is empty for the whole system."""
+ReplicaSet = replica_sets.Key
 
 
 class Health(enum.StrEnum):
@@ -32,6 +33,8 @@ class Health(enum.StrEnum):
 
     HEALTHY = "healthy"
     UPDATING = "updating"
+    WAITING = "waiting"
+    """The server has a newer revision, and waits for its maintenance window or for its turn."""
     FAILED = "failed"
     LOST = "lost"
     """The server disconnected before it was ready, so the revision itself may have cut it off."""
@@ -55,12 +58,16 @@ class Server(msgspec.Struct, frozen=True):
     """The longest time for which the server was healthy on the new revision without a break, or None if it never was."""
     restarts: tuple[ReplicaSet, ...] = ()
     """One entry for each replica that is up now and will restart."""
-    window_opens: str = ""
-    """When the maintenance window of the site opens, or an empty string if it is open."""
+    has_started: bool = False
+    """The server has reported that it runs the new revision."""
+    turn: int = 0
+    """The position of the server in the order in which servers restart during a maintenance window."""
+    is_window_closed: bool = False
+    """The server has reported that its maintenance window is closed."""
 
     @property
     def is_online(self) -> bool:
-        return self.health in {Health.HEALTHY, Health.UPDATING, Health.FAILED}
+        return self.health in {Health.HEALTHY, Health.UPDATING, Health.WAITING, Health.FAILED}
 
     def __str__(self) -> str:
         return f"{self.name} ({self.site}): {self.health}{self.reason and f', {self.reason}'}"
@@ -123,7 +130,7 @@ class Wait(msgspec.Struct, frozen=True):
     gates: tuple[kinds.Gate, ...] = ()
 
 
-Decision = Release | Activate | Advance | Skip | Stop | Revert | Migrate | Finish | Wait
+Decision = objects.Hold | Release | Activate | Advance | Skip | Stop | Revert | Migrate | Finish | Wait
 
 
 class Observed(msgspec.Struct, frozen=True):
@@ -143,10 +150,56 @@ class Observed(msgspec.Struct, frozen=True):
     """The first unmet precondition that applies to the whole step, such as a freeze."""
     next_step: steps.Outcome = steps.Done()
     """What the migration planner proposes after the active document."""
+    hold: objects.Hold | None = None
+    """The servers that the target holds back, or None if the target lacks the maintenance window of the rollout."""
 
 
 def decide(record: Record, observed: Observed, now: float) -> Decision:
     """Return the next action of a rollout in progress. `now` is the monotonic time."""
+    decision = _next_action(record, observed, now)
+    if record.policy.window and observed.servers and isinstance(decision, Wait | Release | Activate):
+        hold = _hold(record, observed)
+        return decision if hold == observed.hold else hold
+    return decision
+
+
+def _hold(record: Record, observed: Observed) -> objects.Hold:
+    """Return the servers that must not restart when their window opens and their turn comes.
+
+    The servers choose the time themselves, so the coordinator can only hold them back: all of them during a pause, after
+    a failure and during a freeze, and otherwise those whose restart would violate `--keep`.
+    """
+    stage = frozenset(_stage(record))
+    due = [
+        server
+        for server in observed.servers.values()
+        if server.is_online
+        and not server.has_started
+        and (server.released or server.id in stage or server.health is Health.WAITING)
+    ]
+    is_frozen = isinstance(observed.blocked, Wait) and observed.blocked.code == "freeze"
+    allowed = due
+    if record.state is not State.RUNNING or is_frozen:
+        may_finish = record.policy.by_site and record.state is State.PAUSED and not is_frozen
+        begun = {server.site for server in observed.servers.values() if server.has_started and may_finish}
+        allowed = [server for server in due if server.site in begun]
+        if not allowed:
+            return objects.Hold(everyone=True)
+    held = {server.id for server in due}
+    for turn in {server.turn for server in allowed}:
+        together = [server for server in allowed if server.turn == turn]
+        held -= {server.id for server in _keeping(record, observed, together)}
+    if len(held) > limits.EARLY_SERVERS:
+        return objects.Hold(everyone=True)
+    return objects.Hold(servers=tuple(sorted(held)))
+
+
+def _stage(record: Record) -> tuple[names.ServerId, ...]:
+    """Return the servers of the current step. The last step includes the servers that missed their stage."""
+    return record.steps[record.step].servers if record.step < len(record.steps) - 1 else record.servers
+
+
+def _next_action(record: Record, observed: Observed, now: float) -> Decision:
     if record.awaits_confirmation and observed.confirm_by is not None and now >= observed.confirm_by:
         allowed = durations.written(record.policy.confirm_s)
         return Revert(
@@ -223,31 +276,15 @@ def _failure(record: Record, step: rollout_record.Step, observed: Observed, now:
 
 def _progress(record: Record, step: rollout_record.Step, observed: Observed, now: float) -> Decision:
     is_last = record.step == len(record.steps) - 1
-    ids = (
-        record.servers if is_last else step.servers
-    )  # the last step includes servers that missed their stage
-    stage = [observed.servers[server] for server in ids if server in observed.servers]
+    stage = [observed.servers[server] for server in _stage(record) if server in observed.servers]
     released = [server for server in observed.servers.values() if server.released]
     if lost := [server for server in released if server.health is Health.LOST]:
         return _wait_for("reconnect", lost, "to reconnect")
-    pending = [server for server in stage if not server.released]
-    online = [server for server in pending if server.is_online]
-    begun = _begun_sites(record, observed)
-    closed = [server for server in online if server.window_opens and server.site not in begun]
-    offline = [server for server in pending if server.health in {Health.OFFLINE, Health.LOST}]
-    if is_last and not record.activated and not step.is_gradual:
-        closed = [server for server in (*online, *offline) if server.window_opens]
-        return _wait_for_window(closed, Activate()) if closed else Activate()
-    # The active revision reaches an offline server at any time of day, so a window delays the activation.
-    holds_back = is_last and bool(record.policy.window and offline)
-    closed_ids = {server.id for server in closed}
-    ready = [server for server in online if server.id not in closed_ids]
+    ready = [server for server in stage if server.is_online and not server.released]
     if (
         is_last
-        and online
-        and not closed
-        and not holds_back
-        and len(_keeping(record, observed, ready)) == len(ready)
+        and not record.activated
+        and (not step.is_gradual or (ready and _keeps(record, observed, ready)))
     ):
         return Activate()
     if batch := _batch(record, observed, ready):
@@ -257,13 +294,16 @@ def _progress(record: Record, step: rollout_record.Step, observed: Observed, now
     # If a target cannot address the remaining servers of an early stage, they follow in the last one.
     if ready and (is_last or _short_of(record, observed, observed.replicas_up, ready[0])):
         return _wait_for_replicas(record, observed, ready, Activate() if is_last else Advance())
-    if closed:
-        return _wait_for_window(closed, Activate() if is_last else Advance())
-    if holds_back:
-        return _wait_for("offline", offline, "to connect during the maintenance window")
     if is_last and not record.activated:
         return Activate()
+    if waiting := [server for server in stage if server.health is Health.WAITING]:
+        return _wait_for_window(record, observed, waiting)
     return _watch(step, stage, now, needs_proof=not is_last)
+
+
+def _keeps(record: Record, observed: Observed, servers: Sequence[Server]) -> bool:
+    """Return whether all these servers can be released together. In a maintenance window, they take turns."""
+    return bool(record.policy.window) or len(_keeping(record, observed, servers)) == len(servers)
 
 
 def _watch(step: rollout_record.Step, stage: Sequence[Server], now: float, *, needs_proof: bool) -> Decision:
@@ -305,7 +345,11 @@ def _short_of(
     return [
         key
         for key, restarting in Counter(server.restarts).items()
-        if up.get(key, 0) - restarting < min(record.policy.keep, observed.replicas.get(key, 0) - restarting)
+        if up.get(key, 0)
+        < min(
+            replica_sets.to_keep(key, record.policy.keep, record.policy.keep_per) + restarting,
+            observed.replicas.get(key, 0),
+        )
     ]
 
 
@@ -313,7 +357,9 @@ def _batch(record: Record, observed: Observed, candidates: Sequence[Server]) -> 
     """Return the servers to update next. Servers of partly updated sites come first."""
     begun = _begun_sites(record, observed)
     ordered = sorted(candidates, key=lambda server: server.site not in begun)
-    return _addressable(record, observed, _keeping(record, observed, ordered))
+    return _addressable(
+        record, observed, ordered if record.policy.window else _keeping(record, observed, ordered)
+    )
 
 
 def _addressable(record: Record, observed: Observed, chosen: Sequence[Server]) -> tuple[names.ServerId, ...]:
@@ -337,8 +383,7 @@ def early(record: Record, observed: Observed, batch: Sequence[names.ServerId]) -
     """Describe the servers that run the new revision once `batch` is released."""
     servers = observed.servers.values()
     released = {*batch, *(server.id for server in servers if server.released)}
-    is_strict = record.policy.by_site or bool(record.policy.window)
-    optional = frozenset() if is_strict else frozenset(s.id for s in servers if not s.is_online)
+    optional = frozenset() if record.policy.by_site else frozenset(s.id for s in servers if not s.is_online)
     return cohorts.early(record.version, released, {server.id: server.site for server in servers}, optional)
 
 
@@ -347,11 +392,16 @@ def _wait_for(code: str, servers: Sequence[Server], purpose: str) -> Wait:
     return Wait(code, f"waiting for {listed} {purpose}", SKIP, Skip(tuple(server.id for server in servers)))
 
 
-def _wait_for_window(closed: Sequence[Server], override: Activate | Advance) -> Wait:
-    sites = wording.listing(dict.fromkeys(f"{server.site} ({server.window_opens})" for server in closed), 3)
-    return Wait(
-        "window", f"waiting for the maintenance window of {sites}", "tiercast rollout resume --now", override
-    )
+def _wait_for_window(record: Record, observed: Observed, waiting: Sequence[Server]) -> Wait:
+    due = [server for server in waiting if not server.is_window_closed]
+    for server in due:
+        if short := _short_of(record, observed, observed.replicas_up, server):
+            return Wait("keep", _shortage(record, observed, server, short[0]), SKIP, Skip((server.id,)))
+    if due:
+        return _wait_for("turn", due, "to restart in turn")
+    sites = wording.listing(dict.fromkeys(server.site for server in waiting), 3)
+    text = f"waiting for the maintenance window ({record.policy.window} local time) of {sites}"
+    return Wait("window", text, "tiercast rollout resume --now", Skip(tuple(server.id for server in waiting)))
 
 
 def _wait_for_replicas(
@@ -363,10 +413,15 @@ def _wait_for_replicas(
         return Wait(
             "capacity", "the stage has more servers than can be addressed individually", SKIP, fallback
         )
-    name, site = key = short[0]
-    text = (
+    batch = _addressable(record, observed, blocked)
+    return Wait(
+        "keep", _shortage(record, observed, server, short[0]), SKIP, Release(batch) if batch else fallback
+    )
+
+
+def _shortage(record: Record, observed: Observed, server: Server, key: ReplicaSet) -> str:
+    name, site = key
+    return (
         f"waiting for more replicas of {name}{site and f' at {site}'} before {server.name} restarts: "
         f"{observed.replicas_up.get(key, 0)}/{observed.replicas[key]} are up, and --keep is {record.policy.keep}"
     )
-    batch = _addressable(record, observed, blocked)
-    return Wait("keep", text, SKIP, Release(batch) if batch else fallback)

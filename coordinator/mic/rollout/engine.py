@@ -55,7 +55,7 @@ async def begin_migration_step(
 def release(txn: transaction.Transaction, record: Record, early: objects.Early) -> Record:
     """Tell more servers to run the prepared revision."""
     record, confirm_s = _start_confirmation(txn.ctx, record)
-    txn.retarget(early=early, unconfirmed=txn.unconfirmed(confirm_s))
+    txn.retarget(early=early, unconfirmed=txn.unconfirmed(confirm_s), window=_window(txn, record))
     return _note_offline(txn, record)
 
 
@@ -72,11 +72,17 @@ async def activate_prepared(txn: transaction.Transaction, record: Record) -> Rec
 
 async def _activate(txn: transaction.Transaction, record: Record, revision: transaction.Revision) -> Record:
     record, confirm_s = _start_confirmation(txn.ctx, record)
-    await txn.activate(revision, record.rollout, confirm_s)
+    window = txn.target.window if revision.document.has_new_source else _window(txn, record)
+    await txn.activate(revision, record.rollout, confirm_s, window)
     record = _note_offline(txn, record)
     is_watched = record.steps[-1].on_failure is not OnFailure.REPORT
     record = msgspec.structs.replace(record, activated=True, step=len(record.steps) - is_watched)
     return record if record.migration is None else rollout_record.after_migration_step(record)
+
+
+def _window(txn: transaction.Transaction, record: Record) -> objects.Window | None:
+    """Return the maintenance window of the rollout. The servers that the target holds back stay held."""
+    return strategy.window(record, txn.target.window and txn.target.window.hold)
 
 
 def _note_offline(txn: transaction.Transaction, record: Record) -> Record:
@@ -106,12 +112,24 @@ def _start_confirmation(ctx: context.RequestContext, record: Record) -> tuple[Re
     return msgspec.structs.replace(record, confirmation=confirmation), record.policy.confirm_s
 
 
+def open_window(txn: transaction.Transaction) -> None:
+    """Let the servers that wait for a maintenance window restart now. They still take turns."""
+    txn.detail = txn.detail or f"revision {txn.state.version.revision}: maintenance window ignored"
+    txn.change_window(period="")
+    record = txn.state.latest_rollout.in_progress
+    if record is not None and record.policy.window and not record.ignores_window:
+        txn.save(msgspec.structs.replace(record, ignores_window=True))
+
+
 def supersede(
     txn: transaction.Transaction, record: Record, successor: document_source.Prepared | None
 ) -> None:
     """End a rollout in progress because `successor` replaces its document. If `successor` is None, the active
     document stays in place.
     """
+    if record.is_replaceable:
+        txn.save(rollout_record.with_state(record, State.DONE))
+        return
     is_prepared = bool(record.steps) and not record.activated
     if is_prepared and (successor is None or successor.digest != record.steps[0].digest):
         txn.record_outcome(record, ABORTED)

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable
 import msgspec
 
 from coordinator import names
-from coordinator.config import model, rollout_settings
+from coordinator.config import expansion, replica_sets
 from coordinator.config.migration import kinds, steps, ways_in
 from coordinator.mic.artifacts import usage
 from coordinator.mic.config import plan, prepare_status, returning
@@ -16,7 +16,7 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
 from coordinator.mic.migration import ways_in as admin_access
 from coordinator.mic.request import context
-from coordinator.mic.rollout import decide, replicas
+from coordinator.mic.rollout import decide, replicas, strategy
 from coordinator.mic.state import holds, rollout_record
 from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence
@@ -54,7 +54,7 @@ class Observer:
 
     def __init__(self) -> None:
         self._version = names.NO_VERSION
-        self._document: model.Document | None = None
+        self._turns: dict[names.ServerName, int] = {}
         self._healthy_since: dict[names.ServerId, float] = {}
         self._healthy_s: dict[names.ServerId, float] = {}
         self._downloading_at: dict[names.ServerId, float] = {}
@@ -71,7 +71,8 @@ class Observer:
             observed = await self._with_servers(ctx, record, observed)
         elif record.state is rollout_record.State.RUNNING:
             observed = msgspec.structs.replace(observed, next_step=await self._next_step(ctx, record))
-        for check in () if record.activated and record.current else PRECONDITIONS:
+        is_out = record.activated and record.current is not None and not record.policy.window
+        for check in () if is_out else PRECONDITIONS:
             if blocked := await check(ctx, record, observed):
                 return msgspec.structs.replace(observed, blocked=blocked)
         return observed
@@ -80,20 +81,18 @@ class Observer:
         self, ctx: context.RequestContext, record: Record, observed: decide.Observed
     ) -> decide.Observed:
         if record.version != self._version:
-            self._version, self._document = record.version, None
-            self._healthy_since, self._healthy_s = {}, {}
-        if self._document is None and record.policy.window:
-            self._document = await ctx.document(record.version.revision)
+            self._turns = await _turns(ctx, record)
+            self._version, self._healthy_since, self._healthy_s = record.version, {}, {}
         view, skipped = ctx.master.convergence, frozenset(record.skipped)
         up, total, up_by_server = _count_replicas(ctx, record)
-        window_opens = functools.cache(functools.partial(self._window_opens, record, ctx.clock.wall()))
         ignored, servers = frozenset(record.already_failing), {}
         on_trial = frozenset(record.steps[record.step].servers).difference(record.released_offline)
         for server in filter(view.asked.__contains__, record.servers):
             entry, facts = view.asked[server], view.facts[server]
             health = _Health.MAINTENANCE if server in skipped else _health(view, server, ignored)
             released = is_released(ctx, record, server)
-            if released and health is _Health.OFFLINE and server in on_trial and _never_ready(facts, record):
+            is_exposed = released and server in on_trial and not view.defers(server)
+            if is_exposed and health is _Health.OFFLINE and _never_ready(facts, record):
                 health = _Health.LOST  # the previous coordinator saw it disconnect
             restarting = Counter(record.restarts.get(server, ())) & up_by_server.get(server, Counter())
             servers[server] = decide.Server(
@@ -105,10 +104,19 @@ class Observer:
                 self._updating_since(server, facts, ctx.clock.monotonic()),
                 released,
                 self._time_healthy(server, health, facts, ctx.clock.monotonic()) if released else None,
-                tuple(_key(record, name, entry.site) for name in restarting.elements()),
-                window_opens(entry.site),
+                tuple(
+                    key
+                    for name in restarting.elements()
+                    for key in replica_sets.keys(name, entry.site, record.policy.keep_per)
+                ),
+                _has_started(facts, record),
+                self._turns.get(entry.name, 0),
+                facts.ack is not None and facts.ack.code == messages.WINDOW_CLOSED,
             )
-        return msgspec.structs.replace(observed, servers=servers, replicas_up=up, replicas=total)
+        target = ctx.state.content.target
+        window = None if target is None else target.content.window
+        hold = window.hold if window and window == strategy.window(record, window.hold) else None
+        return msgspec.structs.replace(observed, servers=servers, replicas_up=up, replicas=total, hold=hold)
 
     def _updating_since(self, server: names.ServerId, facts: convergence.Facts, now: float) -> float:
         """Return when the server's deadline began. The time that it spends downloading artifacts does not count."""
@@ -129,15 +137,6 @@ class Observer:
             if health in {_Health.UPDATING, _Health.FAILED}:
                 self._healthy_s.pop(server, None)
         return self._healthy_s.get(server)
-
-    def _window_opens(self, record: Record, wall: float, site: names.SiteName) -> str:
-        if self._document is None or not record.policy.window:
-            return ""
-        window, zone = (
-            rollout_settings.Window.parse(record.policy.window),
-            rollout_settings.timezone(self._document, site),
-        )
-        return "" if window.is_open(wall, zone) else f"opens at {window.opens:%H:%M} {zone}"
 
     async def _next_step(self, ctx: context.RequestContext, record: Record) -> steps.Outcome:
         """Ask the migration planner for the next step. The planner runs immediately after a change that may
@@ -187,12 +186,29 @@ class Observer:
         return outcome
 
 
+async def _turns(ctx: context.RequestContext, record: Record) -> dict[names.ServerName, int]:
+    """Return the order in which the servers restart during the maintenance window, as they compute it themselves."""
+    window = strategy.window(record)
+    document = None if window is None else await ctx.document(record.version.revision)
+    if window is None or document is None:
+        return {}
+    return await plan.beside(
+        ctx.state, lambda: replica_sets.turns(expansion.expand(document), window.keep, window.keep_per)
+    )
+
+
+def _has_started(facts: convergence.Facts, record: Record) -> bool:
+    return facts.ack is not None and facts.ack.version == record.version
+
+
 def _health(
     view: convergence.Convergence, server: names.ServerId, ignored: frozenset[names.RoleName]
 ) -> decide.Health:
     facts = view.facts[server]
     if server in view.excused:
         return _Health.MAINTENANCE
+    if facts.links and view.defers(server):
+        return _Health.WAITING  # a role that has failed on the earlier revision is no fault of the new one
     if facts.sync is _Sync.FAILED and (down := replicas.down(facts)) and facts.ack is not None:
         others = [role for role in facts.ack.roles if role.role in down - ignored]
         if all(role.outcome is messages.Outcome.OK for role in others):
@@ -210,10 +226,6 @@ def _never_ready(facts: convergence.Facts, record: Record) -> bool:
     return not (was_ready or facts.silent)
 
 
-def _key(record: Record, name: str, site: names.SiteName) -> decide.ReplicaSet:
-    return name, site if record.policy.keep_per_site else ""
-
-
 def _count_replicas(
     ctx: context.RequestContext, record: Record
 ) -> tuple[Counter[decide.ReplicaSet], Counter[decide.ReplicaSet], dict[names.ServerId, Counter[str]]]:
@@ -224,16 +236,19 @@ def _count_replicas(
         {name for restarted in record.restarts.values() for name in restarted},
     )
     servers: Iterable[names.ServerId] = (
-        view.asked if sets and record.policy.keep and not record.activated else ()
+        view.asked if sets and record.policy.keep and (record.policy.window or not record.activated) else ()
     )
     for server in servers:
         entry, facts = view.asked[server], view.facts[server]
         is_expected = facts.links or (facts.reachable and is_released(ctx, record, server))
         if is_expected and server not in view.excused and server not in record.skipped:
-            by_server[server], placed = replicas.on_server(ctx.state.expanded, entry.name, facts, sets)
+            is_untouched = bool(record.policy.window and facts.links) and not _has_started(facts, record)
+            not_ready = replicas.down(facts, is_untouched=is_untouched)
+            by_server[server], placed = replicas.on_server(ctx.state.expanded, entry.name, not_ready, sets)
             for name, count in placed.items():
-                up[_key(record, name, entry.site)] += by_server[server][name]
-                total[_key(record, name, entry.site)] += count
+                for key in replica_sets.keys(name, entry.site, record.policy.keep_per):
+                    up[key] += by_server[server][name]
+                    total[key] += count
     return up, total, by_server
 
 
@@ -247,7 +262,7 @@ async def _no_freeze(
     if isinstance(step, steps.Step) and step.plan is not None:
         reason = freezes.forbidden(ctx, step.plan.difference, step.document)
         return decide.Wait("freeze", reason, hint) if reason else None
-    ahead = {server.site for server in observed.servers.values() if not server.released}
+    ahead = {server.site for server in observed.servers.values() if not server.has_started}
     for hold in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if observed.servers else ():
         if not hold.site:
             return decide.Wait("freeze", f"all changes are frozen {holds.told(hold)}", hint)
@@ -265,7 +280,7 @@ def needs_checks(ctx: context.RequestContext, record: Record) -> bool:
 
 
 async def _servers_can_run_it(
-    ctx: context.RequestContext, record: Record, _observed: decide.Observed
+    ctx: context.RequestContext, record: Record, observed: decide.Observed
 ) -> decide.Wait | decide.Stop | None:
     if ctx.state.prepared is None or not needs_checks(ctx, record):
         return None
@@ -274,6 +289,12 @@ async def _servers_can_run_it(
         if server.state == "refused":
             causes = "; ".join(trouble.message for trouble in server.troubles)
             return decide.Stop(f"{server.server} ({server.site}) cannot run the revision: {causes}")
+    if rollout_record.Precondition.DOWNLOAD in record.steps[record.step].preconditions:
+        affected = {server.name: server.id for server in observed.servers.values() if server.is_online}
+        for server in prepare_status.servers(ctx, ctx.state.prepared):
+            if server.state == "coming" and server.server in affected:
+                text = f"waiting for {server.server} ({server.site}): {server.reason or 'downloading the revision'}"
+                return decide.Wait("download", text, decide.SKIP, decide.Skip((affected[server.server],)))
     checking = [server.server for server in checks.servers if server.state in {"coming", "silent"}]
     if checking and ctx.clock.monotonic() - ctx.rollout_progress.since < CHECK_S:
         listed = wording.listing(checking, 3, total=checks.counts["coming"] + checks.counts["silent"])

@@ -1,28 +1,17 @@
-"""Groups roles into the replica sets that `--keep` protects, and finds out which replicas are up.
-
-Roles are replicas of each other if they share a template. Roles without a template are replicas if they share a `group`,
-or if they have the same type and that type is not `process`, which can run any program.
-"""
+"""Finds out which replicas a change restarts, and which replicas are up. `config.replica_sets` defines the sets."""
 
 from collections import Counter
 from collections.abc import Collection, Iterator
 
 from coordinator import limits, names
-from coordinator.config import expansion
+from coordinator.config import expansion, replica_sets
 from coordinator.config.changes import diff
 from coordinator.mic.request import context
 from coordinator.mic.state import membership
 from coordinator.propagation import convergence
 from coordinator.propagation.protocol import messages
 
-_PROCESS = "process"
-
-
-def _set_of(expanded: expansion.Expanded, role: expansion.PlacedRole) -> str:
-    template = expanded.document.roles[role.name].like
-    if template or role.group:
-        return template or f"group {role.group}"
-    return f"role {role.name}" if role.type == _PROCESS else role.type
+_READY = (messages.Level.READY, messages.Outcome.OK)
 
 
 def restarts(
@@ -38,7 +27,10 @@ def restarts(
             and change.old.server in admissions
         ):
             server = admissions[change.old.server].server_id
-            by_server[server] = (*by_server.get(server, ()), _set_of(expanded, expanded.roles[change.role]))
+            by_server[server] = (
+                *by_server.get(server, ()),
+                replica_sets.name_of(expanded, expanded.roles[change.role]),
+            )
     return by_server
 
 
@@ -49,22 +41,31 @@ def already_failing(ctx: context.RequestContext, difference: diff.Difference) ->
     return tuple(sorted(failing - {change.role for change in difference.roles}))
 
 
-def down(facts: convergence.Facts) -> frozenset[names.RoleName] | None:
-    """Return the roles of a server that are not ready, or None if no role of the server is known to be ready."""
+def down(facts: convergence.Facts, *, is_untouched: bool = False) -> frozenset[names.RoleName] | None:
+    """Return the roles of a server that are not ready, or None if no role of the server is known to be ready.
+
+    `is_untouched` means that the server has not started the new revision, so its ack for an earlier one still counts.
+    """
+    ack = facts.ack
     if facts.sync is convergence.Sync.CONVERGED:
         return frozenset()
-    ack = facts.ack
-    if facts.sync is not convergence.Sync.FAILED or ack is None or not 0 < len(ack.roles) < limits.ACK_ROLES:
+    if ack is None or not (is_untouched or facts.sync in {convergence.Sync.FAILED, convergence.Sync.HELD}):
         return None
-    ready = (messages.Level.READY, messages.Outcome.OK)
-    return frozenset(role.role for role in ack.roles if (role.level, role.outcome) != ready)
+    if not 0 < len(ack.roles) < limits.ACK_ROLES:
+        return frozenset() if (ack.level, ack.outcome) == _READY else None
+    return frozenset(role.role for role in ack.roles if (role.level, role.outcome) != _READY)
 
 
 def on_server(
-    expanded: expansion.Expanded, server: names.ServerName, facts: convergence.Facts, sets: Collection[str]
+    expanded: expansion.Expanded,
+    server: names.ServerName,
+    not_ready: Collection[str] | None,
+    sets: Collection[str],
 ) -> tuple[Counter[str], Counter[str]]:
-    """Count the replicas of these sets on one server: those that are up, and all of them."""
-    up, total, not_ready = Counter[str](), Counter[str](), down(facts)
+    """Count the replicas of these sets on one server: those that are up, and all of them. `not_ready` is the
+    result of `down`.
+    """
+    up, total = Counter[str](), Counter[str]()
     for role in expanded.by_server.get(server, ()):
         for name in _counted_in(expanded, role):
             if name in sets and role.running:
@@ -74,7 +75,7 @@ def on_server(
 
 
 def _counted_in(expanded: expansion.Expanded, role: expansion.PlacedRole) -> Iterator[str]:
-    name = _set_of(expanded, role)
+    name = replica_sets.name_of(expanded, role)
     yield name
     if name != role.type and not expanded.document.roles[role.name].like:
         yield role.type  # a rollout that 0.2.0 started groups all roles without a template by type

@@ -5,7 +5,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.apitypes import base
 from coordinator.apitypes import stages as stage_types
-from coordinator.config import rollout_settings
+from coordinator.config import replica_sets, rollout_settings
 from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import steps
 from coordinator.host import durations
@@ -140,14 +140,13 @@ def policy_of(request: ChangeRequest, document: document_source.Prepared) -> rol
         healthy_s = durations.seconds(settings.stage_time) if healthy_s == _DEFAULTS.stage_s else healthy_s
         keep = settings.keep if keep == _DEFAULTS.keep else keep
     by_site = (options.by or ("" if options.at_once else settings.by)) == "site"
-    keep_per = options.keep_per or settings.keep_per
     return rollout_record.Policy(
         stages=stages or (("1", rollout_settings.REST) if by_site else ()),
         lenient=lenient,
         by_site=by_site,
         healthy_s=healthy_s,
         keep=keep,
-        keep_per_site=keep_per == "site" if keep_per else by_site,
+        keep_per=options.keep_per or settings.keep_per or (replica_sets.SITE if by_site else ""),
         window=options.window or ("" if options.at_once else settings.window),
         confirm_s=options.confirm_s,
         auto_revert=options.auto_revert or settings.auto_revert,

@@ -39,7 +39,13 @@ async def steer(
             )
         if request.action == "abort" and request.any_kind and views.is_unfinished(ctx, record):
             record = rollout_record.with_state(record, State.RUNNING)
-        await _act(ctx, caller, record, request.action, ignore_window=request.now)
+        if not (request.now and record.state is State.DONE):
+            await _act(ctx, caller, record, request.action)
+        if request.now:
+            txn = transaction.Transaction(ctx, caller)
+            engine.open_window(txn)
+            if txn.state is not ctx.state:
+                await txn.commit()
         return views.view(ctx, views.selected(ctx, any_kind=request.any_kind), any_kind=request.any_kind)
 
 
@@ -63,18 +69,11 @@ async def steer_migration(
     return await views.migration_view(ctx)
 
 
-async def _act(
-    ctx: context.RequestContext,
-    caller: context.Caller,
-    record: Record,
-    action: str,
-    *,
-    ignore_window: bool = False,
-) -> None:
+async def _act(ctx: context.RequestContext, caller: context.Caller, record: Record, action: str) -> None:
     allowed, result = _TRANSITIONS[action]
-    if record.state is result and not ignore_window:
+    if record.state is result:
         return  # a repeated request, or two operators at the same time
-    if record.state not in allowed and record.state is not result:
+    if record.state not in allowed:
         raise _nothing_to_do(ctx, record, action)
     if result is None:
         await _skip(ctx, caller, record)
@@ -88,8 +87,6 @@ async def _act(
         if record.migration is not None and result is State.RUNNING:
             record = rollout_record.with_migration(record, pause_after=0)
             ctx.component(failover.Board).retry_failed_moves()
-        if ignore_window:
-            record = msgspec.structs.replace(record, policy=msgspec.structs.replace(record.policy, window=""))
         txn.announce(record, result, reason)
     txn.save(record)
     await txn.commit()

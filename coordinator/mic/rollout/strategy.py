@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from coordinator import errors, names
-from coordinator.config import core_params, model, rollout_settings, topology
+from coordinator.config import artifact_references, core_params, model, rollout_settings, topology
 from coordinator.config.changes import change_summary, diff
 from coordinator.host import durations
 from coordinator.mic.config import document_source, plan
@@ -13,7 +13,7 @@ from coordinator.mic.request import context
 from coordinator.mic.rollout import cohorts, replicas
 from coordinator.mic.state import failover, membership, records, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record
-from coordinator.propagation.protocol import activity, effective
+from coordinator.propagation.protocol import activity, effective, objects
 from coordinator.support import wording
 
 ROLLOUT_ID_BYTES = 3
@@ -38,6 +38,8 @@ def with_steps(
     record: Record,
     document: document_source.Prepared,
     difference: diff.Difference,
+    *,
+    waits_for_downloads: bool = True,
 ) -> Record:
     """Return the record with the steps that roll out one document.
 
@@ -49,7 +51,8 @@ def with_steps(
         record, id=record.id or rollout, rollout=rollout, previous=ctx.state.version, step=0, activated=False
     )
     last = rollout_record.Step(version, document.digest, cohorts.REST)
-    if policy.is_plain:
+    needs_download = waits_for_downloads and _needs_download(difference)
+    if policy.is_plain and not needs_download:
         return msgspec.structs.replace(record, steps=(last,))
     members = affected(ctx, document.document, difference)
     obstacle = (
@@ -66,6 +69,7 @@ def with_steps(
     preconditions = (
         *([Precondition.KEEP] if is_gradual else []),
         *([Precondition.WINDOW] if policy.window and members else []),
+        *([Precondition.DOWNLOAD] if needs_download and members else []),
     )
     on_failure = OnFailure.REVERT if policy.auto_revert else OnFailure.STOP
     template = rollout_record.Step(
@@ -74,19 +78,48 @@ def with_steps(
     *steps, last = (_for_cohort(template, cohort) for cohort in (*canaries, rest))
     if canaries and policy.stages[-1] != cohorts.REST:
         last = msgspec.structs.replace(last, preconditions=(Precondition.APPROVAL, *preconditions))
-    if not policy.auto_revert and rollout_record.has_arrived(record, document.digest):
+    is_final = rollout_record.has_arrived(record, document.digest)
+    if not (policy.auto_revert or (is_gradual and not is_final)):
+        last = msgspec.structs.replace(last, healthy_s=0.0)  # the servers only need to become ready
+    left_over = _left_over(ctx) if policy.window else {}
+    if is_final and not (policy.auto_revert or left_over or Precondition.WINDOW in preconditions):
         last = msgspec.structs.replace(last, on_failure=OnFailure.REPORT)
-    elif not (policy.auto_revert or is_gradual):
-        last = msgspec.structs.replace(
-            last, healthy_s=0.0
-        )  # the next document only needs the servers to be ready
+    unlisted = sorted(left_over.keys() - {member.id for member in members})
     return msgspec.structs.replace(
         record,
-        steps=(*steps, last),
+        steps=(*steps, msgspec.structs.replace(last, servers=(*last.servers, *unlisted))),
         released_offline=(),
-        restarts=replicas.restarts(ctx, difference) if is_gradual else {},
+        restarts=left_over | (replicas.restarts(ctx, difference) if is_gradual else {}),
         already_failing=replicas.already_failing(ctx, difference),
     )
+
+
+def _needs_download(difference: diff.Difference) -> bool:
+    """Return whether the change stops a worker process and starts a role with artifacts in another one. A role that
+    stays in its worker process keeps running during the download, without help from the coordinator.
+    """
+    relocated = [change for change in difference.roles if change.old != change.new]
+    return any(change.old for change in relocated) and any(
+        change.placed and artifact_references.of(change.placed.type, change.placed.params)
+        for change in relocated
+    )
+
+
+def _left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ...]]:
+    """Return the servers that still wait to start an earlier change, with the replicas that restart there."""
+    view, earlier = ctx.master.convergence, ctx.state.latest_rollout.record
+    restarts = {} if earlier is None else earlier.restarts
+    return {server: restarts.get(server, ()) for server in view.asked if view.defers(server)}
+
+
+def window(record: Record, hold: objects.Hold | None = None) -> objects.Window | None:
+    """Return the instruction that makes servers wait for the maintenance window of a rollout, if it has one."""
+    policy = record.policy
+    if not policy.window:
+        return None
+    is_together = record.is_staged and not record.steps[-1].is_gradual
+    period = "" if record.ignores_window else policy.window
+    return objects.Window(period, 0 if is_together else policy.keep, policy.keep_per, hold or objects.Hold())
 
 
 def check_stages(
@@ -125,11 +158,16 @@ def _obstacle_to_stages(
     return ""
 
 
+def changed_servers(difference: diff.Difference) -> set[names.ServerName]:
+    """Return the names of the servers on which something changes."""
+    return {server for _, servers in change_summary.summary(difference).servers for server in servers}
+
+
 def affected(
     ctx: context.RequestContext, document: model.Document, difference: diff.Difference
 ) -> list[cohorts.Member]:
     """Return the enrolled servers that the change affects. Servers of 0.1.0 only ever run the active revision."""
-    changed = {server for _, servers in change_summary.summary(difference).servers for server in servers}
+    changed = changed_servers(difference)
     changed -= {name for name, protocol in plan.older(ctx).items() if protocol < effective.SINCE}
     convergence = ctx.master.convergence
     coordinators = {role.server for role in ctx.state.expanded.by_type.get(core_params.MIC, ())}
@@ -190,8 +228,11 @@ def _policy_lines(ctx: context.RequestContext, record: Record, document: model.D
     policy, known = record.policy, ctx.master.convergence.asked
     if policy.window and (record.servers or record.migration):
         sites = {known[server].site for server in record.servers} or document.sites.keys()
-        zones = sorted({str(rollout_settings.timezone(document, site)) for site in sites})
+        zones = sorted({rollout_settings.zone_name(document, site) for site in sites})
         yield f"maintenance window: {policy.window} ({wording.listing(zones, LISTED)}); --now overrides it"
+    if not policy.window and (waiting := _left_over(ctx)):
+        listed = wording.listing(sorted(known[server].name for server in waiting), LISTED)
+        yield f"this change has no maintenance window, so the servers that wait for one restart now: {listed}"
     if policy.auto_revert:
         watched = durations.written(policy.healthy_s)
         yield f"auto-revert: the change is reverted if a server fails before it has been healthy for {watched}"

@@ -283,7 +283,10 @@ def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_
         confirmation=rollout_record.Confirmation() if policy.confirm_s else None,
     )
     if not proposal.migration_steps:
-        return strategy.with_steps(ctx, record, proposal.document, proposal.plan.difference)
+        is_urgent = change.is_rollback or change.options.at_once
+        return strategy.with_steps(
+            ctx, record, proposal.document, proposal.plan.difference, waits_for_downloads=not is_urgent
+        )
     strategy.check_stages(ctx, policy, proposal.document, proposal.plan.difference)
     if any(step.final or step.action for step in proposal.migration_steps):
         policy = msgspec.structs.replace(
@@ -310,6 +313,8 @@ async def _start(txn: transaction.Transaction, proposal: request.Proposal) -> ba
     elif proposal.is_unchanged:
         if running is not None and change.options.replace:
             engine.supersede(txn, running, None)
+        if change.options.at_once and (running is None or running.activated):
+            engine.open_window(txn)
         response = base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True)
     else:
         if running is not None:
@@ -438,5 +443,7 @@ def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Itera
     if proposal.is_unchanged and record.confirmation.until:
         deadline = dt.datetime.fromtimestamp(record.confirmation.until, dt.UTC)
         yield f"revision {record.version.revision} is reverted at {deadline:%H:%M:%S} UTC unless you run `tiercast confirm`"
+    elif record.policy.window:
+        yield "the confirmation time also runs while servers wait for the maintenance window"
     elif sum(step.healthy_s for step in record.steps[:-1]) >= record.policy.confirm_s:
         yield "the confirmation time ends before the last stage begins, so confirm while the stages are running"

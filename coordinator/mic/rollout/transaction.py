@@ -80,6 +80,12 @@ class Transaction:
         content = self.state.content.take(self._signed_target(self.state.content.record, **changes))
         self.state = msgspec.structs.replace(self.state, content=content)
 
+    def change_window(self, **changes: object) -> None:
+        """Change fields of the target's maintenance window, if the target has one."""
+        window = self.target.window
+        if window is not None and (changed := msgspec.structs.replace(window, **changes)) != window:
+            self.retarget(window=changed)
+
     def withdraw(self) -> None:
         """Withdraw the prepared revision. Servers that run it return to the active revision."""
         self.retarget(prepared=None, early=None, unconfirmed=None)
@@ -96,9 +102,15 @@ class Transaction:
         return summary
 
     async def activate(
-        self, revision: Revision, rollout: names.RolloutId | None = None, confirm_s: float = 0.0
+        self,
+        revision: Revision,
+        rollout: names.RolloutId | None = None,
+        confirm_s: float = 0.0,
+        window: objects.Window | None = None,
     ) -> None:
-        """Make a revision the active one. With `confirm_s`, each server reverts it after that time."""
+        """Make a revision the active one. With `confirm_s`, each server reverts it after that time. With `window`,
+        each server starts it during its maintenance window.
+        """
         ctx, before, document = self.ctx, self.state, revision.document
         signed, _ = await self._store(revision)
         record, expanded = signed.content, expansion.expand(document.document)
@@ -110,6 +122,7 @@ class Transaction:
             prepared=None,
             early=None,
             unconfirmed=self.unconfirmed(confirm_s),
+            window=window,
         )
         seated = admissions.signed(ctx, membership.seated(before.content, expanded))
         content = before.content.take_all((signed, target, *seated))
@@ -219,6 +232,8 @@ class Transaction:
         if documents is not None:
             record = documents.named_in(record)
         record = rollout_record.finished_if_complete(record, self.state.content.digest)
+        if not record.in_progress:
+            self.change_window(hold=objects.Hold())
         record = msgspec.structs.replace(record, last_revision=self.state.version.revision)
         latest = self.state.latest_rollout.with_record(record, documents)
         self.state = msgspec.structs.replace(self.state, latest_rollout=latest)

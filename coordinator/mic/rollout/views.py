@@ -124,7 +124,7 @@ def view(ctx: context.RequestContext, record: Record, *, any_kind: bool) -> stag
         waiting_for=waiting.code,
         hint=ACTIVATE if is_only_prepared(ctx, record) else waiting.hint,
         by="site" if record.policy.by_site else "server",
-        window=record.policy.window,
+        window="" if record.ignores_window else record.policy.window,
         auto_revert=record.policy.auto_revert,
         downloads=usage.downloads(ctx, ctx.master.convergence.asked),
         confirmation=None if record.confirmation is None else status.confirmation(ctx, record),

@@ -33,7 +33,9 @@ class Precondition(enum.StrEnum):
     KEEP = "keep"
     """Enough replicas of each template stay up."""
     WINDOW = "window"
-    """The maintenance window of the server's site is open."""
+    """The maintenance window of the server's site is open. Each server checks this itself."""
+    DOWNLOAD = "download"
+    """The affected servers have downloaded the artifacts of the revision."""
 
 
 class OnFailure(enum.StrEnum):
@@ -56,7 +58,8 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
     by_site: bool = False
     healthy_s: float = 0.0
     keep: int = 0
-    keep_per_site: bool = False
+    keep_per: str = ""
+    """Where replicas are counted; see `config.replica_sets.keys`."""
     window: str = ""
     confirm_s: float = 0.0
     auto_revert: bool = False
@@ -151,6 +154,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     last_revision: int = 0
     """The active revision when the record was last written."""
     reverted_automatically: bool = False
+    ignores_window: bool = False
+    """An operator has allowed the remaining servers to restart at any time of day."""
 
     @property
     def in_progress(self) -> bool:
@@ -174,6 +179,12 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     def servers(self) -> tuple[names.ServerId, ...]:
         """The servers that the revision affects."""
         return tuple(server for step in self.steps for server in step.servers)
+
+    @property
+    def is_replaceable(self) -> bool:
+        """Whether the revision is active and only waits for maintenance windows, so that another change may follow."""
+        is_guarded = self.policy.auto_revert or self.awaits_confirmation or self.migration is not None
+        return self.state is State.RUNNING and self.activated and not is_guarded
 
     @property
     def awaits_confirmation(self) -> bool:

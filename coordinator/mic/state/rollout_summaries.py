@@ -10,6 +10,7 @@ import hashlib
 import msgspec
 
 from coordinator import names
+from coordinator.config import replica_sets
 from coordinator.mic.state import records, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record, State
 
@@ -44,7 +45,7 @@ def updated(summaries: Summaries, record: Record) -> Summaries:
 def _needs_upgrade(record: Record) -> bool:
     policy = record.policy
     kinds = sum(map(bool, (policy.stages, policy.confirm_s, record.migration)))
-    is_new = policy.by_site or policy.keep_per_site or policy.window or policy.auto_revert
+    is_new = policy.by_site or policy.keep_per == replica_sets.SITE or policy.window or policy.auto_revert
     return record.in_progress and bool(kinds > 1 or is_new)
 
 
@@ -144,7 +145,9 @@ def from_staged(summaries: Summaries) -> Record | None:
         message=staged.message,
         started=staged.started,
         base=staged.base,
-        policy=rollout_record.Policy(stages, healthy_s=staged.stage_s, keep=staged.keep),
+        policy=rollout_record.Policy(
+            stages, healthy_s=staged.stage_s, keep=staged.keep, keep_per=replica_sets.SYSTEM
+        ),
         request=staged.request,
         request_digest=staged.request_digest,
         state=State(staged.state),

@@ -113,6 +113,8 @@ class Intake:
         (`Offer.runs`).
         """
         self._runs: objects.Pointer | None = None
+        self.in_use = names.Digest("")
+        """The digest of the body that the server runs. That body is kept even if no target names it any more."""
 
     def hold(self, entitled: Callable[[], bool] = _always) -> None:
         """Start prefetching the body of the prepared revision. Prefetching pauses while `entitled` returns False."""
@@ -128,6 +130,14 @@ class Intake:
     def busy(self) -> bool:
         """Return whether an accepted object is still being received or stored."""
         return self._storing is not None or bool(self._staged) or self._wanted is not None
+
+    @property
+    def storing_target(self) -> objects.Target | None:
+        """Return the target in the `Store` that is in progress, if there is one."""
+        for signed in self._storing or ():
+            if isinstance(signed, mirror.SignedTarget):
+                return signed.content
+        return None
 
     # --- objects ---------------------------------------------------------------------------------------------------
 
@@ -515,7 +525,7 @@ class Intake:
     def _tidy(self, before: names.Digest, after: names.Digest) -> None:
         """Evict the bodies that are no longer needed. The previous body stays in memory as the base for deltas."""
         previous = next_target.previous(self.content.target, self._newest_target())
-        self.shelf.keep(frozenset((before, after, self.holding.digest, *previous)))
+        self.shelf.keep(frozenset((before, after, self.holding.digest, self.in_use, *previous)))
 
     def refusing(self, serial: names.Serial) -> bool:
         """Return whether this target was already rejected here, in which case requesting it again is pointless."""

@@ -3,7 +3,8 @@ pure logic.
 
 Every server runs the active revision, with two exceptions. During a staged rollout, the servers in `Target.early`
 run the prepared revision. With `Target.unconfirmed`, each server reverts to the previous revision when its
-confirmation timeout expires.
+confirmation timeout expires. With `Target.window`, a server may keep an earlier revision for a while; the server agent
+decides that.
 
 Invariants: raising `Early.below` never moves a server back to the active revision. `share` returns the threshold
 that selects exactly the requested number of servers. If a target has neither field, every server runs its active
@@ -22,6 +23,8 @@ SINCE = 2
 """The first protocol (`AckState.speaks`) that supports `Target.early` and `Target.unconfirmed`. Older versions
 always run the active revision.
 """
+WINDOW_SINCE = 4
+"""The first protocol that supports `Target.window`."""
 POSITIONS = 1 << 32
 """The exclusive upper limit of `position`. As a threshold, it selects all servers."""
 
@@ -34,6 +37,19 @@ class Began(msgspec.Struct, frozen=True, array_like=True):
     """The kernel's `boot_id`, which identifies the boot during which `at` was measured."""
     at: float
     """The time of acceptance, in seconds on the monotonic clock."""
+
+
+class Kept(msgspec.Struct, frozen=True, array_like=True):
+    """The revision that a server runs under a target with a maintenance window. The server stores this durably, so
+    that a reboot does not start the newer revision early.
+    """
+
+    under: names.Serial
+    """The newest target for which this record is valid."""
+    signed: tuple[bytes, ...]
+    """The signed target and revision record that the worker processes have."""
+    runs: objects.Pointer | None
+    """The revision of that target that runs, if it is not the active one."""
 
 
 def running(

@@ -81,6 +81,13 @@ EXPIRED = "certificate_expired"
 """The ack code of a server whose certificate has expired and has not been renewed yet."""
 ARTIFACT_PENDING = "artifact_pending"
 """The ack code of a role, and of its server, that waits for an artifact. The detail describes the progress."""
+WINDOW_CLOSED = "window_closed"
+"""The ack code of a server that has stored a newer revision and starts it when its maintenance window opens. The
+rest of the ack describes the revision that is still running.
+"""
+TURN_PENDING = "turn_pending"
+"""Like `WINDOW_CLOSED`, but the window is open and the server waits for other replicas or for an operator."""
+DEFERRING = frozenset({WINDOW_CLOSED, TURN_PENDING})
 ARTIFACT_DAMAGED = "artifact_damaged"
 """The ack code of a server that is repairing an artifact from which a program is running."""
 

@@ -57,6 +57,27 @@ class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
     """
 
 
+class Hold(msgspec.Struct, frozen=True, array_like=True):
+    """The servers that must not start a waiting revision even though their maintenance window is open."""
+
+    everyone: bool = False
+    servers: tuple[names.ServerId, ...] = ()
+    """At most `limits.EARLY_SERVERS` servers."""
+
+
+class Window(msgspec.Struct, frozen=True, array_like=True):
+    """Tells each server to keep its current revision until the maintenance window of its site is open. Servers
+    before protocol 4 ignore it.
+    """
+
+    period: str
+    """The daily window in local time, such as `22:00-05:00`. If it is empty, the servers only take turns."""
+    keep: int = 0
+    """How many replicas stay up. `config.replica_sets.turns` derives the order of the restarts from it."""
+    keep_per: str = ""
+    hold: Hold = Hold()
+
+
 class Target(msgspec.Struct, frozen=True, array_like=True):
     """Identifies the active revision and the prepared one. The active coordinator signs it."""
 
@@ -74,6 +95,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     """Whether the system is in the compatibility mode (`host.compatibility`). Each new target inherits the value
     from the previous one.
     """
+    window: Window | None = None
 
     @property
     def serial(self) -> names.Serial:

@@ -174,3 +174,21 @@ async def test_a_download_may_outlast_the_deadline_of_a_stage(system):
         await system.reconcile()
     view = await system.view()
     assert (view["state"], view["stage"], view["downloads"]) == ("running", 1, {"a": "40%"})
+
+
+async def test_a_renamed_role_keeps_running_until_its_artifact_has_arrived(system):
+    def rename(plain):
+        plain["schema"] = "tiercast/2"
+        plain["templates"]["shop"]["params"]["artifacts"] = {"app": "shop/2"}
+        plain["roles"]["till"] = plain["roles"].pop("shopa2")
+        plain["structure"]["a"]["a2"] = ["till"]
+
+    assert (await system.apply(using("shop/1")))[1]["staged"] is False
+    await system.run(10)
+    active, system.download = system.target.active, "downloading 40% (shop/2)"
+    assert (await system.apply(branches.document(change=rename)))[1]["staged"] is True
+    await system.run(300, tick_s=60.0)
+    assert (system.target.active, "downloading 40%" in (await system.view())["reason"]) == (active, True)
+    system.download = ""
+    await system.run(10)
+    assert (system.record.state, "till" in system.ctx.state.document.roles) == ("done", True)

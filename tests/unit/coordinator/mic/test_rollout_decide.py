@@ -128,7 +128,7 @@ class Fleet:
     """Servers with one replica of `web` each, which are ready one tick after their release."""
 
     def __init__(self, stages, servers, **policy):
-        policy = Policy(tuple(stages), **{"healthy_s": 10.0, "keep": 1, **policy})
+        policy = Policy(tuple(stages), **{"healthy_s": 10.0, "keep": 1, "keep_per": "system", **policy})
         on_failure = OnFailure.REVERT if policy.auto_revert else OnFailure.STOP
         steps = tuple(
             rollout_record.Step(
@@ -147,7 +147,7 @@ class Fleet:
         self.fewest_up = self.up()
 
     def key(self, server):
-        return "web", server.site if self.record.policy.keep_per_site else ""
+        return "web", server.site if self.record.policy.keep_per == "site" else ""
 
     def up(self):
         return Counter(
@@ -258,7 +258,7 @@ def test_enough_replicas_stay_up(count, keep, by_site, per_site):
         keep=keep,
         healthy_s=0.0,
         by_site=by_site,
-        keep_per_site=per_site,
+        keep_per="site" if per_site else "system",
     )
     before, actions = fleet.up(), fleet.play(400)
     assert actions[-1] == decide.Activate()
@@ -269,12 +269,12 @@ def test_enough_replicas_stay_up(count, keep, by_site, per_site):
     assert len(released) == len(set(released))
 
 
-@pytest.mark.parametrize("policy", [{}, {"by_site": True, "keep_per_site": True}, {"window": "22:00-05:00"}])
+@pytest.mark.parametrize("policy", [{}, {"by_site": True, "keep_per": "site"}])
 def test_a_fleet_too_large_to_list_is_rolled_out_too(policy):
     fleet = Fleet(["40%", "rest"], members(900, offline=30, sites=300), healthy_s=0.0, **policy)
     actions = fleet.play(40)
     assert sum(server.released for server in fleet.servers.values()) >= 340
-    assert actions[-1] == decide.Activate() or fleet.decide().code == "offline"
+    assert actions[-1] == decide.Activate()
 
 
 def test_a_failed_replica_does_not_count_as_up():
@@ -293,20 +293,17 @@ def test_a_wait_for_replicas_names_them_and_can_be_skipped():
     assert fleet.decide() == decide.Release(("id-0",))
 
 
-def test_a_site_that_has_begun_finishes_despite_a_pause_or_a_closed_window():
-    fleet = Fleet(["site:s0", "rest"], members(4), by_site=True, keep_per_site=True, window="22:00-05:00")
+def test_a_site_that_has_begun_finishes_despite_a_pause():
+    fleet = Fleet(["site:s0", "rest"], members(4), by_site=True, keep_per="site")
     fleet.set(fleet.first[0], released=True, healthy_s=1.0)
-    fleet.set(*fleet.servers, window_opens="opens at 22:00 UTC")
-    assert fleet.decide() == decide.Release(fleet.first[1:])
     fleet.record = rollout_record.with_state(fleet.record, State.PAUSED)
     assert kinds(fleet.play(30)) == ["Release"]
 
 
-def test_a_window_holds_back_the_activation_for_an_offline_site():
-    fleet = Fleet(["rest"], members(2, offline=1), window="22:00-05:00")
-    assert kinds(fleet.play(5)) == ["Release"]
-    assert fleet.decide().code == "offline"
-    fleet.set("id-0", health=Health.HEALTHY, window_opens="opens at 22:00 UTC")
-    assert fleet.decide().code == "window"
-    fleet.set("id-0", window_opens="")
-    assert fleet.decide() == decide.Activate()
+def test_in_a_window_a_pause_holds_all_servers_but_those_of_a_site_that_has_begun():
+    fleet = Fleet(["rest"], members(4), by_site=True, keep_per="site", window="22:00-05:00")
+    fleet.set(*fleet.servers, released=True)
+    fleet.record = rollout_record.with_state(fleet.record, State.PAUSED)
+    assert fleet.decide() == objects.Hold(everyone=True)
+    fleet.set("id-0", has_started=True)
+    assert fleet.decide() == objects.Hold(servers=("id-1", "id-3"))

@@ -36,7 +36,7 @@ async def at_utc(chain, hour):
     """Let time pass until the given hour, and then long enough for a rollout to act."""
     now = dt.datetime.fromtimestamp(chain.world.clock.wall(), dt.UTC)
     chain.world.clock.now += (now.replace(hour=hour, minute=0) - now).total_seconds() % 86400
-    await chain.run(60)
+    await chain.run(100, tick_s=5.0)
 
 
 @pytest.mark.parametrize(
@@ -141,22 +141,74 @@ async def test_each_site_restarts_in_its_own_night(chain):
     await at_utc(chain, 13)
     assert chain.versions() == "v1 v1 v1 v1 v2 v2"
     await at_utc(chain, 22)
-    assert (chain.versions(), chain.waiting) == ("v2 v2 v1 v1 v2 v2", "offline")
+    assert (chain.versions(), chain.record.state) == ("v2 v2 v1 v1 v2 v2", "done"), "b is offline"
     await at_utc(chain, 11)
-    for name in ("b1", "b2"):
-        chain.agents[name].line_is_up = True
-    await chain.run(60)
-    assert (chain.versions(), chain.agents["b1"].target.prepared.revision) == ("v2 v2 v1 v1 v2 v2", 3)
+    for is_up in (True, False):
+        chain.agents["b1"].line_is_up = chain.agents["b2"].line_is_up = is_up
+        await chain.run(10)
+        rollout = (await chain.ask(Verb.STATUS, base.Status()))[1]["rollout"]
+        row = (rollout["blocking"] if is_up else rollout["absent"])[0]
+        assert (row["sync"], rollout["state"]) == (("held", "running") if is_up else ("pending", "reached"))
+        assert ("opens at 22:00 Europe/Berlin" if is_up else "in its maintenance window") in row["reason"]
+    assert chain.versions() == "v2 v2 v1 v1 v2 v2"
     await at_utc(chain, 21)
-    assert (chain.versions(), chain.record.state) == (NEW, "done")
-
-
-async def test_now_overrides_the_window(chain):
-    await at_utc(chain, 11)
-    await started(chain, document("v2", rollout={"window": "22:00-05:00"}), 10)
-    await chain.steer("resume", now=True)
-    await chain.run(20)
     assert chain.versions() == NEW
+
+
+async def test_a_change_follows_one_that_waits_for_the_window(chain):
+    await at_utc(chain, 11)
+    await started(chain, document("v2"), 10, window="22:00-05:00")
+    await started(chain, document("v3"), 10, window="22:00-05:00")
+    assert chain.versions() == OLD
+    response = await started(chain, document("v4"), dry_run=True)
+    assert "the servers that wait for one restart now: a1, a2, b1" in response["plan_text"]
+    await at_utc(chain, 13)
+    assert chain.versions() == "v1 v1 v1 v1 v3 v3"
+
+
+@pytest.mark.parametrize("cause", ["pause", "freeze", "failure"])
+async def test_waiting_servers_are_held_back(chain, cause):
+    await at_utc(chain, 11)
+    await started(chain, document(BROKEN if cause == "failure" else "v2"), 10, window="22:00-05:00")
+    if cause == "pause":
+        await chain.steer("pause")
+    elif cause == "freeze":
+        await chain.ask(Verb.FREEZE, holds.Freeze(seconds=1e5, message="Christmas"))
+    await chain.run(4)
+    await at_utc(chain, 13)
+    await at_utc(chain, 22)
+    assert chain.versions() == ("v1 v1 v1 v1 v1 broken" if cause == "failure" else OLD)
+    await chain.steer("abort")
+    await chain.run(10)
+    assert (chain.versions(), chain.target.window) == (OLD, None)
+
+
+async def test_a_window_is_rejected_if_an_affected_server_would_ignore_it(chain):
+    chain.agents["b2"].speaks = 3
+    await chain.run(2)
+    code, problem = await chain.apply(document("v2"), window="22:00-05:00")
+    assert (code, problem["detail"].endswith("maintenance window: b2")) == ("refused", True)
+
+
+async def test_by_default_each_branch_keeps_a_replica_up(chain):
+    await started(chain, document("v2"), stages=("1", "rest"), stage_s=2.0)
+    for _ in range(20):
+        await chain.run(2)
+        for site in branches.ZONES:
+            assert any(chain.agents[f"{site}{number}"].is_up(chain.now) for number in (1, 2))
+    assert chain.versions() == NEW
+
+
+@pytest.mark.parametrize("is_repeated", [False, True], ids=["resume", "apply"])
+async def test_now_overrides_the_window(chain, is_repeated):
+    await at_utc(chain, 11)
+    nightly = document("v2", rollout={"window": "22:00-05:00"})
+    await started(chain, nightly, 10)
+    await (chain.apply(nightly, at_once=True) if is_repeated else chain.steer("resume", now=True))
+    await chain.run(20)
+    assert chain.versions() == "v2 v1 v2 v1 v1 v2"
+    await chain.run(80, tick_s=5.0)
+    assert (chain.versions(), chain.record.state) == (NEW, "done")
     response = await started(chain, document("v3", rollout={"window": "22:00-05:00"}), at_once=True)
     assert (response["staged"], chain.ctx.state.version.revision) == (False, 4)
 

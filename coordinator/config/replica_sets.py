@@ -1,0 +1,64 @@
+"""Groups roles into the replica sets that `--keep` protects, and orders the restarts in a maintenance window.
+
+Roles are replicas of each other if they share a template. Roles without a template are replicas if they share a `group`,
+or if they have the same type and that type is not `process`, which can run any program. The module is pure, and the
+coordinator and the server agents both use it.
+"""
+
+from collections import Counter
+
+from coordinator import names
+from coordinator.config import expansion
+
+SYSTEM, SITE = "system", "site"
+_PROCESS = "process"
+
+Key = tuple[str, str]
+"""The name of a replica set, and the site that it is counted in, which is empty for the whole system."""
+
+
+def name_of(expanded: expansion.Expanded, role: expansion.PlacedRole) -> str:
+    """Return the name of the replica set that a role belongs to."""
+    template = expanded.document.roles[role.name].like
+    if template or role.group:
+        return template or f"group {role.group}"
+    return f"role {role.name}" if role.type == _PROCESS else role.type
+
+
+def keys(name: str, site: str, keep_per: str) -> tuple[Key, ...]:
+    """Return the counts that one replica is part of. If `keep_per` is empty, it counts both at its site and in the
+    whole system.
+    """
+    scopes = {SYSTEM: ("",), SITE: (site,)}.get(keep_per, (site, ""))
+    return tuple((name, scope) for scope in scopes)
+
+
+def to_keep(key: Key, keep: int, keep_per: str) -> int:
+    """Return how many replicas of a count must stay up. By default, each site keeps one and the system keeps `keep`."""
+    return min(keep, 1) if key[1] and not keep_per else keep
+
+
+def turns(expanded: expansion.Expanded, keep: int, keep_per: str) -> dict[names.ServerName, int]:
+    """Number the servers from 0 so that all servers with the same number can restart together."""
+    on_server = {
+        server: Counter(
+            key
+            for role in roles
+            if role.running
+            for key in keys(name_of(expanded, role), role.site or "", keep_per)
+        )
+        for server, roles in sorted(expanded.by_server.items())
+    }
+    totals = Counter(key for counts in on_server.values() for key in counts.elements())
+    restarting, first_free, result = Counter[tuple[Key, int]](), Counter[Key](), {}
+    for server, counts in on_server.items():
+        room = {key: totals[key] - to_keep(key, keep, keep_per) for key in counts}
+        turn = max((first_free[key] for key in counts), default=0)
+        while any(0 < restarting[key, turn] > room[key] - count for key, count in counts.items()):
+            turn += 1
+        result[server] = turn
+        for key, count in counts.items():
+            restarting[key, turn] += count
+            while restarting[key, first_free[key]] >= max(1, room[key]):
+                first_free[key] += 1
+    return result

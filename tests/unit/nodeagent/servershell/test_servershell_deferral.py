@@ -1,0 +1,82 @@
+"""When a server starts a revision that waits for a maintenance window."""
+
+import datetime as dt
+
+import pytest
+from msgspec.structs import replace
+
+from coordinator.config import expansion, replica_sets
+from nodeagent.servershell import deferral
+from tests.support import branches
+
+NIGHTLY = deferral.Schedule(5, "22:00-05:00", "Europe/Berlin")
+
+
+def utc(text):
+    return dt.datetime.fromisoformat(f"{text}+00:00").timestamp()
+
+
+def start_time(schedule, arrival, step_s=60):
+    machine = deferral.Deferral()
+    machine.follow(schedule, 0.0)
+    for now in range(0, 3 * 86400, step_s):
+        machine.read(utc(arrival) + now, now)
+        if machine.is_due:
+            return f"{dt.datetime.fromtimestamp(utc(arrival) + now, dt.UTC):%m-%d %H:%M}"
+    return machine.remark[1]
+
+
+@pytest.mark.parametrize(
+    ("changes", "arrival", "start"),
+    [
+        ({}, "2026-03-28 11:00", "03-28 21:00"),
+        ({}, "2026-03-29 11:00", "03-29 20:00"),  # summer time has begun
+        ({}, "2026-03-28 23:30", "03-28 23:30"),
+        ({"turn": 2}, "2026-03-28 11:00", "03-28 21:02"),
+        ({"turn": 30}, "2026-01-10 03:59", "01-10 04:29"),  # the turns finish after the window has closed
+        (
+            {"period": "02:00-03:00"},
+            "2026-03-28 11:00",
+            "03-30 00:00",
+        ),  # that hour does not exist on the 29th
+        ({"period": "02:30-04:00"}, "2026-03-28 11:00", "03-29 01:00"),
+        ({"period": "02:00-03:00"}, "2026-10-25 01:30", "10-25 01:30"),  # the repeated hour
+        ({"period": "", "turn": 1}, "2026-03-28 11:00", "03-28 11:01"),
+    ],
+)
+def test_a_revision_starts_in_local_time(changes, arrival, start):
+    assert start_time(replace(NIGHTLY, **changes), arrival) == start
+
+
+def test_an_unknown_time_zone_is_reported_and_never_guessed():
+    assert "install the package tzdata" in start_time(replace(NIGHTLY, zone="No/Where"), "2026-01-10 11:00")
+
+
+@pytest.mark.parametrize(("held_s", "is_due"), [(120, True), (3600, False)])
+def test_a_held_server_follows_only_shortly_after_the_window(held_s, is_due):
+    machine, last_minute = deferral.Deferral(), utc("2026-01-10 03:59")
+    machine.follow(replace(NIGHTLY, is_held=True), 0.0)
+    machine.read(last_minute, 0.0)
+    assert not machine.is_due
+    machine.follow(NIGHTLY, held_s)
+    machine.read(last_minute + held_s, held_s)
+    assert machine.is_due is is_due
+
+
+@pytest.mark.parametrize(
+    ("keep", "keep_per", "turns"),
+    [
+        (1, "", "010101"),
+        (1, "system", "000001"),
+        (4, "system", "001122"),
+        (3, "site", "010101"),
+        (0, "", "000000"),
+    ],
+)
+def test_the_turns_keep_replicas_up(keep, keep_per, turns):
+    def without_relays(plain):
+        for site in branches.ZONES:
+            plain["roles"][f"ic{site}"]["enabled"] = False
+
+    found = replica_sets.turns(expansion.expand(branches.document(change=without_relays)), keep, keep_per)
+    assert "".join(str(found[name]) for name in branches.SERVERS) == turns
