@@ -277,6 +277,8 @@ class RolloutView(msgspec.Struct, frozen=True):
     """How long it took until all reachable servers ran the revision while others were offline, or None if
     unknown.
     """
+    waiting_for_window: int = 0
+    """How many reachable servers have stored the revision and wait for their maintenance window to open."""
 
 
 class NextRevision(msgspec.Struct, frozen=True):

@@ -124,7 +124,7 @@ class StagesView(msgspec.Struct, frozen=True):
     """
     waiting_for: str = ""
     """A code for what the rollout is waiting for: `checks`, `servers`, `healthy_time`, `keep`, `reconnect`,
-    `pilot`, `recovery`, `window`, `offline`, `freeze`, `migration`, `confirmation`, `coordinator`, `capacity` or
+    `pilot`, `recovery`, `window`, `turn`, `freeze`, `download`, `migration`, `confirmation`, `coordinator`, `capacity` or
     `error`. Later versions may add values.
     """
     hint: str = ""

@@ -7,6 +7,7 @@ again silently.
 import pathlib
 import re
 from collections.abc import Sequence
+from typing import Any
 
 import msgspec
 
@@ -17,6 +18,8 @@ from coordinator.host import disk
 from coordinator.support import decoding, format_number, redaction
 
 FORMAT = 1
+WITH_OPTIONS = 2
+"""The format of a plan with rollout options. Older versions would ignore the options, so they must reject the file."""
 STEPS = "steps"
 """The verdict for a change that needs a migration."""
 PLAN_BYTES = 2 * limits.DOCUMENT_BYTES  # a document as JSON strings
@@ -37,6 +40,8 @@ class Saved(msgspec.Struct, frozen=True, kw_only=True):
     digest: str
     text: str
     source: sources.Named
+    rollout: dict[str, Any] = {}
+    """The rollout options of the plan, as fields of the request."""
 
     @property
     def planned(self) -> apitypes_base.Planned:
@@ -47,8 +52,13 @@ class Saved(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-def saved(planned: apitypes_base.Planned, named: sources.Named) -> Saved:
+def saved(
+    planned: apitypes_base.Planned, named: sources.Named, rollout: dict[str, Any] | None = None
+) -> Saved:
+    """Return the content of the file for a plan that was made with these rollout options."""
     return Saved(
+        tiercast_plan=WITH_OPTIONS if rollout else FORMAT,
+        rollout=rollout or {},
         verdict=verdict(planned),
         base=(planned.base.generation, planned.base.revision),
         base_digest=planned.base_digest,
@@ -101,9 +111,9 @@ def read(words: Sequence[str]) -> Saved | None:
             f"the plan {words[0]} is damaged: {redaction.reason(wrong)}",
             hint="run `tiercast plan --out` again",
         ) from None
-    if plan.tiercast_plan != FORMAT:
+    if plan.tiercast_plan not in {FORMAT, WITH_OPTIONS}:
         raise errors.UsageError(
-            f"the plan {words[0]} has format {plan.tiercast_plan}, but this version reads format {FORMAT}",
+            f"the plan {words[0]} has format {plan.tiercast_plan}, but this version reads formats {FORMAT} and {WITH_OPTIONS}",
             hint="run `tiercast plan --out` again",
         )
     return plan
@@ -117,7 +127,9 @@ class NewerPlanError(errors.NewerError):
 
 def _check_format(name: str, text: str) -> None:
     try:
-        format_number.check(name, format_number.of(text.encode(), msgspec.json, "tiercast_plan"), FORMAT)
+        format_number.check(
+            name, format_number.of(text.encode(), msgspec.json, "tiercast_plan"), WITH_OPTIONS
+        )
     except errors.NewerError as newer:
         raise NewerPlanError(newer.message, hint=newer.hint) from None
 

@@ -44,7 +44,11 @@ class Waited(msgspec.Struct, frozen=True):
 class Waiter:
     """Waits for one rollout and prints its progress."""
 
-    def __init__(self, console: session.Session, client: api_client.Client, rollout: str) -> None:
+    def __init__(
+        self, console: session.Session, client: api_client.Client, rollout: str, *, for_window: bool = True
+    ) -> None:
+        """Unless `for_window` is set, the wait ends when only closed maintenance windows delay the rollout."""
+        self._for_window = for_window
         self._console = console
         self._poller = polling.Poller(console, client)
         self._rollout = rollout
@@ -77,6 +81,8 @@ class Waiter:
                 self._body = response.body
                 self._report(view, clock.monotonic() - started)
                 if view.state in _ENDED or (view.state == "reached" and level is not Level.ALL):
+                    return
+                if not self._for_window and rollouts.waits_for_windows(view):
                     return
                 if view.index != index or clock.monotonic() - now >= PAUSE_MIN_S:
                     pauses = 0

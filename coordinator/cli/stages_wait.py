@@ -2,7 +2,7 @@
 
 from coordinator import errors
 from coordinator.apitypes import stages
-from coordinator.cli import exits, polling, rollout_wait, session
+from coordinator.cli import exits, polling, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import stages as stages_text
 
@@ -34,27 +34,24 @@ class Waiter:
         self._console = console
         self._poller = polling.Poller(console, client)
         self._revision = revision
+        self.started = 0.0
+        """The wall-clock time at which the rollout started, once the coordinator has reported it."""
         self._path = f"{PATH}?any_kind=true" if any_kind else PATH
 
-    def wait(
-        self, level: rollout_wait.Level, timeout_s: float, *, for_window: bool
-    ) -> tuple[exits.Exit, str]:
+    def wait(self, timeout_s: float, *, for_window: bool) -> tuple[exits.Exit, str]:
         """Wait, and return the exit code together with the id of the revision's rollout if the revision has
         become active.
 
         If `for_window` is not set, the wait ends when a closed maintenance window is the only thing that delays
         the rollout.
         """
-        endings = {} if for_window else {"window": exits.Exit.TIMED_OUT}
-        if level is not rollout_wait.Level.ALL:
-            endings["offline"] = exits.Exit.OK
         try:
-            return self._until(self._console.clock.monotonic() + timeout_s, endings)
+            return self._until(self._console.clock.monotonic() + timeout_s, for_window=for_window)
         except KeyboardInterrupt:
             self._console.message("detached; the rollout continues: tiercast rollout")
             return exits.Exit.INTERRUPTED, ""
 
-    def _until(self, deadline: float, endings: dict[str, exits.Exit]) -> tuple[exits.Exit, str]:
+    def _until(self, deadline: float, *, for_window: bool) -> tuple[exits.Exit, str]:
         last: stages.StagesView | None = None
         while (remaining_s := deadline - self._console.clock.monotonic()) > 0:
             response = self._poller.get(self._path, last.index if last else None, min(POLL_S, remaining_s))
@@ -67,19 +64,20 @@ class Waiter:
                     f"revision {view.version.revision} has replaced revision {self._revision}",
                     hint="tiercast rollout",
                 )
+            self.started = view.started
             if view.state == "done" or (
                 view.rollout and (view.outcome or view.waiting_for == "confirmation")
             ):
                 return exits.Exit.OK, view.rollout
-            if view.state in _HALTED or view.waiting_for in endings:
+            if view.state in _HALTED or (view.waiting_for == "window" and not for_window):
                 self._explain(view)
-                return _HALTED[view.state] if view.state in _HALTED else endings[view.waiting_for], ""
+                return _HALTED.get(view.state, exits.Exit.TIMED_OUT), ""
             self._poller.report(stages_text.progress(view))
             last = view
         if last is not None and last.hint:
             self._explain(last)
         self._console.message("still running; the rollout continues: tiercast rollout")
-        return exits.Exit.ABSENT if last and last.waiting_for == "offline" else exits.Exit.TIMED_OUT, ""
+        return exits.Exit.TIMED_OUT, ""
 
     def _explain(self, view: stages.StagesView) -> None:
         self._console.message(f"{stages_text.headline(view)}; {view.reason}")

@@ -71,11 +71,15 @@ def status(
 
 
 def _system_exit(view: base.StatusView) -> exits.Exit:
-    """Return the exit code for the worst state of all servers, including those in a staged rollout."""
+    """Return the exit code for the worst state of all servers, including those in a staged rollout. A staged rollout
+    or a migration that has not ended is in progress, even while it is paused.
+    """
     found = {_state_exit(view.rollout)}
     if view.next_revision is not None:
-        found.add(exits.of_sync(view.next_revision.sync))
-    return next((one for one in exits.WORST_FIRST if one in found), exits.Exit.UNEXPECTED)
+        found |= {exits.of_sync(view.next_revision.sync), exits.of_steps(view.next_revision.state)}
+    if view.migration:
+        found.add(exits.Exit.TIMED_OUT)
+    return exits.worst(found)
 
 
 def of_rollout(

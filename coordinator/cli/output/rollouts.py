@@ -26,11 +26,15 @@ def glance(view: base.RolloutView, elapsed_s: float) -> str:
     return f"{line}, {view.state}" + (f"; {offline} offline" if offline and view.state != "converged" else "")
 
 
-def closing(view: base.RolloutView) -> str:
-    """Return a line such as `converged: revision 42, 2 sites, 6 servers, 11 roles, 840 ms (6/6 servers ready)`."""
+def closing(view: base.RolloutView, took_s: float | None = None) -> str:
+    """Return a line such as `converged: revision 42, 2 sites, 6 servers, 11 roles, 840 ms (6/6 servers ready)`.
+
+    The view only times the last step of a rollout, so `took_s` gives the duration of a rollout with several steps.
+    """
+    took_ms = _took_ms(view) if took_s is None else took_s * 1000
     line = (
         f"{view.state}: revision {view.version.revision}, {printing.count(view.sites, 'site')}, "
-        f"{printing.count(view.asked, 'server')}, {printing.count(view.roles, 'role')}, {_took_ms(view):.0f} ms "
+        f"{printing.count(view.asked, 'server')}, {printing.count(view.roles, 'role')}, {took_ms:.0f} ms "
         f"({numbers(view)})"
     )
     if view.state in {"failed", "running", "aborted"} and view.blocking:
@@ -42,8 +46,15 @@ def closing(view: base.RolloutView) -> str:
     return line
 
 
+def waits_for_windows(view: base.RolloutView) -> bool:
+    """Return whether closed maintenance windows are all that delays the reachable servers."""
+    return 0 < view.waiting_for_window == view.reachable - view.ready
+
+
 def ways_on(view: base.RolloutView, undo: str = "tiercast rollback") -> str:
-    """Return the commands to run after a failure, or an empty string if the rollout has not failed."""
+    """Return the commands to run after a failure or to override a window, and otherwise an empty string."""
+    if waits_for_windows(view):
+        return "to restart the waiting servers now, run `tiercast rollout resume --now`"
     if view.state != "failed" or not view.blocking:
         return ""
     return (

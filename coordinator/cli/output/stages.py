@@ -9,6 +9,7 @@ from coordinator.support import wording
 
 HEAD = ("STAGE", "STATE", "SERVERS", "UPDATED", "READY", "OFFLINE", "NAMES")
 IN_PROGRESS = frozenset({"running", "paused", "stopped"})
+_ABOUT_SERVERS = frozenset({"servers", "reconnect", "pilot", "recovery", "turn", "window"})
 
 
 def headline(view: stages.StagesView) -> str:
@@ -28,7 +29,11 @@ def headline(view: stages.StagesView) -> str:
 def progress(view: stages.StagesView) -> str:
     """Return the progress line for a user who is waiting."""
     stage = view.stages[view.stage - 1]
-    line = f"stage {view.stage} of {len(view.stages)} ({stage.stage}): {stage.ready}/{stage.servers} servers ready"
+    counted = (
+        [stage] if stage.ready < stage.servers else view.stages[: view.stage]
+    )  # an earlier stage may be the cause
+    ready, total = sum(one.ready for one in counted), sum(one.servers for one in counted)
+    line = f"stage {view.stage} of {len(view.stages)} ({stage.stage}): {ready}/{total} servers ready"
     return "; ".join(
         filter(None, (line, _reason(view), wording.listing(_downloads(view), 1, separator="; ")))
     )
@@ -36,7 +41,9 @@ def progress(view: stages.StagesView) -> str:
 
 def _reason(view: stages.StagesView) -> str:
     """Return the reason, unless it names servers that have become ready since the coordinator's last decision."""
-    is_outdated = view.waiting_for == "servers" and all(stage.ready == stage.running for stage in view.stages)
+    begun = view.stages[: view.stage]
+    is_outdated = view.waiting_for in _ABOUT_SERVERS and all(stage.ready == stage.servers for stage in begun)
+    is_outdated |= view.waiting_for == "servers" and all(stage.ready == stage.running for stage in begun)
     return "" if is_outdated else view.reason
 
 

@@ -120,6 +120,7 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     if saved is not None:
         planned = saved.planned
         plan_file.check(saved, choice.if_revision)
+        rollout = rollout if ways["prepare"] else rollout_options.with_saved(rollout, saved.rollout)
         if not choice.yes and not choice.dry_run and not agrees(console, planned, choice, verb):
             return exits.Exit.OK
     elif not choice.yes and not choice.dry_run:
@@ -142,7 +143,6 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     if saved is not None and saved.verdict == plan_file.STEPS:
         request.setdefault("steps", in_steps.ALL)
     change = Change(console, client, choice, whole if choice.dry_run or ways["prepare"] else SINCE, planned)
-    change.confirm_s = rollout.get("confirm_s", 0.0)
     if ways["prepare"]:
         return change.prepare(request, named)
     return change.carry_out(f"{api_client.CFG}/apply", request, named)
@@ -312,11 +312,16 @@ def _for_an_older_system(ask: api_client.Ask, refused: errors.TiercastError) -> 
     return msgspec.structs.replace(ask, body=msgspec.json.encode(request))
 
 
+def _has_timeout() -> bool:
+    """Return whether the user has set `--timeout`, which makes the command wait for maintenance windows too."""
+    return (
+        click.get_current_context().get_parameter_source("timeout") is click.core.ParameterSource.COMMANDLINE
+    )
+
+
 class Change:
     """Sends one change and waits for its rollout."""
 
-    confirm_s = 0.0
-    """The time within which the change must be confirmed."""
     undo = "tiercast rollback"
     """The command that is suggested if the rollout fails."""
 
@@ -337,6 +342,9 @@ class Change:
         self._client = client
         self._choice = choice
         self._whole = whole
+        self._confirm_s = 0.0
+        self._began: float | None = None
+        """The monotonic time at which a rollout with several steps began."""
 
     def carry_out(
         self,
@@ -358,6 +366,7 @@ class Change:
 
     def send(self, path: str, request: dict[str, Any], named: sources.Named) -> api_client.Answer:
         """Send a request, and repeat it if the response is lost."""
+        self._confirm_s = request.get("confirm_s", 0.0)
         return self._sent(
             api_client.post(path, msgspec.json.encode(request), self._console.random.token(16)), named
         )
@@ -374,8 +383,8 @@ class Change:
 
     def _followed(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Wait for whatever the change has started."""
-        if self.confirm_s and not (applied.unchanged or self._choice.dry_run):
-            allowed = durations.written(self.confirm_s)
+        if self._confirm_s and not (applied.unchanged or self._choice.dry_run):
+            allowed = durations.written(self._confirm_s)
             self._console.message(
                 f"the change is reverted unless you run `tiercast rollout confirm` within {allowed}"
             )
@@ -410,12 +419,13 @@ class Change:
         if self._choice.level is rollout_wait.Level.NONE:
             return self._without(answer, f"started: migration {applied.migration}")
         waiter = migration_wait.Waiter(self._console, self._client, applied.migration, applied.version)
+        self._began = self._console.clock.monotonic()
         waited = waiter.wait(self._choice.level, self._choice.timeout)
         rollout = waited.rollout
         line = (
             waited.line(self._console.clock.wall())
             if rollout is None or rollout.view is None
-            else rollouts.closing(rollout.view)
+            else self._closing(rollout.view)
         )
         self._print(answer.body, b"null" if rollout is None else rollout.body, line, waited.body)
         return waited.exit
@@ -428,16 +438,15 @@ class Change:
         self._console.message(f"{action} {kind} of revision {revision}; follow it with `tiercast rollout`")
         if choice.level is rollout_wait.Level.NONE or choice.dry_run:
             return self._without(answer, f"started: {kind} of revision {revision}")
-        deadline = clock.monotonic() + choice.timeout
-        has_timeout = (
-            click.get_current_context().get_parameter_source("timeout")
-            is click.core.ParameterSource.COMMANDLINE
-        )
+        self._began = clock.monotonic()
+        deadline = self._began + choice.timeout
         waiter = stages_wait.Waiter(self._console, self._client, revision, any_kind=applied.auto_revert)
-        code, rollout = waiter.wait(choice.level, choice.timeout, for_window=has_timeout)
+        code, rollout = waiter.wait(choice.timeout, for_window=_has_timeout())
         if not rollout:
             self._print(answer.body, b"null", f"the rollout of revision {revision} is not complete")
             return code
+        if applied.unchanged:  # the command has joined a rollout that began earlier
+            self._began = min(self._began, clock.monotonic() - (clock.wall() - waiter.started))
         remaining_s = max(1.0, deadline - clock.monotonic())
         return self._awaited(answer, msgspec.structs.replace(applied, rollout=rollout), timeout_s=remaining_s)
 
@@ -516,10 +525,10 @@ class Change:
         before: str = "",
         timeout_s: float | None = None,
     ) -> int:
-        waiter = rollout_wait.Waiter(self._console, self._client, applied.rollout)
+        waiter = rollout_wait.Waiter(self._console, self._client, applied.rollout, for_window=_has_timeout())
         waited = waiter.wait(self._choice.level, self._choice.timeout if timeout_s is None else timeout_s)
         line = (
-            rollouts.closing(waited.view)
+            self._closing(waited.view)
             if waited.view
             else f"no answer about rollout {applied.rollout} in time"
         )
@@ -531,6 +540,11 @@ class Change:
                 f"still running; the rollout continues: tiercast status {applied.rollout} -w"
             )
         return waited.exit
+
+    def _closing(self, view: base.RolloutView) -> str:
+        return rollouts.closing(
+            view, None if self._began is None else self._console.clock.monotonic() - self._began
+        )
 
     def _print(self, applied: bytes, rollout: bytes, line: str, migration: bytes = b"") -> None:
         parts = {"applied": msgspec.Raw(applied), "rollout": msgspec.Raw(rollout)}

@@ -13,7 +13,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import exits, options, session, sources
-from coordinator.cli.commands.configuration import apply, in_steps, plan
+from coordinator.cli.commands.configuration import apply, in_steps, rollout_options
 from coordinator.cli.http import api_client
 from coordinator.cli.output import document_text, findings, printing
 from coordinator.cli.text_editor import Texts
@@ -26,6 +26,7 @@ _MUST_WAIT = "if your editor opens its own window, make it wait until the file i
 @click.command(
     epilog=options.examples("tiercast edit", "EDITOR='code --wait' tiercast edit -m 'more memory'")
 )
+@rollout_options.given
 @options.wait
 @options.timeout
 @options.allow_removals
@@ -41,6 +42,7 @@ def edit(**given: Any) -> int:  # noqa: ANN401 click's options, each typed where
     since the document was opened.
     """
     console = session.current()
+    rollout = rollout_options.fields(given)
     choice = msgspec.convert({**given, "if_revision": None, "dry_run": False}, apply.Choice)
     apply.must_be_able_to_ask(console, choice)
     client = console.client()
@@ -48,7 +50,7 @@ def edit(**given: Any) -> int:  # noqa: ANN401 click's options, each typed where
     assert active.revision is not None, "one is active"
     texts = Texts(console, _files(active))
     try:
-        return _edited(console, client, choice, (active.revision, texts))
+        return _edited(console, client, choice, (active.revision, texts), rollout)
     except (errors.TiercastError, KeyboardInterrupt):
         if not texts.changed:
             texts.remove()
@@ -72,6 +74,7 @@ def _edited(
     client: api_client.Client,
     choice: apply.Choice,
     fetched: tuple[base.RevisionView, Texts],
+    rollout: dict[str, Any],
 ) -> int:
     """Open the editor repeatedly until the text is applied or the user gives up, and return the exit code."""
     active, texts = fetched
@@ -89,7 +92,7 @@ def _edited(
             raise rejection
         named = sources.Named(files=texts.files)
         try:
-            planned = _planned(client, named)
+            planned = apply.planned_by(client, named, rollout)
         except findings.InvalidError as invalid:
             console.message(findings.lines(invalid.findings, invalid.texts))
             rejection = invalid
@@ -108,14 +111,7 @@ def _edited(
         if not choice.yes and not apply.agrees(console, planned, choice):
             console.message(f"your text is saved in {texts.folder}")
             return exits.Exit.OK
-        return _applied(console, client, choice, (active, texts), planned)
-
-
-def _planned(client: api_client.Client, named: sources.Named) -> base.Planned:
-    body = msgspec.json.encode({"source": named})
-    headers = {"Content-Type": api_client.JSON}
-    ask = api_client.Ask(method="POST", path=f"{api_client.CFG}/plan", body=body, headers=headers)
-    return plan.judged(client, ask, named).as_(base.Planned)
+        return _applied(console, client, choice, (active, texts), planned, rollout)
 
 
 def _applied(
@@ -124,6 +120,7 @@ def _applied(
     choice: apply.Choice,
     fetched: tuple[base.RevisionView, Texts],
     planned: base.Planned,
+    rollout: dict[str, Any],
 ) -> int:
     active, texts = fetched
     named = sources.Named(files=texts.files)
@@ -134,6 +131,7 @@ def _applied(
         "if_base_digest": active.digest,
         "message": choice.message,
         "allow_removals": choice.removing,
+        **rollout,
     }
     if not choice.yes:
         request |= in_steps.fields(planned, choice.step, choice.strand)

@@ -67,10 +67,12 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
     if planned.findings:
         console.message(findings.lines(planned.findings, named.texts))
     if out:
-        plan_file.write(out, plan_file.saved(planned, named))
+        plan_file.write(out, plan_file.saved(planned, named, rollout_options.to_save(rollout)))
     if planned.steps or planned.verdict not in {"unchanged", "refused"}:
-        line = shlex.quote(out) if out else f"{shlex.join(source)} --if-revision {planned.base.revision}"
-        console.message(f"apply: tiercast apply {line}{rollout_options.as_typed(rollout)}")
+        line = (
+            f"{shlex.join(source)} --if-revision {planned.base.revision}{rollout_options.as_typed(rollout)}"
+        )
+        console.message(f"apply: tiercast apply {shlex.quote(out) if out else line}")
     return _exit_of(plan_file.verdict(planned), wanted.detailed_exitcode)
 
 

@@ -81,7 +81,9 @@ def _steering(action: apitypes_stages.Action, text: str) -> click.Command:
         return _print(console, response, form)
 
     if action == "resume":
-        steer = click.option("--now", is_flag=True, help="Ignore the maintenance window from now on.")(steer)
+        steer = click.option(
+            "--now", is_flag=True, help="Restart the servers that wait for their maintenance window now."
+        )(steer)
     examples = options.examples(f"tiercast rollout {action}", f"tiercast rollout {action} --revision 43")
     return click.command(action, help=text, epilog=examples)(steer)
 
@@ -120,13 +122,29 @@ def show_status(which: str, form: str, *, exit_code: bool, watch: bool) -> int:
     """
     console = session.current()
     client = console.client()
-    if which == "active" and form == "table":
-        with contextlib.suppress(errors.TiercastError):  # the request below reports any real problem
-            response = stages_wait.current(client)
-            view = response.as_(apitypes_stages.StagesView)
-            if view.state in stages_text.IN_PROGRESS and not view.outcome:
-                _print(console, response, form)
-    return status.of_rollout(console, client, which, (form, watch, exit_code))
+    response = _in_progress(client) if which == "active" and (form == "table" or exit_code) else None
+    if response is not None and form == "table":
+        _print(console, response, form)
+    code = status.of_rollout(console, client, which, (form, watch, exit_code))
+    if response is not None and watch and exit_code:
+        response = _in_progress(client)
+    if response is None or not exit_code or code == exits.Exit.INTERRUPTED:
+        return code
+    view = response.as_(apitypes_stages.StagesView)
+    is_stepping = (
+        view.migration is not None or len(view.stages) > 1 or view.waiting_for not in {"", "confirmation"}
+    )
+    return exits.worst({code, exits.of_steps(view.state)}) if is_stepping else code
+
+
+def _in_progress(client: api_client.Client) -> api_client.Answer | None:
+    """Return the current rollout if it has steps left. Errors are left to the caller's next request."""
+    with contextlib.suppress(errors.TiercastError):
+        response = stages_wait.current(client)
+        view = response.as_(apitypes_stages.StagesView)
+        if view.state in stages_text.IN_PROGRESS and not view.outcome:
+            return response
+    return None
 
 
 @rollout.command(

@@ -1,4 +1,4 @@
-"""The options of `apply` and `plan` that say how a change is rolled out."""
+"""The options of `apply`, `plan` and `edit` that say how a change is rolled out."""
 
 import shlex
 from typing import Any
@@ -25,7 +25,7 @@ _OPTIONS = (
     click.option("--keep", type=click.IntRange(min=0), default=None, metavar="N",
                  help="Keep N replicas of each template up while the others restart [default: 1]."),
     click.option("--keep-per", type=click.Choice(["system", "site"]), default=None,
-                 help="Count those replicas in the whole system or at each site [default: site with --by site]."),
+                 help="Count those replicas in the whole system or at each site [default: N in the system and 1 at each site; site with --by site]."),
     click.option("--auto-revert", is_flag=True, help="Revert the change automatically if a server fails."),
     click.option("--confirm", "confirm_s", type=options.Duration(), default=None, metavar="TIME",
                  help="Revert the change unless `tiercast rollout confirm` is run within this time."),
@@ -83,6 +83,26 @@ def _check(request: dict[str, Any], *, runs: bool) -> None:
     is_gradual = not request.keys().isdisjoint({"stages", "by", "window", "confirm_s"})
     if not is_gradual and ("keep" in request or ("stage_s" in request and "auto_revert" not in request)):
         raise errors.UsageError("--stage-time and --keep need --stages", hint="--stages 1,10%,rest")
+
+
+def to_save(request: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields that a plan file stores. Stages from the environment belong to the machine, not to the plan."""
+    omitted = {"stages", "stages_default"} if request.get("stages_default") else set()
+    return {name: value for name, value in request.items() if name not in omitted}
+
+
+def with_saved(request: dict[str, Any], saved: dict[str, Any]) -> dict[str, Any]:
+    """Add the options of a plan file to those of the command. Raises `UsageError` if they contradict each other."""
+    hint = "run `tiercast plan --out` again with the options that you want"
+    if unknown := sorted(saved.keys() - {"stages", *_FIELDS}):
+        raise errors.UsageError(f"the plan has an unknown rollout option: {unknown[0][:64]}", hint=hint)
+    request = to_save(request) if saved.keys() & {"stages", "at_once"} else request
+    if different := {name: value for name, value in request.items() if saved.get(name, value) != value}:
+        raise errors.UsageError(
+            f"the plan was saved with other rollout options than{as_typed(different)}", hint=hint
+        )
+    _check(saved | request, runs=True)
+    return saved | request
 
 
 def as_typed(request: dict[str, Any]) -> str:

@@ -132,3 +132,9 @@ def test_a_saved_text_that_cannot_be_decoded_is_kept(driven, tmp_path):
     folder = pathlib.Path(re.search(r"is saved in (\S+)", done.talk)[1])
     assert (done.exit, (folder / "two-sites.yaml").read_bytes()) == (64, b"caf\xe9: 1")
     shutil.rmtree(folder)
+
+
+def test_an_edit_takes_rollout_options(driven, tmp_path):
+    editor(driven, tmp_path, "text = text.replace('web9', 'web1')")
+    assert driven.run("edit", "--yes", "--stages", "1,rest").exit == 0
+    assert [driven.system.request(verb).stages for verb in (Verb.PLAN, Verb.APPLY)] == [("1", "rest")] * 2

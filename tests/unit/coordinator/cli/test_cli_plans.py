@@ -52,7 +52,7 @@ def test_a_plan_is_not_applied_without_a_word(driven: terminal.Terminal) -> None
 @pytest.mark.parametrize(
     ("text", "exit_code", "told"),
     [
-        ('{"tiercast_plan":2}', 64, "written by a newer version"),
+        ('{"tiercast_plan":3}', 64, "written by a newer version"),
         ('{"tiercast_plan":', 64, "is damaged"),
         ('{"tiercast_plan":"x"}', 64, "is damaged"),
     ],
@@ -67,7 +67,7 @@ def test_a_plan_that_is_none_is_told_so(
 
 def test_a_plan_of_another_version_is_told_so(driven: terminal.Terminal) -> None:
     plain = json.loads(pathlib.Path("change.plan").read_text())
-    pathlib.Path("new.plan").write_text(json.dumps({**plain, "tiercast_plan": 2}, separators=(",", ":")))
+    pathlib.Path("new.plan").write_text(json.dumps({**plain, "tiercast_plan": 3}, separators=(",", ":")))
     done = driven.run("apply", "new.plan", "--yes")
     assert (done.exit, "written by a newer version" in done.talk) == (64, True)
 
@@ -82,3 +82,14 @@ def test_a_refused_plan_is_never_sent(driven: terminal.Terminal) -> None:
 def test_a_plan_that_cannot_be_written_says_so(driven: terminal.Terminal) -> None:
     done = driven.run("plan", "system.yaml", "--out", "nowhere/change.plan")
     assert (done.exit, "there is no directory" in done.talk) == (64, True)
+
+
+def test_a_plan_is_applied_with_its_rollout_options(driven: terminal.Terminal) -> None:
+    driven.run("plan", "system.yaml", "--out", "staged.plan", "--stages", "1,rest", "--stage-time", "2m")
+    assert json.loads(pathlib.Path("staged.plan").read_text())["tiercast_plan"] == 2, "0.2.0 must reject it"
+    done = driven.run("apply", "staged.plan", "--yes", "--stages", "2,rest")
+    assert (done.exit, "other rollout options than --stages 2,rest" in done.talk) == (64, True)
+    driven.environment["TIERCAST_STAGES"] = "5,rest"
+    assert driven.run("apply", "staged.plan", "--yes", "--replace").exit == 0
+    asked = driven.system.request(Verb.APPLY)
+    assert (asked.stages, asked.stage_s, asked.replace) == (("1", "rest"), 120.0, True)

@@ -9,7 +9,8 @@ import pytest
 from coordinator import errors, names
 from coordinator.apitypes import base
 from coordinator.cli import rollout_wait
-from tests.support import fake_mic, terminal
+from coordinator.cli.output import stages
+from tests.support import fake_mic, fake_mic_holds, terminal
 
 ROLLOUT = base.Verb.ROLLOUT
 LOST = errors.UnreachableError("no answer from https://127.0.0.1:8443: connection refused")
@@ -189,3 +190,37 @@ def test_a_rollback_passes_over_what_failed_and_says_so(driven: terminal.Termina
     done = driven.run("rollback", "--to", "42", "--yes")
     assert "back to revision 42 (failed)" in done.talk
     assert "skipped" not in done.talk
+
+
+def test_a_closed_window_ends_the_wait_unless_a_timeout_is_given(driven):
+    waiting = msgspec.structs.replace(RUNNING, ready=5, waiting_for_window=1)
+    driven.system.answers[ROLLOUT] = [waiting, fake_mic.rollout()]
+    done = applied(driven)
+    assert (done.exit, "tiercast rollout resume --now" in done.talk) == (6, True)
+    driven.system.answers[ROLLOUT] = [waiting, fake_mic.rollout()]
+    assert applied(driven, "--timeout", "12h").exit == 0
+
+
+@pytest.mark.parametrize(("state", "code"), [("running", 6), ("paused", 6), ("stopped", 5)])
+def test_an_unfinished_staged_rollout_is_not_converged(driven, state, code):
+    canaries = base.NextRevision(names.Version(1, 43), state, "converged", 1, 1, 1)
+    driven.system.answers |= {
+        base.Verb.STATUS: msgspec.structs.replace(
+            fake_mic.STATUS, rollout=fake_mic.rollout(), next_revision=canaries
+        ),
+        base.Verb.STAGES: msgspec.structs.replace(fake_mic_holds.STAGED, state=state),
+        ROLLOUT: fake_mic.rollout(),
+    }
+    assert [driven.run(*words, "--exit-code").exit for words in (["status"], ["rollout", "status"])] == [
+        code
+    ] * 2
+
+
+@pytest.mark.parametrize(
+    ("first_ready", "ending"), [(0, "2/3 servers ready; waiting for n1"), (1, "3/3 servers ready")]
+)
+def test_the_progress_never_waits_for_a_server_that_it_counts_as_ready(first_ready, ending):
+    replace, (first, second, rest) = msgspec.structs.replace, fake_mic_holds.STAGED.stages
+    counted = (replace(first, ready=first_ready), replace(second, ready=2), rest)
+    view = replace(fake_mic_holds.STAGED, stages=counted, waiting_for="reconnect", reason="waiting for n1")
+    assert stages.progress(view).endswith(ending)

@@ -62,7 +62,7 @@ READERS: dict[str, tuple[bytes, Callable[[pathlib.Path], Any]]] = {
     ),
     "store.json": (b'{"format": 2, "engines": []}', lambda place: engine.load(disk.DirectoryDisk(place))),
     "saved.plan": (
-        b'{"tiercast_plan": 2, "steps": []}',
+        b'{"tiercast_plan": 3, "steps": []}',
         lambda place: plan_file.read([str(place / "saved.plan")]),
     ),
     "members.file": (later(), lambda place: handover.decode(_read(place, "members.file"))),
