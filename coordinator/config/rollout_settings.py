@@ -117,6 +117,11 @@ def zone_name(document: model.Document, site: names.SiteName) -> str:
     return ("" if entry is None else entry.timezone or entry.labels.get(TIMEZONE_LABEL, "")) or UTC
 
 
+def timezone(document: model.Document, site: names.SiteName) -> dt.tzinfo:
+    """Return the time zone of a site, or UTC if this machine does not know that zone."""
+    return zone_named(zone_name(document, site)) or dt.UTC
+
+
 def of(document: model.Document) -> model.Rollout:
     """Return the rollout settings of a document."""
     if document.rollout is not None:

@@ -176,6 +176,7 @@ _MSGPACK: dict[str, Any] = {
     "ledger head": ledger._Head,
     "ledger boot counter": int,
     "ledger trial": effective.Began,
+    "ledger kept revision": effective.Kept,
     "authority": authority.Authority,
     "renewed identity": tuple[bytes, bytes, bytes],
     "seed": bootstrap._File,

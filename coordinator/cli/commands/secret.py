@@ -74,7 +74,7 @@ def put(name: str, misplaced: tuple[str, ...], file: str | None, *, generate: bo
     value = _generated() if generate else _read(console, name, file)
     request = {"name": name, "value": value, "message": choice.message, "dry_run": choice.dry_run, **rollout}
     change = apply.Change(console, client, msgspec.structs.replace(choice, yes=False), apply.SINCE)
-    change.confirm_s, change.undo = rollout.get("confirm_s", 0.0), apply.ABORT
+    change.undo = apply.ABORT
     answer = change.send(SECRETS, request, sources.Named())
     stored = answer.as_(secrets.Stored)
     verb = "already has this value as" if stored.unchanged else "would get" if choice.dry_run else "now has"

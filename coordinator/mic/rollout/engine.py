@@ -82,7 +82,7 @@ async def _activate(txn: transaction.Transaction, record: Record, revision: tran
 
 def _window(txn: transaction.Transaction, record: Record) -> objects.Window | None:
     """Return the maintenance window of the rollout. The servers that the target holds back stay held."""
-    return strategy.window(record, txn.target.window and txn.target.window.hold)
+    return strategy.window(record, None if txn.target.window is None else txn.target.window.hold)
 
 
 def _note_offline(txn: transaction.Transaction, record: Record) -> Record:

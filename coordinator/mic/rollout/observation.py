@@ -290,7 +290,9 @@ async def _servers_can_run_it(
             causes = "; ".join(trouble.message for trouble in server.troubles)
             return decide.Stop(f"{server.server} ({server.site}) cannot run the revision: {causes}")
     if rollout_record.Precondition.DOWNLOAD in record.steps[record.step].preconditions:
-        affected = {server.name: server.id for server in observed.servers.values() if server.is_online}
+        affected: dict[str, names.ServerId] = {
+            server.name: server.id for server in observed.servers.values() if server.is_online
+        }
         for server in prepare_status.servers(ctx, ctx.state.prepared):
             if server.state == "coming" and server.server in affected:
                 text = f"waiting for {server.server} ({server.site}): {server.reason or 'downloading the revision'}"
