@@ -93,7 +93,7 @@ def _applied(demo: story.Story, number: int, *, disturbed: bool) -> float:
 
 
 def _edited(text: str, mark: str) -> str:
-    """The document with all greetings changed."""
+    """Return the document with all greetings changed."""
     return text.replace(_GREETING, f"{_GREETING}{mark} ")
 
 
@@ -111,7 +111,9 @@ def _disturb(world: cluster.World, number: int) -> None:
 
 
 def _converged_ms(text: str) -> float:
-    """The convergence time of the active rollout. Raises `UnseenError`."""
+    """Return the convergence time of the active rollout. Raises `UnseenError` if the expected result is not
+    observed.
+    """
     data: dict[str, Any] = json.loads(text)
     after = data.get("rollout", {}).get("converged_after_ms")
     if after is None:

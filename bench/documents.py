@@ -96,7 +96,7 @@ _Act = Callable[[], Mapping[str, float]]
 
 
 def _acts(before: model.Document, path: pathlib.Path) -> Mapping[str, _Act]:
-    """The operations on a document in this process, by name."""
+    """Return the operations on a document in this process, by name."""
     known, after = role_types.load(), workload.touched(before)
     findings = [finding for finding in validation.validate(before, known) if finding.severity == "error"]
     assert not findings, f"the workload is not valid: {findings[0].message}"

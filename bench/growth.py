@@ -150,7 +150,7 @@ def _wish(point: Point, *, both: bool, asked: dict[str, object]) -> run.ChangeRe
 async def _measured(
     wishes: Sequence[run.ChangeRequest],
 ) -> AsyncGenerator[results.Result | results.Missing, None]:
-    """The results, point after point."""
+    """Yield the results, point after point."""
     for number, wish in enumerate(wishes, 1):
         size = results.size(wish.document_bytes)
         place = f"point {number} of {len(wishes)}: {wish.agents} servers, {wish.sites} sites, {size}"

@@ -86,7 +86,7 @@ def _version(words: str) -> str:
 
 
 def words(where: Machine) -> str:
-    """The description in one line, without the other programs."""
+    """Return the description in one line, without the other programs."""
     day = f"{where.day}: " if where.day else ""
     return (
         f"{day}{where.machine}, {where.cores} cores, {where.memory_bytes / 2**30:.0f} GiB, Linux {where.kernel}, "

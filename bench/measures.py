@@ -56,17 +56,17 @@ class Measure(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def line(measure: Measure) -> str:
-    """The figure in the format of saved results."""
+    """Return the figure in the format of saved results."""
     return msgspec.json.encode(measure).decode()
 
 
 def comparable(figures: Iterable[Measure], revisions: Iterable[results.Result]) -> Sequence[Measure]:
-    """The median of each figure, in the order of their first appearance, those of revisions last."""
+    """Return the median of each figure, in the order of their first appearance, those of revisions last."""
     return [*medians(figures), *_of_rows(results.rows(revisions))]
 
 
 def medians(figures: Iterable[Measure]) -> Sequence[Measure]:
-    """The median for each key."""
+    """Return the median for each key."""
     result: dict[tuple[str, str, str], list[Measure]] = {}
     for figure in figures:
         result.setdefault(figure.key, []).append(figure)

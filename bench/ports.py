@@ -14,7 +14,7 @@ _count = itertools.count(os.getpid() * _STEP)
 
 
 def free(host: str = "127.0.0.1") -> int:
-    """A port on which no process listens."""
+    """Return a port on which no process listens."""
     for number in itertools.islice(_count, LAST - FIRST):
         port = FIRST + number % (LAST - FIRST)
         try:

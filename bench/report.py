@@ -80,7 +80,7 @@ def _revisions(rows: Sequence[results.Row]) -> Sequence[str]:
 
 
 def grown(rows: Sequence[results.Row]) -> Sequence[str]:
-    """One table per series, with a sentence that summarises it."""
+    """Return one table per series, with a sentence that summarises it."""
     lines: list[str] = []
     for curve in growth_series.series_of(rows):
         lines.append(curve.title)

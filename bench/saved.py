@@ -25,7 +25,7 @@ class Saved(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read(paths: Iterable[pathlib.Path]) -> Saved:
-    """The content of all files together. Raises `UsageError` with the name of a file that has no results."""
+    """Return the content of all files together. Raises `UsageError` with the name of a file that has no results."""
     parts = [_part(path) for path in paths]
     return Saved(
         revisions=[result for part in parts for result in part.revisions],

@@ -97,7 +97,7 @@ def lines(directory: pathlib.Path | None, figures: Iterable[measures.Measure]) -
 
 
 def run(shown: Showing, items: AsyncGenerator[Item, None]) -> int:
-    """Run an asynchronous benchmark and show its figures; returns the exit status."""
+    """Run an asynchronous benchmark and show its figures, and return the exit status."""
     try:
         return asyncio.run(_followed(shown, items))
     except KeyboardInterrupt:  # a second Ctrl-C during the clean-up: the programs end with this process
@@ -128,7 +128,7 @@ async def _followed(shown: Showing, items: AsyncGenerator[Item, None]) -> int:
 
 
 def drain(shown: Showing, items: Iterable[Item]) -> int:
-    """Run a synchronous benchmark and show its figures; returns the exit status."""
+    """Run a synchronous benchmark and show its figures, and return the exit status."""
     try:
         shown.begin()
         for measure in items:

@@ -36,10 +36,10 @@ ICS = ((FIRST.address, limits.PORT_IC), (PLACES["n1"].address, limits.PORT_IC))
 
 
 def of_site(site: str) -> tuple[Place, ...]:
-    """The servers of a site."""
+    """Return the servers of a site."""
     return tuple(place for place in PLACES.values() if place.site == site)
 
 
 def document() -> pathlib.Path:
-    """The example document, unchanged."""
+    """Return the example document, unchanged."""
     return examples.folder() / "two-sites.yaml"

@@ -76,7 +76,9 @@ def document() -> str:
 
 
 def start(demo: story.Story) -> None:
-    """Start the chain, and then take one branch offline. Raises `UnseenError`."""
+    """Start the chain, and then take one branch offline. Raises `UnseenError` if the expected result is not
+    observed.
+    """
     world, first = demo.world, HEAD_OFFICE
     with demo.show.step("start the head office"):
         words = ("--name", first.name, "--address", first.address, "--site", first.site)
@@ -110,7 +112,9 @@ def _store_examples(demo: story.Story) -> None:
 
 
 def open_web_ui(world: cluster.World, console: output.Show) -> None:
-    """Open the web UI in a browser, or print a login link if there is no browser. Raises `UnseenError`."""
+    """Open the web UI in a browser, or print a login link if there is no browser. Raises `UnseenError` if the
+    expected result is not observed.
+    """
     link = story.good(world.run("web", "--print")).out.strip()
     try:
         opened = webbrowser.open(link)

@@ -18,7 +18,7 @@ LOOK_S = 0.01
 
 
 def belonging(directory: pathlib.Path) -> list[observe.Process]:
-    """All running processes that belong to the directory, except this one."""
+    """Return all running processes that belong to the directory, except this one."""
     return [
         observe.Process(stat.pid, stat.start_ticks)
         for stat in procfs.processes()
@@ -34,7 +34,9 @@ def is_fork_server(pid: int) -> bool:
 
 
 def sweep(directory: pathlib.Path) -> int:
-    """Kill all processes that belong to the directory until none is left; returns their number. Raises `UnseenError`."""
+    """Kill all processes that belong to the directory until none is left, and return their number. Raises
+    `UnseenError` if the expected result is not observed.
+    """
     until = time.monotonic() + GONE_S
     ended: set[observe.Process] = set()
     while left := {*belonging(directory), *filter(_runs, ended)}:

@@ -219,7 +219,7 @@ class World:
         return loud or [self.log(name) for name in self._places]
 
     def log_ends(self, lines: int) -> str:
-        """The last lines of each of these logs."""
+        """Return the last lines of each of these logs."""
         return "\n".join(
             f"--- {log}\n" + "\n".join(_read(log).decode(errors="replace").splitlines()[-lines:])
             for log in self.telling_logs()

@@ -138,6 +138,6 @@ def edited(text: str, edits: Sequence[Edit]) -> str:
 
 
 def differing(old: str, new: str) -> list[str]:
-    """The lines that differ, marked + and -."""
+    """Return the lines that differ, marked + and -."""
     lines = difflib.unified_diff(old.splitlines(), new.splitlines(), n=0, lineterm="")
     return [line for line in lines if line[0] in "+-" and not line.startswith(("+++", "---"))]

@@ -77,7 +77,7 @@ def start(world: demo_cluster.World, kind: Kind) -> None:
 
 
 def leads(kind: Kind) -> bool:
-    """Whether every member knows a leader."""
+    """Return whether every member knows a leader."""
     return all(_follows(host) for host in _HOSTS[: _MEMBERS[kind]])
 
 

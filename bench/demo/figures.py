@@ -12,7 +12,9 @@ _CONVERGED = re.compile(r", (\d+) ms \(")
 
 
 def show(position: story.Story) -> None:
-    """Show the memory use and the speed of the running system. Raises `UnseenError`."""
+    """Show the memory use and the speed of the running system. Raises `UnseenError` if the expected result is not
+    observed.
+    """
     greeter = documents.CORRECTED.programs["greetc2"]
     server = addresses.PLACES[greeter.server]
     processes = {

@@ -39,7 +39,7 @@ class Process(msgspec.Struct, frozen=True):
 
 
 def line(address: str, port: int) -> str:
-    """The line that a greeter sends. Raises `OSError`."""
+    """Return the line that a greeter sends. Raises `OSError` on failure."""
     with socket.create_connection((address, port), TIMEOUT_S) as connected:
         data = b""
         while piece := connected.recv(4096):
@@ -48,7 +48,7 @@ def line(address: str, port: int) -> str:
 
 
 def page(address: str, port: int) -> str:
-    """The first page of a web server. Raises `OSError`."""
+    """Return the first page of a web server. Raises `OSError` on failure."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     try:
         with opener.open(f"http://{address}:{port}/", timeout=TIMEOUT_S) as answer:
@@ -59,7 +59,7 @@ def page(address: str, port: int) -> str:
 
 
 def answer(program: documents.Program) -> str:
-    """The output of a running program. Raises `OSError`."""
+    """Return the output of a running program. Raises `OSError` on failure."""
     address = addresses.PLACES[program.server].address
     match program:
         case documents.Greeter():

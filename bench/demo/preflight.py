@@ -28,7 +28,7 @@ def check(kind: engine.Kind = engine.Kind.RAFT) -> None:
 
 
 def needed() -> set[observe.Endpoint]:
-    """Every address and port on which the demo will listen."""
+    """Return every address and port on which the demo will listen."""
     wanted = {(server.address, limits.PORT_SHELL) for server in addresses.PLACES.values()}
     wanted |= {addresses.MIC, addresses.WS, (addresses.FIRST.address, limits.PORT_RAFT), *addresses.ICS}
     for edition in (documents.EXAMPLE, documents.CHANGE, documents.WITHOUT_NORTH, documents.CORRECTED):

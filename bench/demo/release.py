@@ -34,7 +34,7 @@ _EDITS = {
 
 
 def ship(position: story.Story, first_revision: int) -> None:
-    """Upload and apply both releases. Raises `UnseenError`."""
+    """Upload and apply both releases. Raises `UnseenError` if the expected result is not observed."""
     with position.show.step("ship an application to north, and then an update: `artifact put`, `apply`"):
         for revision, (version, edits) in enumerate(_EDITS.items(), first_revision):
             folder = releases.build(position.world.root / "build", version, DATA_BYTES)

@@ -46,7 +46,7 @@ class Story:
         return self.world.root / f"two-sites-{edition.revision}.yaml"
 
     def edit(self, edition: documents.Edition) -> list[str]:
-        """Write the revision's file; returns the lines that differ."""
+        """Write the revision's file, and return the lines that differ."""
         old, self._text = self._text, documents.edited(self._text, edition.edits)
         self.file(edition).write_text(self._text, encoding="utf-8")
         return documents.differing(old, self._text)
@@ -58,7 +58,9 @@ class Story:
     # --- processes -------------------------------------------------------------------------------------------------
 
     def see(self, edition: documents.Edition, *, central: bool = False) -> dict[str, observe.Process]:
-        """Check the output of every program; returns the former processes. Raises `UnseenError`."""
+        """Check the output of every program, and return the former processes. Raises `UnseenError` if the
+        expected result is not observed.
+        """
         before = self.processes
         programs = {r: p for r, p in edition.programs.items() if not (central and is_north(p))}
         self.processes = dict(observe.seen(programs, edition.revision))

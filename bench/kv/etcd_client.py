@@ -35,11 +35,15 @@ class Client:
         self._metadata = (("token", token),) if token else ()
 
     async def put(self, key: bytes, value: bytes) -> None:
-        """Write a key, and retry after a temporary error. Raises `UnseenError`."""
+        """Write a key, and retry after a temporary error. Raises `UnseenError` if the expected result is not
+        observed.
+        """
         await self._call(self._keys.Put, rpc_pb2.PutRequest(key=key, value=value))
 
     async def get(self, key: bytes) -> bytes | None:
-        """Read a key linearizably, and retry after a temporary error. Raises `UnseenError`."""
+        """Read a key linearizably, and retry after a temporary error. Raises `UnseenError` if the expected result
+        is not observed.
+        """
         response = await self._call(self._keys.Range, rpc_pb2.RangeRequest(key=key))
         return response.kvs[0].value if response.kvs else None
 
@@ -52,7 +56,9 @@ class Client:
         return True
 
     async def leader(self) -> str:
-        """Return the address at which the leader serves clients. Raises `UnseenError`."""
+        """Return the address at which the leader serves clients. Raises `UnseenError` if the expected result is
+        not observed.
+        """
         status = await self._call(rpc_pb2_grpc.MaintenanceStub(self._channel).Status, rpc_pb2.StatusRequest())
         cluster = await self._call(
             rpc_pb2_grpc.ClusterStub(self._channel).MemberList, rpc_pb2.MemberListRequest()

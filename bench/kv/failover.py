@@ -88,7 +88,7 @@ class Coordinators:
 
 @contextlib.asynccontextmanager
 async def coordinators() -> AsyncIterator[Cluster]:
-    """Start a system with three coordinators. Raises `UnseenError`."""
+    """Start a system with three coordinators. Raises `UnseenError` if the expected result is not observed."""
     with cluster.World(PLACES) as world:
         await asyncio.to_thread(_start_three, world)
         yield Coordinators(world)
@@ -152,7 +152,9 @@ async def etcd_members() -> AsyncIterator[Cluster]:
 
 
 async def measure(members: Cluster, rounds: int) -> list[measures.Measure]:
-    """Kill and freeze the leader `rounds` times each, and then pause it once. Raises `UnseenError`."""
+    """Kill and freeze the leader `rounds` times each, and then pause it once. Raises `UnseenError` if the
+    expected result is not observed.
+    """
     figures = []
     for fault, count in (("killed", rounds), ("frozen", rounds), (f"paused for {PAUSE_S:g} s", 1)):
         try:

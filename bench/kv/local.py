@@ -19,7 +19,7 @@ _ROLES = 10
 
 
 def view(revision: int) -> local_view.Outlook:
-    """The view of a server with a few roles."""
+    """Return the view of a server with a few roles."""
     roles = {
         names.RoleName(f"web{number}"): local_view.SeenRole("process", f"web{number}@n1", "10.2.0.11", {"command": ["/bin/true"]})
         for number in range(_ROLES)

@@ -138,7 +138,7 @@ async def connect_all(protocols: list[asyncio.Protocol], ports: list[int]) -> No
 
 
 def free_port() -> int:
-    """A port that is free at present."""
+    """Return a port that is free at present."""
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
         probe.bind((HOST, 0))
         return int(probe.getsockname()[1])

@@ -16,13 +16,13 @@ def classpath() -> str:
 
 
 def version() -> str:
-    """The version in a jar's name; empty where there is none."""
+    """Return the version in a jar's name, or an empty result if there is none."""
     libraries = DEBIAN.parent if DEBIAN.is_file() else _libraries()
     result = [] if libraries is None else sorted(libraries.glob("zookeeper-[0-9]*.jar"))
     return result[0].stem if result else ""
 
 
 def _libraries() -> pathlib.Path | None:
-    """The jars of an archive whose script is on the path."""
+    """Return the jars of an archive whose script is on the path."""
     script = shutil.which(_SCRIPT)
     return None if script is None else pathlib.Path(script).resolve().parent.parent / "lib"

@@ -45,7 +45,7 @@ class Reader(asyncio.Protocol):
         """Handle one response or push message."""
 
     def _value(self, position: int) -> tuple[object, int] | None:
-        """The value at this position, and the position after it; None where it is incomplete."""
+        """Return the value at this position, and the position after it, or None if it is incomplete."""
         end = self._buffer.find(b"\r\n", position)
         if end < 0:
             return None

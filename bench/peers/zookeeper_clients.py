@@ -65,7 +65,7 @@ def together(operations: Sequence[tuple[int, bytes]]) -> bytes:
 
 
 def taken(view: memoryview, position: int) -> tuple[memoryview, int]:
-    """The string or buffer at this position, and its end."""
+    """Return the string or buffer at this position, and its end."""
     (size,) = _LENGTH.unpack_from(view, position)
     start = position + _LENGTH.size
     return view[start : start + max(0, size)], start + max(0, size)

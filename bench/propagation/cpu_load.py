@@ -46,7 +46,7 @@ class Watch:
         return min(1.0, max(0.0, others_s / ((time.monotonic() - self._began) * _CORES)))
 
     def begin(self, made: running_system.Stand) -> "Watch":
-        """A watch that ignores the CPU time that its programs have used so far."""
+        """Return a watch that ignores the CPU time that its programs have used so far."""
         self._stood = {program.pid: program.weight().cpu_s for program in _all(made)}
         return self
 

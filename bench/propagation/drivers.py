@@ -19,7 +19,7 @@ def driven(
     perform: Callable[[object], None],
     book: ledger.Ledger | None = None,
 ) -> driver.Driver:
-    """A driver for this server."""
+    """Return a driver for this server."""
     if not participants.tls:
         made = plain.PlainDriver(machine, driver.DriverEnv(CLOCK, RANDOM, None), perform, book)
         made.server_id = server

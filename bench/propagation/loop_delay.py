@@ -27,7 +27,7 @@ class Lag:
         self._next()
 
     def report(self) -> dict[str, float]:
-        """The delays so far, with the memory of this process."""
+        """Return the delays so far, with the memory of this process."""
         late = sorted([0.0, *self._late])
         return {
             "lag_p99_ms": late[len(late) * 99 // 100] * 1000,

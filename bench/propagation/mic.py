@@ -185,7 +185,7 @@ Prepared = tuple[bytes, expansion.Expanded]
 
 
 def prepared(path: str) -> Prepared:
-    """A decoded document in memory."""
+    """Return a decoded document in memory."""
     body = pathlib.Path(path).read_bytes()
     return body, expansion.expand(model.decode(body))
 

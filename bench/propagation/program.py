@@ -72,7 +72,7 @@ def _loop() -> Callable[[], asyncio.AbstractEventLoop]:
 
 
 def best_loop() -> str:
-    """The fastest installed event loop."""
+    """Return the fastest installed event loop."""
     return LOOPS[importlib.util.find_spec("uvloop") is None]
 
 

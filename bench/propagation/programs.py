@@ -104,7 +104,7 @@ class Program:
         return Weight(cpu_ns / 1e9, pages * _PAGE_BYTES)
 
     def tail(self) -> str:
-        """The last lines of its stderr."""
+        """Return the last lines of its stderr."""
         with contextlib.suppress(OSError):
             return self._log.read_text(errors="replace")[-600:].strip()
         return ""

@@ -21,5 +21,5 @@ class Receipts:
         self._last = time.monotonic()
 
     def report(self, digest: str) -> dict[str, object]:
-        """How many agents have this revision, and when the last of them got it."""
+        """Return how many agents have this revision, and when the last of them got it."""
         return {"received": self._count if digest == self._digest else 0, "last": self._last}

@@ -100,7 +100,7 @@ def relay_role(number: int) -> names.RoleName:
 
 
 def make(*, sites: int, agents: int, tls: bool, wall: float, token: tokens.Token) -> Roster:
-    """The roster of a new cluster."""
+    """Return the roster of a new cluster."""
     keys = authority.create_authority(names.ClusterId("bench"), wall)
     document = initial_document.basic_document(
         server=MIC, address=ADDRESS, site=_CENTRE, master_domain="bench", fqdn="bench.invalid"

@@ -44,7 +44,7 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
         return min(self.rounds_most, self.revisions)
 
     def counted(self, turn: int) -> int:
-        """The number of counted revisions in a round."""
+        """Return the number of counted revisions in a round."""
         return self.revisions // self.rounds + (turn < self.revisions % self.rounds)
 
 

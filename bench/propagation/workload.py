@@ -68,7 +68,9 @@ def write(series: Iterator[bytes], count: int, directory: pathlib.Path) -> Seque
 
 
 def system(servers: int, sites: int, seed: int = 7) -> model.Document:
-    """A valid document of a whole system: a master site, one IC per site, and five programs on every server."""
+    """Return a valid document of a whole system: a master site, one site relay per site, and five programs on
+    every server.
+    """
     chance = random.Random(f"{seed}/{servers}")
     structure: dict[names.SiteName, dict[names.ServerName, tuple[names.RoleName, ...]]] = {}
     machines: dict[names.ServerName, model.Server] = {}
@@ -109,7 +111,7 @@ def _program(chance: random.Random) -> model.Role:
 
 
 def touched(document: model.Document, seed: int = 7) -> model.Document:
-    """A copy with one parameter of one program changed."""
+    """Return a copy with one parameter of one program changed."""
     chance = random.Random(f"{seed}/touched")
     name = chance.choice(sorted(name for name, role in document.roles.items() if role.type == "process"))
     return msgspec.structs.replace(document, roles={**document.roles, name: _program(chance)})
@@ -144,7 +146,7 @@ def _role(chance: random.Random) -> model.Role:
 
 
 def _small(document: model.Document, chance: random.Random) -> model.Document:
-    """A copy with one parameter of one role changed."""
+    """Return a copy with one parameter of one role changed."""
     name = chance.choice(sorted(document.roles))
     return msgspec.structs.replace(document, roles={**document.roles, name: _role(chance)})
 

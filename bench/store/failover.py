@@ -54,7 +54,7 @@ class System(Protocol):
         ...
 
     async def kill_leader(self) -> float:
-        """Kill the leader; returns the time."""
+        """Kill the leader, and return the time."""
         ...
 
     async def mend(self) -> None:
@@ -62,7 +62,7 @@ class System(Protocol):
         ...
 
     async def missing(self, keys: Sequence[bytes]) -> int:
-        """How many of these keys are missing."""
+        """Return how many of these keys are missing."""
         ...
 
     def close(self) -> None: ...

@@ -11,7 +11,7 @@ from coordinator.cli.output import printing
 
 
 def of(row: msgspec.Struct, foreign: float) -> list[measures.Measure]:
-    """All figures of one row."""
+    """Return all figures of one row."""
     case, values = _named(row)
     return [
         measures.Measure(bench="store", case=case, figure=name, value=round(value, 3), foreign=foreign)

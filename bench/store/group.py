@@ -61,7 +61,7 @@ class Member:
             self._process = None
 
     def output(self) -> str:
-        """The end of its output."""
+        """Return the end of its output."""
         log = self.base / f"{self.name}.log"
         return log.read_text(errors="replace")[-2000:] if log.exists() else ""
 
@@ -108,7 +108,7 @@ class Group:
             await raft.create_member(self.base / name, identity, ours.Random())
 
     async def start(self) -> None:
-        """Start all members; returns once there is a leader that all know."""
+        """Start all members, and return once there is a leader that all know."""
         for member in self.members.values():
             member.start()
         await self.agreed(self.names)
@@ -169,7 +169,7 @@ class Group:
                     await asyncio.sleep(LOOK_S)
 
     async def leader(self) -> str | None:
-        """The member that claims leadership in the highest term, among those that answer."""
+        """Return the member that claims leadership in the highest term, among those that answer."""
         lines = [(name, await self.look(name)) for name, member in self.members.items() if member.running]
         leading = [
             (item[0].term, name) for name, item in lines if item is not None and item[0].leader == name

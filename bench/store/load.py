@@ -18,7 +18,7 @@ class Puts(Protocol):
         ...
 
     async def syncs(self) -> float:
-        """The number of journal syncs of the contacted member so far."""
+        """Return the number of journal syncs of the contacted member so far."""
         ...
 
     @property

@@ -100,7 +100,7 @@ class Ours:
 
 
 async def alone(directory: pathlib.Path) -> raft.RaftStore:
-    """A store with one member."""
+    """Return a store with one member."""
     return await raft.open_store(directory, cluster=CLUSTER, clock=Clock(), random=Random(), create=True)
 
 

@@ -89,7 +89,7 @@ async def pause(base: pathlib.Path) -> Pause:
 
 
 async def _stall(during: "asyncio.Future[None]") -> float:
-    """The longest delay, in milliseconds, of a task that wants to run every millisecond."""
+    """Return the longest delay, in milliseconds, of a task that wants to run every millisecond."""
     worst = 0.0
     while not during.done():
         before = time.monotonic()

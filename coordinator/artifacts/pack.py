@@ -80,7 +80,7 @@ def new_files(entries: manifest.Manifest, base: manifest.Manifest) -> Iterator[E
 
 
 def identity(path: pathlib.Path) -> str:
-    """Return the id that is recorded in a pack, without verifying it. Raises `OSError`."""
+    """Return the id that is recorded in a pack, without verifying it. Raises `OSError` on failure."""
     with path.open("rb") as file:
         file.seek(-ID_BYTES, os.SEEK_END)
         return file.read().hex()

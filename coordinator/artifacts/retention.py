@@ -1,4 +1,6 @@
-"""Decides which versions a server or a site relay keeps, and which it offers as the base of a patch. Pure."""
+"""Decides which versions a server or a site relay keeps, and which it offers as the base of a patch. The module
+is pure.
+"""
 
 import re
 from collections.abc import Collection, Mapping, Sequence

@@ -53,7 +53,7 @@ class Store(msgspec.Struct, frozen=True):
     """Whether the folders of the artifacts are write-protected too, because programs run from them."""
 
     def create(self) -> None:
-        """Create the store's folders if they are missing. Raises `OSError`."""
+        """Create the store's folders if they are missing. Raises `OSError` on failure."""
         if not self.root.is_dir():
             self.root.mkdir(parents=True, exist_ok=True)
             self.root.chmod(PASSABLE if self.read_only else 0o700)
@@ -90,7 +90,7 @@ class Store(msgspec.Struct, frozen=True):
 
     def mark(self, digest: str, *, verified: bool) -> None:
         """Mark an artifact as verified, which allows its use, or as unverified. The change is a rename, so it
-        works on a full disk. Raises `OSError`.
+        works on a full disk. Raises `OSError` on failure.
         """
         old, new = (UNVERIFIED, VERIFIED) if verified else (VERIFIED, UNVERIFIED)
         try:
@@ -110,7 +110,7 @@ class Store(msgspec.Struct, frozen=True):
         return tuple(sorted(result, key=lambda held: (-held.stored_at, held.digest)))
 
     def remove(self, digest: str) -> None:
-        """Remove an artifact, and every pack that contains it or uses it as a base. Raises `OSError`."""
+        """Remove an artifact, and every pack that contains it or uses it as a base. Raises `OSError` on failure."""
         self.mark(digest, verified=False)
         for pack in listing(self.packs):
             if digest in pack.name:
@@ -122,7 +122,9 @@ class Store(msgspec.Struct, frozen=True):
         return pathlib.Path(tempfile.mkdtemp(dir=self.scratch))
 
     def expire(self, packs_before: float, scratch_before: float) -> None:
-        """Remove the packs and the abandoned work that were last used before these times. Raises `OSError`."""
+        """Remove the packs and the abandoned work that were last used before these times. Raises `OSError` on
+        failure.
+        """
         for folder, before in (
             (self.packs, packs_before),
             (self.partials, packs_before),
@@ -169,7 +171,7 @@ def check_space(folder: pathlib.Path, needed_bytes: int) -> None:
 
 
 def remove_tree(path: pathlib.Path) -> None:
-    """Remove a file or a folder, even if it contains write-protected folders. Raises `OSError`."""
+    """Remove a file or a folder, even if it contains write-protected folders. Raises `OSError` on failure."""
     if path.is_symlink() or not path.is_dir():
         path.unlink(missing_ok=True)
         return
@@ -178,7 +180,7 @@ def remove_tree(path: pathlib.Path) -> None:
 
 
 def unprotect(root: pathlib.Path) -> None:
-    """Make a folder and the folders below it writable for their owner. Raises `OSError`."""
+    """Make a folder and the folders below it writable for their owner. Raises `OSError` on failure."""
     folders = [os.fspath(root)]
     while folders:
         folder = folders.pop()

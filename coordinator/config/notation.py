@@ -1,4 +1,5 @@
-"""Formats documents and their values as text, for hints that can be copied and for showing uploaded files. Pure.
+"""Formats documents and their values as text, for hints that can be copied and for showing uploaded files. The
+module is pure.
 
 Any YAML parser reads the output of `flow` as the original value, and the output of `stream` as the original
 files.

@@ -1,4 +1,5 @@
-"""Computes a document's outline: a digest of the parts that the change rules and parent selection read. Pure.
+"""Computes a document's outline: a digest of the parts that the change rules and parent selection read. The
+module is pure.
 
 The outline excludes most parameters. Documents with the same outline get the same result from every change rule,
 so only one of many revisions that differ only in parameters has to be checked.

@@ -1,7 +1,9 @@
-"""References to other roles, `{address:redis1}` and `{port:redis1}`, in the commands, environment and files of a program. Pure.
+"""References to other roles, `{address:redis1}` and `{port:redis1}`, in the commands, environment and files of a
+program. The module is pure.
 
-Only references with a known value are replaced, and inserted text is not searched again. `{{port:redis1}}`, `${port:redis1}`,
-`%{port:redis1}` and files with `placeholders: false` are left unchanged. This meaning is frozen for `tiercast/1`.
+Only references with a known value are replaced, and inserted text is not searched again. `{{port:redis1}}`,
+`${port:redis1}`, `%{port:redis1}` and files with `placeholders: false` are left unchanged. This meaning is frozen
+for `tiercast/1`.
 """
 
 import functools

@@ -1,7 +1,7 @@
-"""Selects servers and roles of a document by site, server name, label and template. Pure.
+"""Selects servers and roles of a document by site, server name, label and template. The module is pure.
 
-Every command and API operation that addresses several servers uses this module, so a selector means the same everywhere.
-Different selectors narrow the selection. Several values of `site`, `server` or `like` widen it.
+Every command and API operation that addresses several servers uses this module, so a selector means the same
+everywhere. Different selectors narrow the selection. Several values of `site`, `server` or `like` widen it.
 """
 
 import fnmatch

@@ -402,7 +402,7 @@ class Driver:
         self._inbox.append(stored)
 
     async def _judge(self, output: events.Judge) -> None:
-        """Validate a body in a thread, so that the event loop keeps running."""
+        """Validate a document in a thread, so that the event loop keeps running."""
         try:
             refusal = await asyncio.to_thread(output.check, output.body)
         except Exception as problem:  # noqa: BLE001 as in `act`

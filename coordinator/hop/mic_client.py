@@ -113,7 +113,7 @@ class Asker:
 
 
 def _any_body(_body: bytes) -> intake.Refusal | None:
-    """Accept any body. This is never called, because the coordinator offers no bodies on this connection."""
+    """Accept any document. This is never called, because the coordinator offers no documents on this connection."""
     return None
 
 

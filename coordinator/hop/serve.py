@@ -301,7 +301,7 @@ async def serve_unix(path: str, events: link.LinkEvents, *, links_max: int = lim
 
 
 def _bound(path: str) -> socket.socket:
-    """Create a listening Unix socket at `path`. Raises `OSError`."""
+    """Create a listening Unix socket at `path`. Raises `OSError` on failure."""
     unix_socket.make_folder(path)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:

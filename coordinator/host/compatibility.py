@@ -55,7 +55,7 @@ def on_server(directory: str | pathlib.Path, *, default: bool = False) -> bool:
 
 
 def update_server(layout: settings.Layout, *, explicit: bool, published: bool | None) -> bool:
-    """Decide and record the mode of a server, and return whether the mode is on. Raises `OSError`.
+    """Decide and record the mode of a server, and return whether the mode is on. Raises `OSError` on failure.
 
     `published` is None while the server's target is one that 0.1.0 issued. The server then keeps its recorded
     mode. If no mode is recorded, the mode is on, unless the server has already run 0.2.0.

@@ -28,7 +28,7 @@ _LOG = logs.Log("sockets")
 
 
 def make_folder(path: str) -> None:
-    """Create the parent directory of a socket. Raises `OSError`."""
+    """Create the parent directory of a socket. Raises `OSError` on failure."""
     pathlib.Path(path).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
 
 
@@ -87,7 +87,7 @@ async def _replaced(path: str, mode: int) -> anyio.abc.SocketListener:
 
 def connect(connected: socket.socket, path: str, directory: str | pathlib.Path) -> None:
     """Connect to a socket. If the socket file is missing and a process holds the lock of `directory`, block
-    briefly until the file is recreated. Raises `OSError`.
+    briefly until the file is recreated. Raises `OSError` on failure.
     """
     pause = threading.Event()
     for _ in range(round(BACK_S / PAUSE_S)):

@@ -1,4 +1,4 @@
-"""Changes values in a user's YAML text while preserving comments, order and layout. Pure.
+"""Changes values in a user's YAML text while preserving comments, order and layout. The module is pure.
 
 Either the result parses to the requested values, or `ValueError` is raised and nothing is changed.
 """

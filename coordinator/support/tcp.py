@@ -19,7 +19,7 @@ _ROUND_TRIP: Final = struct.Struct("68xI")  # microseconds, in the same structur
 
 async def connect(host: str, port: int, local_address: str | None = None) -> socket.socket:
     """Return a connected socket whose source address is `local_address`. The caller sets the timeout. Raises
-    `OSError`.
+    `OSError` on failure.
     """
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)

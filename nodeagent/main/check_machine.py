@@ -228,7 +228,7 @@ def _disk(root: pathlib.Path) -> list[Row]:
 
 
 def _fsync_ms(place: pathlib.Path) -> float:
-    """Return the median duration of an fsync in the directory. Raises `OSError`."""
+    """Return the median duration of an fsync in the directory. Raises `OSError` on failure."""
     probe = place / f".tiercast-check.{os.getpid()}"
     took = []
     descriptor = os.open(probe, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)

@@ -21,7 +21,7 @@ def cause(problem: BaseException) -> OSError | None:
 
 
 def full(problem: BaseException) -> bool:
-    """Whether the error is caused by a full disk."""
+    """Return whether the error is caused by a full disk."""
     found = cause(problem)
     return found is not None and errors.lacking(found) == "disk_full"
 

@@ -151,7 +151,7 @@ def uninstall(machine: Machine, wanted: Wanted) -> Iterator[str]:
 
 
 def shuts_down(machine: Machine) -> bool:
-    """Whether the machine is shutting down or restarting."""
+    """Return whether the machine is shutting down or restarting."""
     return machine.booted.is_dir() and machine.says("is-system-running") == "stopping"
 
 

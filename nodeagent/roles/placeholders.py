@@ -1,7 +1,8 @@
-"""The placeholders `{files} {state} {server} {address} {role} {site}` of a program. Pure.
+"""The placeholders `{files} {state} {server} {address} {role} {site}` of a program. The module is pure.
 
-Only these six are replaced, and only in single braces: a template's `{{site}}`, a shell's `${site}` and a log format's `%{site}`
-are left unchanged. This set is frozen for `tiercast/1`. `coordinator.host.compatibility` has the rules of release 0.1.0.
+Only these six are replaced, and only in single braces: a template's `{{site}}`, a shell's `${site}` and a log
+format's `%{site}` are left unchanged. This set is frozen for `tiercast/1`. `coordinator.host.compatibility` has
+the rules of release 0.1.0.
 """
 
 import difflib

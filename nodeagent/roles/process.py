@@ -306,7 +306,7 @@ class ProcessRole:
         )
 
     async def _before_start(self) -> None:
-        """Set the limits of a new run, and run `pre_start`. Raises `OSError`."""
+        """Set the limits of a new run, and run `pre_start`. Raises `OSError` on failure."""
         current = self._program
         if self._wanted is machine.Wanted.STOPPED:
             raise OSError("the start was cancelled")

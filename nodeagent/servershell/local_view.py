@@ -1,5 +1,5 @@
-"""The server's view of the configuration, for programs on this machine. Pure; the view is encoded once for all
-readers.
+"""The server's view of the configuration, for programs on this machine. The module is pure; the view is encoded
+once for all readers.
 """
 
 from collections.abc import Mapping

@@ -55,7 +55,7 @@ def prepare(
     on_server: Collection[str],
 ) -> None:
     """Before a worker process starts, move the data of its `roles` to where those roles expect it. Raises
-    `OSError`.
+    `OSError` on failure.
 
     The roles in `sharing` run in the worker process's folder. `on_server` lists all roles that run on this
     server.
@@ -110,7 +110,7 @@ def _delete_own_files(directory: pathlib.Path) -> None:
 
 
 def _is_taken(path: pathlib.Path) -> bool:
-    """Whether the path is a link that `take_along` left."""
+    """Return whether the path is a link that `take_along` left."""
     return path.is_symlink() and path.readlink().is_relative_to(path.parents[2] / "state")
 
 

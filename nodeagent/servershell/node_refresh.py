@@ -1,4 +1,5 @@
-"""Restart a server's worker processes one after the other, so that they run the same version as the agent. Pure.
+"""Restart a server's worker processes one after the other, so that they run the same version as the agent. The
+module is pure.
 
 Worker processes keep running while the agent restarts, and therefore during an upgrade. A refresh stops at most
 one of them at a time, and stops the next one only when the previous one is ready again. It ends if a process does
@@ -15,12 +16,16 @@ from nodeagent.supervision import machine
 
 
 def is_outdated(item: node.Node) -> bool:
-    """Whether the worker process runs another version. A process that reports no version runs an older one."""
+    """Return whether the worker process runs another version. A process that reports no version runs an older
+    one.
+    """
     return item.ack is not None and item.ack.program != program.VERSION
 
 
 def is_ours(item: node.Node) -> bool:
-    """Whether the worker process runs only Tiercast's own roles. Users' roles are restarted only on request."""
+    """Return whether the worker process runs only Tiercast's own roles. Users' roles are restarted only on
+    request.
+    """
     return item.planned is not None and all(role.type in model.CORE_TYPES for role in item.planned.roles)
 
 

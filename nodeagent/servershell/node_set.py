@@ -1,5 +1,5 @@
 """Compare the worker processes that the document wants with those that are running, and take one step at a time.
-Pure.
+The module is pure.
 
 `core` passes in the plan and the events. A worker process is stopped only if it is known to be unwanted or if the
 server is stopping, and no process starts while an unwanted one is still running.

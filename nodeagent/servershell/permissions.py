@@ -1,4 +1,6 @@
-"""The table of which kind of peer may send which request to the server agent. The default is to deny. Pure."""
+"""The table of which kind of peer may send which request to the server agent. The default is to deny. The module
+is pure.
+"""
 
 import enum
 

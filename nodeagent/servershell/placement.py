@@ -1,4 +1,4 @@
-"""Read this server's place from the accepted document: its worker processes and its parents. Pure.
+"""Read this server's place from the accepted document: its worker processes and its parents. The module is pure.
 
 A server that the document does not list runs no worker process, but still has parents to connect to.
 """
@@ -9,7 +9,7 @@ from coordinator.propagation.protocol import events, objects
 
 
 def is_placed(own: objects.Admission | None, expanded: expansion.Expanded | None) -> bool:
-    """Whether the document lists this server and the server is still assigned.
+    """Return whether the document lists this server and the server is still assigned.
 
     An unassigned server receives no newer document. If its disk was restored from a backup, its own document may
     still list it.

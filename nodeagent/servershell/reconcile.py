@@ -1,5 +1,5 @@
 """Decide which worker processes to start and to stop, by comparing the accepted document with the observed
-processes. Pure.
+processes. The module is pure.
 
 Unwanted processes stop first, because a role that has moved between processes must not run twice. Only then do
 the missing ones start and the others receive their parameters. Repeating the actions until there are none leaves

@@ -92,7 +92,7 @@ class StoreOrders:
         return process if self._launcher.alive(process) else None
 
     def _copy(self, order: orders.StoreOrder) -> bytes:
-        """Start the copy unless it is running, and return its last status message. Raises `OSError`."""
+        """Start the copy unless it is running, and return its last status message. Raises `OSError` on failure."""
         root, running = self._layout.root, self._process()
         written = msgspec.json.encode(_Written(order.address, order.parents))
         if running is not None and (root / ORDER).read_bytes() == written:
@@ -122,7 +122,7 @@ class StoreOrders:
             await anyio.sleep(AGAIN_S)
 
     def _start(self) -> None:
-        """Start the process that copies the store, and record it on disk. Raises `OSError`."""
+        """Start the process that copies the store, and record it on disk. Raises `OSError` on failure."""
         root = self._layout.root
         process = self._launcher.spawn(
             effects.Command(

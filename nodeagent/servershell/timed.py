@@ -1,5 +1,5 @@
 """Measure how long this server took to store a revision, to make each role ready, and to make all roles ready.
-Pure.
+The module is pure.
 """
 
 from collections.abc import Iterator

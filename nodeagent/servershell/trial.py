@@ -1,4 +1,4 @@
-"""The timer of an unconfirmed revision on this server. Pure.
+"""The timer of an unconfirmed revision on this server. The module is pure.
 
 The timer starts when the server takes the revision and uses the monotonic clock, so changes of the wall clock
 have no effect. It survives restarts of the agent, because `effective.Began` is durable. A reboot expires it,

@@ -99,12 +99,12 @@ def own_process() -> effects.ProcessId:
 
 
 def write_grant(node: pathlib.Path, role: str, grant: Grant, *, durable: bool = True) -> None:
-    """Write a grant. The instance also acts on the grant after the machine restarts. Raises `OSError`."""
+    """Write a grant. The instance also acts on the grant after the machine restarts. Raises `OSError` on failure."""
     _write(node, f"{role}.grant", msgspec.json.encode(grant), durable=durable)
 
 
 def read_grant(node: pathlib.Path, role: str) -> Grant | None:
-    """Return the grant, or None if none was written for this worker process. Raises `OSError`."""
+    """Return the grant, or None if none was written for this worker process. Raises `OSError` on failure."""
     try:
         return msgspec.json.decode((node / FOLDER / f"{role}.grant").read_bytes(), type=Grant)
     except FileNotFoundError:
@@ -114,7 +114,7 @@ def read_grant(node: pathlib.Path, role: str) -> Grant | None:
 
 
 def write_state(node: pathlib.Path, role: str, state: State) -> None:
-    """Write the state of a role's instance. The write is not durable. Raises `OSError`."""
+    """Write the state of a role's instance. The write is not durable. Raises `OSError` on failure."""
     _write(node, f"{role}.state", msgspec.json.encode(state), durable=False)
 
 
@@ -130,15 +130,17 @@ def states(nodes: pathlib.Path, role: str) -> Iterator[State]:
 
 
 def write_followed(server: pathlib.Path, active: Mapping[str, standby.Instance | Followed]) -> None:
-    """Replace `active.json` durably, because a server that restarts while offline relies on it. Raises `OSError`."""
+    """Replace `active.json` durably, because a server that restarts while offline relies on it. Raises `OSError`
+    on failure.
+    """
     replace_file(server, FOLLOWED, msgspec.json.encode(active), durable=True)
 
 
 def note_followed(server: pathlib.Path, active: Mapping[str, Followed], *, complete: bool) -> None:
-    """Update `active.json` durably. Raises `OSError`.
+    """Update `active.json` durably. Raises `OSError` on failure.
 
-    An entry is not replaced by one with a lower fencing number, except by 0, which is what older coordinators send. If
-    `complete` is set, the entries of all other sets are removed.
+    An entry is not replaced by one with a lower fencing number, except by 0, which is what older coordinators
+    send. If `complete` is set, the entries of all other sets are removed.
     """
     try:
         old = msgspec.json.decode((server / FOLLOWED).read_bytes(), type=dict[str, Followed])
@@ -173,7 +175,9 @@ def _write(node: pathlib.Path, name: str, data: bytes, *, durable: bool) -> None
 
 
 def replace_file(folder: pathlib.Path, name: str, data: bytes, *, durable: bool, mode: int = 0o600) -> None:
-    """Replace a file atomically, without following a link that another user has placed. Raises `OSError`."""
+    """Replace a file atomically, without following a link that another user has placed. Raises `OSError` on
+    failure.
+    """
     fresh = folder / f"{name}.new"
     fresh.unlink(missing_ok=True)
     with fresh.open("xb") as file:

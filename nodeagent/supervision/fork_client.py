@@ -37,7 +37,7 @@ class ForkClient:
         self._one_at_a_time = anyio.Lock()
 
     async def spawn(self, command: effects.Command) -> effects.ProcessId:
-        """Start a worker process. Raises `OSError`."""
+        """Start a worker process. Raises `OSError` on failure."""
         async with self._one_at_a_time:
             with output.appended(command) as log:
                 try:

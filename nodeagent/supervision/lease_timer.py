@@ -28,7 +28,8 @@ class LeaseTimer:
         self._armed: tuple[float, int] = (math.inf, 0)
 
     def set(self, until_s: float, group: int) -> None:
-        """Kill the process group at `until_s` of CLOCK_BOOTTIME. `group` is 0 while no program runs. Raises `OSError`.
+        """Kill the process group at `until_s` of CLOCK_BOOTTIME. `group` is 0 while no program runs. Raises
+        `OSError` on failure.
 
         An infinite `until_s` cancels the deadline.
         """

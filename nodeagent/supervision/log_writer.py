@@ -81,7 +81,7 @@ class Writer:
         self._entries += os.write(self._times, entry)
 
     def _ready(self, more: int, wall_ms: int) -> None:
-        """Make sure that the files are open, have the right name, and have room. Raises `OSError`."""
+        """Make sure that the files are open, have the right name, and have room. Raises `OSError` on failure."""
         if self._text != -1 and not 0 <= wall_ms - self._looked_ms < LOOK_MS:
             self._looked_ms = wall_ms
             if self._is_moved():

@@ -21,7 +21,7 @@ MODE = 0o711
 
 
 def find(server_directory: pathlib.Path) -> pathlib.Path:
-    """Return the server's directory for secrets, creating it if necessary. Raises `OSError`.
+    """Return the server's directory for secrets, creating it if necessary. Raises `OSError` on failure.
 
     If the machine has no usable memory-backed file system, the result is `run/secrets/` on the server's disk.
     """

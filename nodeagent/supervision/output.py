@@ -114,7 +114,7 @@ _READER = _Reader()
 
 @contextlib.contextmanager
 def piped(command: effects.Command) -> Iterator[int]:
-    """Provide the descriptor to which a program writes its output. Raises `OSError`."""
+    """Provide the descriptor to which a program writes its output. Raises `OSError` on failure."""
     place = pathlib.Path(command.log_path)
     is_file = place.is_file() or not place.exists()
     yield from _lent(command, _pipe(command.log_path) if is_file else _opened(command.log_path))
@@ -122,7 +122,7 @@ def piped(command: effects.Command) -> Iterator[int]:
 
 @contextlib.contextmanager
 def appended(command: effects.Command) -> Iterator[int]:
-    """Provide the log file itself, for a program that outlives this process. Raises `OSError`."""
+    """Provide the log file itself, for a program that outlives this process. Raises `OSError` on failure."""
     rotate(pathlib.Path(command.log_path), limits.LOG_ROTATE_BYTES)
     yield from _lent(command, _opened(command.log_path))
 

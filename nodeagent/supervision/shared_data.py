@@ -29,7 +29,7 @@ def borrowed(state: pathlib.Path, owner: str) -> dict[str, list[pathlib.Path]]:
 
 def hand_over(state: pathlib.Path, owner: str, running: Collection[str]) -> None:
     """Move the files that other roles use out of the owner's folder, preferably into the folder of a role in
-    `running`. Raises `OSError`.
+    `running`. Raises `OSError` on failure.
     """
     for name, links in borrowed(state, owner).items():
         source = state / owner / name
@@ -47,8 +47,8 @@ def hand_over(state: pathlib.Path, owner: str, running: Collection[str]) -> None
 
 
 def rescue(state: pathlib.Path, running: Collection[str]) -> None:
-    """Move the files that running roles use out of the folders of roles that no longer run here. Raises
-    `OSError`.
+    """Move the files that running roles use out of the folders of roles that no longer run here. Raises `OSError`
+    on failure.
     """
     targets = (link_target(path) for role in running for path in (state / role).glob("*"))
     owners = {target.parent.name for target in targets if target and target.parent.parent == state.resolve()}

@@ -32,7 +32,7 @@ class Curve(msgspec.Struct, frozen=True):
     rows: tuple[results.Row, ...]
 
     def value_of(self, row: results.Row) -> int:
-        """The parameter's value at a point."""
+        """Return the parameter's value at a point."""
         return _value(self.axis, row.kind)
 
     def label(self, row: results.Row) -> str:
@@ -92,7 +92,7 @@ class Curve(msgspec.Struct, frozen=True):
 
 
 def series_of(rows: Iterable[results.Row]) -> Sequence[Curve]:
-    """All series in the results, those by servers first."""
+    """Return all series in the results, those by servers first."""
     own = [row for row in rows if row.kind.system == OURS]
     curves = []
     for axis in Axis:
@@ -104,12 +104,12 @@ def series_of(rows: Iterable[results.Row]) -> Sequence[Curve]:
 
 
 def hold(grown: Sequence[Curve], rows: Iterable[results.Row]) -> bool:
-    """Whether all of these rows are points of series."""
+    """Return whether all of these rows are points of series."""
     return all(any(row in curve.rows for curve in grown) for row in rows)
 
 
 def beside(grown: Sequence[Curve], rows: Sequence[results.Row]) -> Sequence[results.Row]:
-    """The rows for the bar chart: all with the same parameters, unless the series contain all of them."""
+    """Return the rows for the bar chart: all with the same parameters, unless the series contain all of them."""
     work: dict[tuple[str, int, int, int], list[results.Row]] = {}
     for row in rows:
         kind = row.kind
@@ -132,7 +132,7 @@ def _value(axis: Axis, kind: results.Kind) -> int:
 
 
 def _without(axis: Axis, kind: results.Kind) -> results.Kind:
-    """The parameters that all points of a series share."""
+    """Return the parameters that all points of a series share."""
     match axis:
         case Axis.SERVERS:
             return msgspec.structs.replace(kind, agents=0)

@@ -49,7 +49,7 @@ class Told(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def page(content: Told) -> str:
-    """The whole page."""
+    """Return the whole page."""
     parts = [_head(content.where), *(f"<p class='partial'>{_safe(words)}</p>" for words in content.partial)]
     groups: dict[tuple[str, int, int, int], list[results.Row]] = {}
     grown = growth_series.series_of(content.rows)

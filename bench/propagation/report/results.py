@@ -127,7 +127,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 def rows(results: Iterable[Result]) -> Sequence[Row]:
-    """The rows in the order in which systems and changes first appear."""
+    """Return the rows in the order in which systems and changes first appear."""
     groups: dict[Kind, list[Result]] = {}
     for result in results:
         kind = Kind(
@@ -189,7 +189,7 @@ HEAD = (
 
 
 def cells(row: Row) -> Sequence[str]:
-    """One row of the table."""
+    """Return one row of the table."""
     return (
         row.name, row.kind.change, size(row.kind.document_bytes), f"{row.publish_ms:.1f}", f"{row.payload_ms:.1f}",
         f"{row.convergence_ms:.1f}", f"{row.worst_ms:.1f}", f"{row.server_us_per_agent:.0f}",
@@ -207,5 +207,5 @@ def size(size_bytes: int) -> str:
 
 
 def line(missing: Result | Missing) -> str:
-    """The result in the format of saved results."""
+    """Return the result in the format of saved results."""
     return msgspec.json.encode(missing).decode()

@@ -156,7 +156,7 @@ class Also:
 
 
 async def also(runner: web.AppRunner, address: str, port: int, context: ssl.SSLContext | None) -> Also:
-    """Also listen on this address until the runner stops. Raises `OSError`."""
+    """Also listen on this address until the runner stops. Raises `OSError` on failure."""
     site = connections.Site(runner, address, port, context, None)
     await site.start()
     return Also(site)

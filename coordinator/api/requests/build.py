@@ -64,7 +64,7 @@ def _document(route: routes.Route, given: parameters.Given) -> base.File | None:
 
 
 def _may_be_empty(route: routes.Route) -> bool:
-    """Whether an empty body is allowed; an empty transaction is an error."""
+    """Return whether an empty body is allowed; an empty transaction is an error."""
     fields = _fields(route.body_type or route.request).values()
     return route.body is not routes.Body.VALUES and not any(field.required for field in fields)
 

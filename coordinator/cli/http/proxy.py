@@ -38,7 +38,9 @@ class Proxy(msgspec.Struct, frozen=True):
         return f"the proxy {parts.netloc.rpartition('@')[2]} ({self.variable})"
 
     def tunnel(self, target: str, timeout_s: float | None) -> socket.socket:
-        """Return a socket that is connected to `target` (`host:port`) through the proxy. Raises `OSError`."""
+        """Return a socket that is connected to `target` (`host:port`) through the proxy. Raises `OSError` on
+        failure.
+        """
         parts = self._parts()
         lines = [f"CONNECT {target} HTTP/1.1", f"Host: {target}"]
         if parts.username:

@@ -26,7 +26,7 @@ class Listener(socketserver.ThreadingTCPServer):
     daemon_threads = True  # browsers open spare connections, on which they may never send a request
 
     def __init__(self, port: int, accept: Callable[[str], bool], deliver: Callable[[str], None]) -> None:
-        """Open the port. Raises `OSError`."""
+        """Open the port. Raises `OSError` on failure."""
         super().__init__(("127.0.0.1", port), _Handler)
         self.accept = accept
         self.deliver = deliver

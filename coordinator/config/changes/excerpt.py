@@ -1,4 +1,5 @@
-"""Shortens plans and diffs to fit a response, keeping the first items of every kind and counting the rest. Pure.
+"""Shortens plans and diffs to fit a response, keeping the first items of every kind and counting the rest. The
+module is pure.
 
 A value that fits is returned unchanged. Items that need the user's action take precedence.
 """

@@ -1,3 +1,3 @@
 """Plans migrations (changes that need several steps) by deriving the next step from the active document and the
-goal. Pure.
+goal. The module is pure.
 """

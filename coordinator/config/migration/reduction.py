@@ -1,5 +1,5 @@
 """Removes the unaffected parts of the documents, so that the cost of planning depends on the size of the change.
-Pure.
+The module is pure.
 
 A server that is the same in all documents is reduced to its core roles or omitted. Programs that refer to other
 roles are kept, as are the roles and servers that they refer to and the role types listed in `requirements`.

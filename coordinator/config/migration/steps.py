@@ -1,4 +1,5 @@
-"""Computes the next migration step from the active document towards a goal, and the plan of all steps. Pure.
+"""Computes the next migration step from the active document towards a goal, and the plan of all steps. The module
+is pure.
 
 `next_step` depends only on the active document, the goal and the observed state, so a migration can resume after
 any interruption. Each step is valid and passes the change rules against every document that a server still holds.

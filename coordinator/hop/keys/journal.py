@@ -34,7 +34,7 @@ class Journal:
         return stored
 
     def store(self, new: snapshot.Snapshot, wall_offset: float) -> None:
-        """Make a snapshot durable. Raises `OSError`."""
+        """Make a snapshot durable. Raises `OSError` on failure."""
         old, self._trees = self._trees, None
         if old is None or self._size_bytes > 2 * snapshot.size_bytes(new.trees) + SLACK_BYTES:
             data = records.encode({}, new, wall_offset)
@@ -54,6 +54,6 @@ class Journal:
             os.fdatasync(file.fileno())
 
     def remove(self) -> None:
-        """Delete the file if it exists. Raises `OSError`."""
+        """Delete the file if it exists. Raises `OSError` on failure."""
         self._trees = None
         self._path.unlink(missing_ok=True)

@@ -119,7 +119,7 @@ class Replica:
                 await self.store()
 
     async def store(self) -> None:
-        """Store the newest snapshot, and then show it to the readers. Raises `OSError`."""
+        """Store the newest snapshot, and then show it to the readers. Raises `OSError` on failure."""
         async with self._writing:
             new = self.verified
             if new is self.current and self.problem is None:

@@ -1,5 +1,5 @@
-"""Derives numbered events by comparing successive observations of the system, and keeps the most recent ones.
-Pure.
+"""Derives numbered events by comparing successive observations of the system, and keeps the most recent ones. The
+module is pure.
 
 Nothing is recorded while there are no readers. An event describes what changed since the previous event, so
 intermediate states may be missing.

@@ -1,6 +1,8 @@
-"""What the coordinator knows about jobs: the last report of each server, and the runs queued for offline servers. Pure.
+"""What the coordinator knows about jobs: the last report of each server, and the runs queued for offline servers.
+The module is pure.
 
-Invariant: comparing each report with the previous one yields the event of a run at most once, also across leaders.
+Invariant: comparing each report with the previous one yields the event of a run at most once, also across
+leaders.
 """
 
 import datetime as dt

@@ -1,4 +1,5 @@
-"""The persistent event log: revisions, the results of their rollouts, and servers that failed or recovered. Pure.
+"""The persistent event log: revisions, the results of their rollouts, and servers that failed or recovered. The
+module is pure.
 
 Each observation is compared with the log's own last entry for every server, so a new coordinator continues where
 the previous one stopped. Transient states (`applying`, `held`, `leaving`) produce no events, so a successful

@@ -1,4 +1,5 @@
-"""Derives from a document the servers that must acknowledge it, and their membership records (admissions). Pure.
+"""Derives from a document the servers that must acknowledge it, and their membership records (admissions). The
+module is pure.
 
 A server that the document lists but that has not joined yet gets a placeholder id and is shown as `unknown`. A
 server that the active document no longer places is `leaving` until it acknowledges `released`, and only then

@@ -1,9 +1,9 @@
-"""Tracks the newest target until its record and its body have arrived, and decides what to request and when to
-retry.
+"""Tracks the newest target until its record and its document have arrived, and decides what to request and when
+to retry.
 
 Invariants: only one chunk is requested at a time. A delta that cannot be applied leads to one pull of the full
-body, never to a loop. An unconfirmed revision is accepted only after the body of the previous revision has been
-stored.
+document, never to a loop. An unconfirmed revision is accepted only after the document of the previous revision
+has been stored.
 """
 
 from collections.abc import Sequence
@@ -19,14 +19,14 @@ OUTDATED = "the target is older than the accepted version"
 
 
 class Wanted(msgspec.Struct):
-    """A verified target that waits for its record or its body."""
+    """A verified target that waits for its record or its document."""
 
     link: names.LinkId
     target: mirror.SignedTarget
     record: mirror.SignedRecord | None = None
     assembly: encoding.Assembly | None = None
     full: bool = False
-    """Whether a delta failed, so that the full body is being pulled. This fallback is tried once."""
+    """Whether a delta failed, so that the full document is being pulled. This fallback is tried once."""
     requested: int | None = None
     """Offset of the last requested chunk."""
     nudged: int | None = None
@@ -34,15 +34,15 @@ class Wanted(msgspec.Struct):
     runs: objects.Pointer | None = None
     """In a worker process: the revision that its server runs, if that is not the target's active revision."""
     previous: objects.Pointer | None = None
-    """The rollback revision, while its body is missing. That body is fetched first."""
+    """The rollback revision, while its document is missing. That document is fetched first."""
 
     @property
     def digest(self) -> names.Digest:
-        """Return the digest of the body that takes effect with this target."""
+        """Return the digest of the document that takes effect with this target."""
         return self.target.content.active.digest if self.runs is None else self.runs.digest
 
     def awaits(self, record: mirror.SignedRecord) -> None:
-        """Attach the target's record and start to assemble the next body that is needed."""
+        """Attach the target's record and start to assemble the next document that is needed."""
         self.record = record
         pointer = self.previous or self.runs
         if pointer is None:
@@ -51,14 +51,18 @@ class Wanted(msgspec.Struct):
             self.assembly = encoding.Assembly(pointer.digest, pointer.size_bytes)
 
     def has_previous(self) -> mirror.SignedRecord:
-        """Note that the rollback body is durable, start on the target's own body, and return the target's record."""
+        """Note that the rollback document is durable, start on the target's own document, and return the target's
+        record.
+        """
         assert self.record is not None
         self.previous, self.full, self.requested, self.nudged = None, False, None, None
         self.awaits(self.record)
         return self.record
 
     def next_pull(self, base: str) -> messages.Pull | None:
-        """Return the next pull request, or None if it was already sent. `base` is the digest of the current body."""
+        """Return the next pull request, or None if it was already sent. `base` is the digest of the current
+        document.
+        """
         if self.assembly is None or self.requested == self.assembly.offset:
             return None
         self.requested = self.assembly.offset
@@ -73,14 +77,16 @@ class Wanted(msgspec.Struct):
         self.nudged = self.assembly.offset
 
     def is_stuck(self, link: names.LinkId, raw: bytes) -> bool:
-        """Return whether this target's body was requested on another connection, which has stopped responding."""
+        """Return whether this target's document was requested on another connection, which has stopped
+        responding.
+        """
         if self.assembly is None or self.link == link:
             return False
         return self.target.raw == raw and self.nudged == self.assembly.offset
 
     def start_again(self) -> bool:
-        """Fall back to pulling the full body after invalid data. Return False if the full body has already been
-        tried.
+        """Fall back to pulling the full document after invalid data. Return False if the full document has
+        already been tried.
         """
         if self.full:
             return False
@@ -91,7 +97,7 @@ class Wanted(msgspec.Struct):
 
 
 def previous(*targets: mirror.SignedTarget | None) -> tuple[names.Digest, ...]:
-    """Return the digests of the bodies that these targets roll back to if they are not confirmed."""
+    """Return the digests of the documents that these targets roll back to if they are not confirmed."""
     unconfirmed = [signed.content.unconfirmed for signed in targets if signed is not None]
     return tuple(one.previous.digest for one in unconfirmed if one is not None)
 

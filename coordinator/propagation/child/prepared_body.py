@@ -1,12 +1,12 @@
-"""Prefetches the body of the prepared revision in the background. The body is reported as `held` only after it
-has been validated and stored.
+"""Prefetches the document of the prepared revision in the background. The document is reported as `held` only
+after it has been validated and stored.
 
 A prepared revision does not run, and this module never changes the accepted version. When a later target
-activates the revision, the body is already here, so only one small object has to be sent.
+activates the revision, the document is already here, so only one small object has to be sent.
 
-Invariants: only the revision that the newest target prepares is pulled. A body that fails validation is neither
-stored nor pulled again, whereas a body that did not fit on the disk is retried. `Holding.status` reports any
-problem until the body is stored.
+Invariants: only the revision that the newest target prepares is pulled. A document that fails validation is
+neither stored nor pulled again, whereas a document that did not fit on the disk is retried. `Holding.status`
+reports any problem until the document is stored.
 """
 
 import enum
@@ -19,11 +19,11 @@ from coordinator.propagation.transfer import encoding
 
 Refusal = events.Refusal
 NO_ROOM = "no_room"
-"""The code for a prepared body that was rejected because the disk is full."""
+"""The code for a prepared document that was rejected because the disk is full."""
 DISK_FULL = "disk_full"
 """The code for a target that was rejected because the disk is full."""
 DIFFERS = "body_differs"
-"""The code for a body that differs from the one that the parent announced. The body is requested again."""
+"""The code for a document that differs from the one that the parent announced. The document is requested again."""
 AGAIN_BEATS = 30  # a minute of heartbeats until a full disk is tried again
 
 
@@ -55,14 +55,14 @@ class Told(msgspec.Struct, frozen=True):
 
 
 class Stage(enum.Enum):
-    """The progress of the body."""
+    """The progress of the document."""
 
     NOTHING = "nothing"
     """No revision is prepared."""
     COMING = "coming"
     REFUSED = "refused"
     HELD = "held"
-    """The body has been validated and stored durably."""
+    """The document has been validated and stored durably."""
 
 
 class Holding:
@@ -80,18 +80,20 @@ class Holding:
         self._nudged: int | None = None
         self._beats = 0
         self.frame = (names.Digest(""), b"")
-        """The digest and zstd frame of the last body received. The frame is empty unless the body arrived as one
-        frame.
+        """The digest and zstd frame of the last document received. The frame is empty unless the document arrived
+        as one frame.
         """
         self._came: encoding.Assembly | None = None
 
     @property
     def digest(self) -> names.Digest:
-        """Return the digest of the prepared body, or an empty digest if no revision is prepared."""
+        """Return the digest of the prepared document, or an empty digest if no revision is prepared."""
         return names.Digest("") if self.pointer is None else self.pointer.digest
 
     def want(self, pointer: objects.Pointer | None, *, held: bool) -> None:
-        """Set the revision that the newest target prepares. `held` means that its body is already stored durably."""
+        """Set the revision that the newest target prepares. `held` means that its document is already stored
+        durably.
+        """
         if pointer == self.pointer and (self.stage is not Stage.NOTHING or pointer is None):
             return
         self.pointer, self.stage, self.refusal = pointer, Stage.NOTHING, None
@@ -112,7 +114,9 @@ class Holding:
             self._assembly = encoding.Assembly(pointer.digest, pointer.size_bytes)
 
     def next_pull(self, base: str) -> messages.Pull | None:
-        """Return the next pull request, or None if it was already sent. `base` is the digest of the current body."""
+        """Return the next pull request, or None if it was already sent. `base` is the digest of the current
+        document.
+        """
         if self._assembly is None or self._requested == self._assembly.offset:
             return None
         self._requested = self._assembly.offset
@@ -131,7 +135,7 @@ class Holding:
         self._nudged = self._assembly.offset
 
     def again(self) -> None:
-        """Retry a rejected body. The earlier rejection is still reported until the body is stored."""
+        """Retry a rejected document. The earlier rejection is still reported until the document is stored."""
         if self.stage is Stage.REFUSED and self.pointer is not None:
             if self.pointer.size_bytes > limits.DOCUMENT_BYTES:
                 return
@@ -146,10 +150,10 @@ class Holding:
             self._requested = self._nudged = None
 
     def piece(self, chunk: messages.Chunk, base: bytes | None) -> bytes | None:
-        """Add a chunk, and return the body once it is complete.
+        """Add a chunk, and return the document once it is complete.
 
-        If a delta cannot be applied, the full body is pulled immediately. If the full body is invalid too, it is
-        requested again after the next heartbeats.
+        If a delta cannot be applied, the full document is pulled immediately. If the full document is invalid
+        too, it is requested again after the next heartbeats.
         """
         if self._assembly is None or chunk.digest != self._assembly.digest:
             return None
@@ -168,19 +172,19 @@ class Holding:
         return body
 
     def teach(self, shelf: encoding.BodyCache, own: names.Digest) -> None:
-        """Cache the encoding in which the body arrived, so that a relay can forward it. `own` is the active
-        body's digest.
+        """Cache the encoding in which the document arrived, so that a relay can forward it. `own` is the active
+        document's digest.
         """
         if self._came is not None:
             shelf.learn(self._came, own)
             self._came = None
 
     def refused(self, refusal: Refusal) -> None:
-        """Record that the body was rejected."""
+        """Record that the document was rejected."""
         self.stage, self.refusal, self._beats = Stage.REFUSED, refusal, 0
 
     def stored(self) -> None:
-        """Record that the body has been stored durably."""
+        """Record that the document has been stored durably."""
         self.stage, self.refusal = Stage.HELD, None
 
     def status(self) -> Told:

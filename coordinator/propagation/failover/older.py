@@ -1,4 +1,6 @@
-"""Translate between records and the plain decisions that server agents and coordinators of release 0.2.0 use. Pure."""
+"""Translate between records and the plain decisions that server agents and coordinators of release 0.2.0 use. The
+module is pure.
+"""
 
 from collections.abc import Mapping
 

@@ -70,21 +70,21 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     holder: standby.Instance | None = None
     """The only instance that may be active."""
     fence: int = 0
-    """The fencing token, which increases whenever a holder is chosen."""
+    """The fencing token, which increases whenever a lease holder is chosen."""
     cause: str = ""
-    """Why the holder was chosen."""
+    """Why the lease holder was chosen."""
     alone: bool = False
     """Whether all earlier holders are known to have stopped, so that there is no need to wait for their leases to
     expire.
     """
     started: bool = False
-    """Whether the holder has been seen active."""
+    """Whether the lease holder has been seen active."""
     synced: tuple[standby.Instance, ...] = ()
     """The standbys that may take over."""
     successor: standby.Instance | None = None
-    """The instance that takes over once the holder has stopped."""
+    """The instance that takes over once the lease holder has stopped."""
     verify: bool = False
-    """Whether the successor must prove that it has the holder's last write."""
+    """Whether the successor must prove that it has the lease holder's last write."""
     failure: str = ""
     """Why the last handover was abandoned. A planned move to another instance is not retried while this is set."""
 
@@ -106,7 +106,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def instances(self) -> list[standby.Instance]:
-        """Return the set's instances, including the holder even if the document has removed it."""
+        """Return the set's instances, including the lease holder even if the document has removed it."""
         members = [member.instance for member in self.settings.members]
         return members if self.holder is None or self.holder in members else [*members, self.holder]
 
@@ -141,7 +141,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     in_sync: tuple[standby.Instance, ...] = ()
     """The standbys that have recently told the sender that they are synced."""
     cut_off: bool = False
-    """Whether the sender had a connection to the holder's server and has lost it."""
+    """Whether the sender had a connection to the lease holder's server and has lost it."""
     bound: bool = True
     """Whether a lease that the sender has granted to the holder may still be running."""
     backs: Stamp | None = None

@@ -21,15 +21,17 @@ from coordinator.support import wording
 SYNCED_S = 5.0
 """A standby counts as synced for this long after its `synced` command last succeeded."""
 BEHIND_S = 10.0
-"""If a standby stays unsynced for this long while the holder is active, the standby may no longer take over."""
+"""If a standby stays unsynced for this long while the lease holder is active, the standby may no longer take
+over.
+"""
 PROOF_S = 10.0
-"""How long the successor has to prove, after the holder has stopped, that it has the last write."""
+"""How long the successor has to prove, after the lease holder has stopped, that it has the last write."""
 STEADY_S = 15.0
 """After a standby has reconnected, a planned move to it waits this long, so that a flapping connection does not
 cause an outage.
 """
 FORCED_STOP_S = 70.0
-"""How long a forced switchover waits for a reachable holder to stop."""
+"""How long a forced switchover waits for a reachable lease holder to stop."""
 FENCE_LEAP = 1000
 """The amount that an override adds to the fencing token, because unreachable voters may have issued higher
 tokens.
@@ -50,7 +52,7 @@ class Seen(msgspec.Struct, frozen=True):
     electable: bool
     """Whether the instance's server reaches a majority of the voters."""
     cut_off: bool
-    """Whether the instance's server has lost its connection to the holder's server."""
+    """Whether the instance's server has lost its connection to the lease holder's server."""
     lease_left_s: float
 
 
@@ -61,13 +63,13 @@ class View(msgspec.Struct, frozen=True):
     lapsed: bool = False
     """Whether a majority of the voters report that the holder's lease has expired."""
     behind: frozenset[standby.Instance] = frozenset()
-    """The standbys that have not been synced during the holder's last `BEHIND_S` seconds of activity."""
+    """The standbys that have not been synced during the lease holder's last `BEHIND_S` seconds of activity."""
     handover_s: float = 0.0
     """How long ago the current handover began."""
     stopped_s: float = 0.0
-    """For how long the holder has been seen stopped during the current handover."""
+    """For how long the lease holder has been seen stopped during the current handover."""
     unsteady: frozenset[standby.Instance] = frozenset()
-    """The instances that were unreachable, or cut off from the holder, during the last `STEADY_S` seconds."""
+    """The instances that were unreachable, or cut off from the lease holder, during the last `STEADY_S` seconds."""
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -75,7 +77,7 @@ class Request(msgspec.Struct, frozen=True):
 
     to: standby.Instance
     fence: int
-    """The fencing token at the time of the request. The request becomes void when another holder is chosen."""
+    """The fencing token at the time of the request. The request becomes void when another lease holder is chosen."""
     force: bool = False
 
     def applies_to(self, record: records.Record) -> bool:
@@ -141,8 +143,8 @@ def is_synced(told: activity.Told) -> bool:
 
 
 def states(record: records.Record, view: View) -> dict[standby.Instance, str]:
-    """Return the state of each reachable instance as users see it. A holder is shown as `active` only after the
-    voters have recorded that it started.
+    """Return the state of each reachable instance as users see it. A lease holder is shown as `active` only after
+    the voters have recorded that it started.
     """
     result = {}
     for instance, seen in view.seen.items():
@@ -200,7 +202,7 @@ def loss_warning(record: records.Record, to: standby.Instance, view: View) -> st
 
 
 def _chosen(record: records.Record, holder: standby.Instance, cause: str, *, alone: bool) -> records.Record:
-    """Return the record with a new holder.
+    """Return the record with a new lease holder.
 
     Until the new holder has started, the old holder may take over again, unless it crashed. After a handover, no
     other instance may take over during that time.
@@ -215,7 +217,7 @@ def _chosen(record: records.Record, holder: standby.Instance, cause: str, *, alo
 
 
 def _first(record: records.Record, view: View, intent: Intent) -> records.Record:
-    """Choose the first holder: the active instance if there is one, otherwise the one that was active last,
+    """Choose the first lease holder: the active instance if there is one, otherwise the one that was active last,
     otherwise the preferred one.
     """
     if intent.settings is not None:
@@ -276,7 +278,7 @@ def _candidates(record: records.Record, view: View) -> list[standby.Instance]:
 
 
 def _note_start(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
-    """Record that the holder has become active, and clear the list of synced standbys.
+    """Record that the lease holder has become active, and clear the list of synced standbys.
 
     From the holder's first write on, only standbys that follow this holder count as synced.
     """
@@ -338,7 +340,7 @@ def _configure(record: records.Record, view: View, intent: Intent) -> records.Re
 
 
 def _wanted(record: records.Record, intent: Intent) -> standby.Instance | None:
-    """Return the instance that should replace a healthy holder."""
+    """Return the instance that should replace a healthy lease holder."""
     if intent.request is not None and intent.request.applies_to(record):
         return intent.request.to
     member = record.member(record.holder)
@@ -410,7 +412,7 @@ def _handover_state(record: records.Record, holder: standby.Instance, view: View
 
 
 def _unproven(record: records.Record, view: View) -> str:
-    """Return why the successor must not replace the stopped holder, or an empty string if it may."""
+    """Return why the successor must not replace the stopped lease holder, or an empty string if it may."""
     holder, successor = record.holder, record.successor
     assert holder is not None
     assert successor is not None

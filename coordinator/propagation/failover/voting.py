@@ -25,7 +25,7 @@ FRESH_S = 5.0
 ROUND_S = 4.0
 """How long a round of Paxos may take before another round is started."""
 SETTLE_S = 4.0
-"""After a majority has formed again, the holder has this long to reconnect before it is replaced."""
+"""After a majority has formed again, the lease holder has this long to reconnect before it is replaced."""
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -34,14 +34,14 @@ class Order(msgspec.Struct, frozen=True):
     role: names.RoleName
     mode: str
     follows: str = ""
-    """For a standby, the address of the holder."""
+    """For a standby, the address of the lease holder."""
     until_s: float = 0.0
     """For the holder, the end of its lease."""
     fence: int = 0
     handover: bool = False
     """Whether the instance takes part in a planned handover."""
     spare: bool = False
-    """For the holder, whether a standby could take over after a crash."""
+    """For the lease holder, whether a standby could take over after a crash."""
 
 
 class Orders(msgspec.Struct, frozen=True):
@@ -401,7 +401,7 @@ class Participant:
         return frozenset(one for one, at in self._troubled_at.items() if now - at < succession.STEADY_S)
 
     def _is_cut_off(self, now: float) -> bool:
-        """Return whether this participant has lost its connection to the holder's server.
+        """Return whether this participant has lost its connection to the lease holder's server.
 
         During a handover, the connection counts as working only if a report has arrived that was sent after the
         holder stopped.

@@ -46,7 +46,7 @@ def take_group(
     shared: messages.AckState,
     parts: Parts,
 ) -> tuple[Counted, Parts]:
-    """Record the split acks of servers that have accepted the body `digest`.
+    """Record the split acks of servers that have accepted the document `digest`.
 
     Return the accepted acks by server, and the remaining parts, which the caller must pass to `take`.
     """

@@ -57,10 +57,10 @@ class Child:
     missing: int = 0
     """The number of consecutive heartbeats that showed missing objects."""
     holds: str = ""
-    """The digest of the body that the child has accepted."""
+    """The digest of the document that the child has accepted."""
     pulled: str = ""
-    """The digest of the body that the child last requested. A prefetched body need not be included in a later
-    offer.
+    """The digest of the document that the child last requested. A prefetched document need not be included in a
+    later offer.
     """
     proof: events.Proof = events.NO_PROOF
     doubled: bool = False

@@ -43,11 +43,11 @@ class Lack(msgspec.Struct, frozen=True):
 
     raws: tuple[bytes, ...]
     wants: names.Digest
-    """The digest of the body that the child needs, or an empty digest if it needs none."""
+    """The digest of the document that the child needs, or an empty digest if it needs none."""
     base: str
     after: names.Serial
     local: bool = False
-    """Whether the body is for children on this machine."""
+    """Whether the document is for children on this machine."""
 
 
 def grouped(
@@ -107,7 +107,7 @@ def _lack(content: mirror.Content, child: children.Child) -> tuple[objects.Numbe
 
 def is_local(child: children.Child) -> bool:
     """Return whether the child is on this machine. A relay always counts as remote, because it forwards the
-    encoded body.
+    encoded document.
     """
     return child.local and child.admit.scope is not Scope.EVERYTHING
 
@@ -169,7 +169,7 @@ def _admissions(content: mirror.Content, child: children.Child) -> list[bytes]:
 def frames(
     content: mirror.Content, raws: tuple[bytes, ...], body: messages.Chunk | None, after: names.Serial
 ) -> list[messages.Offer]:
-    """Build one offer, or several if the objects do not fit in one frame. The last offer carries the body."""
+    """Build one offer, or several if the objects do not fit in one frame. The last offer carries the document."""
     *before, last = chunks.parts(raws)
     made = []
     serials = {a.raw: a.content.serial for a in content.admissions.values()} if before else {}

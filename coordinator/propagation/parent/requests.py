@@ -27,7 +27,7 @@ its workers.
 
 CHECK = "check"
 """Asks for the status of the prepared revision. A server agent also reports problems on its machine. A site relay
-reports why it cannot store the body, which all its servers depend on.
+reports why it cannot store the document, which all its servers depend on.
 """
 
 LOG = "log"

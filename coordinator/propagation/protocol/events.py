@@ -18,7 +18,7 @@ class Parent(msgspec.Struct, frozen=True):
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """The reason why a document body was rejected."""
+    """The reason why a document was rejected."""
 
     code: str
     detail: str
@@ -103,7 +103,7 @@ class Stored(msgspec.Struct, frozen=True):
 
 
 class Judged(msgspec.Struct, frozen=True):
-    """The result of `Judge`: the reason to reject the body, or None if it is valid."""
+    """The result of `Judge`: the reason to reject the document, or None if it is valid."""
 
     digest: names.Digest
     refusal: Refusal | None
@@ -159,7 +159,7 @@ class Store(msgspec.Struct, frozen=True):
     frame: bytes = b""
     """`body` as a zstd frame, if it arrived as one, so that it need not be compressed again."""
     base: str = ""
-    """The digest of the body against which `frame` is a delta. It is empty if `frame` is complete."""
+    """The digest of the document against which `frame` is a delta. It is empty if `frame` is complete."""
     spare: bool = False
     """If true, running out of disk space or another resource is reported in `Stored.problem` instead of being
     fatal.

@@ -24,7 +24,7 @@ class Scope(enum.StrEnum):
 
 
 PULLS = frozenset({Scope.EVERYTHING, Scope.SERVER, Scope.NODE})
-"""The scopes that may read document bodies."""
+"""The scopes that may read documents."""
 ACKS = frozenset({Scope.SERVER, Scope.PARKED, Scope.NODE})
 """The scopes that may send acks."""
 OFFERS = frozenset({Scope.EVERYTHING, Scope.SERVER, Scope.PARKED})

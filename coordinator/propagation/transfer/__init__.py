@@ -1,1 +1,1 @@
-"""Transfers the bodies of revisions in chunks, compressed and as deltas."""
+"""Transfers the documents of revisions in chunks, compressed and as deltas."""

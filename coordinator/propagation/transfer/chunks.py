@@ -1,4 +1,4 @@
-"""Sends bodies and offers that are too large for one frame, and chooses which child gets the next chunk.
+"""Sends documents and offers that are too large for one frame, and chooses which child gets the next chunk.
 
 Invariants: at most `limits.SENDS_UNDER_WAY` chunks are in flight. Each connection has at most one chunk in flight
 and one pull waiting. A child that pulls endlessly or stops reading therefore cannot affect the others.
@@ -85,7 +85,7 @@ class Pieces:
         return tuple(outputs)
 
     def _encode(self, pull: _Pull) -> tuple[messages.Chunk, bytes] | None:
-        """Return the requested chunk and its encoded frame, or None if there is no such body or chunk."""
+        """Return the requested chunk and its encoded frame, or None if there is no such document or chunk."""
         chunk = self._shelf.chunk(pull.digest, pull.base, pull.offset, local=pull.local)
         if chunk is None:
             return None

@@ -1,11 +1,11 @@
-"""Encodes document bodies in chunks for children, and reassembles them.
+"""Encodes documents in chunks for children, and reassembles them.
 
-An encoding is one zstd frame. If the parent also has the child's current body, it uses that body as a prefix, so
-that a change to one server out of a thousand takes about 130 bytes. `window_log` covers both prefix and body, and
-long-distance matching is enabled; otherwise the gain silently disappears above 2 MiB.
+An encoding is one zstd frame. If the parent also has the child's current document, it uses that document as a
+prefix, so that a change to one server out of a thousand takes about 130 bytes. `window_log` covers both prefix
+and document, and long-distance matching is enabled; otherwise the gain silently disappears above 2 MiB.
 
-If compression saves nothing, the plain body is sent, because it is cheaper to read. Between processes on one
-machine, the plain body is sent unless compression at least halves it.
+If compression saves nothing, the plain document is sent, because it is cheaper to read. Between processes on one
+machine, the plain document is sent unless compression at least halves it.
 
 Invariants: an `Assembly` that receives every chunk of `encode(body, base)` returns `body` or raises
 `errors.ProtocolError`. Its memory use is limited by the size in the signed record.
@@ -44,8 +44,8 @@ def _window_log(size_bytes: int) -> int:
 
 
 def encode(body: bytes, base: bytes | None) -> bytes:
-    """Encode the body as one zstd frame, with `base` as the prefix if given. Without a base, a tiny or
-    incompressible body is returned as it is.
+    """Encode the document as one zstd frame, with `base` as the prefix if given. Without a base, a tiny or
+    incompressible document is returned as it is.
     """
     if base is None and len(body) <= _PLAIN_BYTES:
         return body or zstd.compress(body)
@@ -60,8 +60,8 @@ def encode(body: bytes, base: bytes | None) -> bytes:
 
 
 def decode(data: bytes, base: bytes | None, size_bytes: int) -> bytes:
-    """Decode a body of exactly `size_bytes`. Raises `errors.ProtocolError` if the data is corrupt or has another
-    size.
+    """Decode a document of exactly `size_bytes`. Raises `errors.ProtocolError` if the data is corrupt or has
+    another size.
     """
     if len(data) == size_bytes and base is None:
         return data
@@ -89,24 +89,26 @@ def decode(data: bytes, base: bytes | None, size_bytes: int) -> bytes:
 
 
 class BodyCache:
-    """The bodies in memory by digest, with their latest encodings."""
+    """The documents in memory by digest, with their latest encodings."""
 
     def __init__(self) -> None:
         self._bodies: dict[str, bytes] = {}
         self._encodings: OrderedDict[tuple[str, str], bytes] = OrderedDict()
         self._chosen: dict[tuple[names.Digest, names.Digest], str] = {}
-        """Maps each pair of body and available base to the base that is actually used. The value is empty if a
-        delta is not worthwhile.
+        """Maps each pair of document and available base to the base that is actually used. The value is empty if
+        a delta is not worthwhile.
         """
         self._trails: dict[str, prefix_digest.Trail] = {}
-        """The hash states of large received bodies, which are kept because the next body is usually similar."""
+        """The hash states of large received documents, which are kept because the next document is usually
+        similar.
+        """
 
     def __contains__(self, digest: object) -> bool:
         return digest in self._bodies
 
     @property
     def digests(self) -> tuple[names.Digest, ...]:
-        """Return the digests of all cached bodies."""
+        """Return the digests of all cached documents."""
         return cast("tuple[names.Digest, ...]", tuple(self._bodies))
 
     def get(self, digest: str) -> bytes | None:
@@ -116,7 +118,7 @@ class BodyCache:
         self._bodies[digest] = body
 
     def keep(self, digests: frozenset[names.Digest]) -> None:
-        """Remove all bodies except those with these digests."""
+        """Remove all documents except those with these digests."""
         for digest in self._bodies.keys() - digests:
             del self._bodies[digest]
         if self._encodings:
@@ -144,7 +146,7 @@ class BodyCache:
     def chunk(
         self, digest: names.Digest, base: str, offset: int, *, local: bool = False
     ) -> messages.Chunk | None:
-        """Return the chunk at `offset`, or None if there is no such body or chunk.
+        """Return the chunk at `offset`, or None if there is no such document or chunk.
 
         The chunk is part of a delta if `base` is cached too. `local` means that the child is on this machine.
         """
@@ -173,7 +175,7 @@ class BodyCache:
         return len(self._encoding(digest, base)) * _WORTH_IT <= len(self._bodies[digest])
 
     def put_together(self, assembly: "Assembly", chunk: messages.Chunk) -> bytes | None:
-        """Call `Assembly.add` with the base body from this cache."""
+        """Call `Assembly.add` with the base document from this cache."""
         if not chunk.base:
             body = assembly.add(chunk, None)
         else:
@@ -185,8 +187,8 @@ class BodyCache:
     def learn(self, came: "Assembly", own: names.Digest) -> None:
         """Cache a received encoding, so that it need not be computed again for the children.
 
-        `own` is the digest of the previous body. If the parent sent the full body, a delta against `own` is
-        assumed not to be worthwhile.
+        `own` is the digest of the previous document. If the parent sent the full document, a delta against `own`
+        is assumed not to be worthwhile.
         """
         self._keep_encoding((came.digest, came.base), came.encoding)
         if came.base in ("", own):
@@ -200,7 +202,7 @@ class BodyCache:
 
 
 class Assembly:
-    """One body being received, chunk by chunk, in order."""
+    """One document being received, chunk by chunk, in order."""
 
     def __init__(self, digest: names.Digest, size_bytes: int) -> None:
         self.digest = digest
@@ -209,29 +211,29 @@ class Assembly:
         self.encoding = b""
         """The complete encoding."""
         self.trail: prefix_digest.Trail = ()
-        """The intermediate hash states of the complete body. They are kept only for large bodies."""
+        """The intermediate hash states of the complete document. They are kept only for large documents."""
         self._pieces: list[bytes] = []
         self.offset = 0
 
     @property
     def frame(self) -> bytes:
-        """Return the zstd frame in which the body arrived, or empty bytes if the body did not arrive as one
-        frame.
+        """Return the zstd frame in which the document arrived, or empty bytes if the document did not arrive as
+        one frame.
         """
         return b"" if self.base or len(self.encoding) == self._size else self.encoding
 
     @property
     def came(self) -> tuple[names.Digest, str, bytes]:
-        """Return the body's digest, the digest of its delta base, and the zstd frame in which it arrived. The
+        """Return the document's digest, the digest of its delta base, and the zstd frame in which it arrived. The
         last two are empty if they do not apply.
         """
         return (self.digest, self.base, self.encoding if self.base else self.frame)
 
     def add(self, chunk: messages.Chunk, base: bytes | None, trail: prefix_digest.Trail = ()) -> bytes | None:
-        """Add a chunk. Return the body once it is complete and its digest matches, and None until then.
+        """Add a chunk. Return the document once it is complete and its digest matches, and None until then.
 
-        `base` is the body that `chunk.base` identifies, and `trail` has its hash states. Raises
-        `errors.ProtocolError` if the data is inconsistent, in which case the caller pulls the full body once.
+        `base` is the document that `chunk.base` identifies, and `trail` has its hash states. Raises
+        `errors.ProtocolError` if the data is inconsistent, in which case the caller pulls the full document once.
         """
         if chunk.digest != self.digest or chunk.offset != self.offset:
             return None  # repeated or out of order: the missing chunk is requested again

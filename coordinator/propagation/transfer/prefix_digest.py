@@ -1,10 +1,10 @@
-"""Hashes a body faster by reusing the hash states of a similar body up to their first difference.
+"""Hashes a document faster by reusing the hash states of a similar document up to their first difference.
 
 sha256 is sequential, so a common prefix need not be hashed again. Finding the first difference costs a twentieth
 of hashing up to it.
 
-Invariant: the result is the digest of the whole body, whichever base is given. The trail must have been computed
-by this module from exactly the bytes of that base.
+Invariant: the result is the digest of the whole document, whichever base is given. The trail must have been
+computed by this module from exactly the bytes of that base.
 """
 
 import hashlib
@@ -24,7 +24,7 @@ class State(Protocol):
 
 
 Trail = tuple[State, ...]
-"""The hash state after each complete block of `STEP_BYTES` in a body."""
+"""The hash state after each complete block of `STEP_BYTES` in a document."""
 
 
 def walk(

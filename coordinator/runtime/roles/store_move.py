@@ -90,7 +90,7 @@ class StoreMove:
 
     def follow(self) -> None:
         """Replace the closed old member with the one that joins the new group late. The call blocks. Raises
-        `OSError`.
+        `OSError` on failure.
         """
         next_group.place_late(self._layout)
 
@@ -156,7 +156,7 @@ class StoreMove:
 
     def make(self, random: effects.Random) -> None:
         """Create this server's member of the new Raft group, next to the old member's directory. The call blocks.
-        Raises `OSError`.
+        Raises `OSError` on failure.
         """
         assert self._ended is not None
         cluster, ended = self._home.identity.cluster, self._ended.source().state
@@ -170,7 +170,7 @@ class StoreMove:
             yield
 
     def place(self) -> None:
-        """Replace the closed old member with the new one. The call blocks. Raises `OSError`."""
+        """Replace the closed old member with the new one. The call blocks. Raises `OSError` on failure."""
         assert self._ended is not None
         next_group.place(self._layout, self._me, self._ended.source().state)
 

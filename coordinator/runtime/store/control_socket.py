@@ -103,7 +103,7 @@ class Served(msgspec.Struct, frozen=True):
 
 
 async def serve(path: str, served: Served) -> None:
-    """Serve requests until cancelled, replacing any stale socket file. Raises `OSError`."""
+    """Serve requests until cancelled, replacing any stale socket file. Raises `OSError` on failure."""
     await unix_socket.serve(path, functools.partial(_attend, served))
 
 

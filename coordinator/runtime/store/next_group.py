@@ -136,7 +136,7 @@ def make(
 
 
 def place(layout: settings.Layout, server: names.ServerId, ended: mvcc.State) -> None:
-    """Replace the closed old member with the one that `make` created. Raises `OSError`."""
+    """Replace the closed old member with the one that `make` created. Raises `OSError` on failure."""
     own = seat_of(ended.sealed, server)
     assert own is not None, "`make` has checked that this server is a member"
     if layout.store.exists():
@@ -202,7 +202,7 @@ def is_late(layout: settings.Layout, member: str) -> bool:
 
 
 def place_late(layout: settings.Layout) -> None:
-    """Replace the local store with the late-joining member. Raises `OSError`."""
+    """Replace the local store with the late-joining member. Raises `OSError` on failure."""
     with files.held(late(layout)) as held:
         identity = journal.identity(held)
     assert identity is not None, "the directory is renamed only after the member is complete"

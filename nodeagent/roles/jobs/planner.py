@@ -1,7 +1,8 @@
-"""Decides when a job runs. Pure: the caller supplies the time, and stores `record` before it starts a run.
+"""Decides when a job runs. The module is pure: the caller supplies the time, and stores `record` before it starts
+a run.
 
-Invariants: runs never overlap; a request runs at most once; a scheduled time runs at most once unless the clock is set
-back by more than `CLOCK_STEP_S`; any number of missed times cause at most one run.
+Invariants: runs never overlap; a request runs at most once; a scheduled time runs at most once unless the clock
+is set back by more than `CLOCK_STEP_S`; any number of missed times cause at most one run.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
-"""Computes the times at which a cron expression is due. Pure.
+"""Computes the times at which a cron expression is due. The module is pure.
 
-Daylight saving time is handled as in Debian's cron: a job with a fixed hour and minute runs once on the day of a change,
-and a job with `*` in either field follows the time that really passes.
+Daylight saving time is handled as in Debian's cron: a job with a fixed hour and minute runs once on the day of a
+change, and a job with `*` in either field follows the time that really passes.
 """
 
 import datetime as dt

@@ -22,7 +22,7 @@ class Listener:
     """The sd_notify(3) socket of one program. All runs of the program use the same socket."""
 
     def __init__(self, random: effects.Random) -> None:
-        """Create the socket and bind it to a random abstract address. Raises `OSError`."""
+        """Create the socket and bind it to a random abstract address. Raises `OSError` on failure."""
         name = f"tiercast-{random.token(16)}"
         self.address = f"@{name}"
         self._socket = socket.socket(

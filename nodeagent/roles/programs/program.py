@@ -178,7 +178,7 @@ class Program:
         """If the `mode` or `owner` of a file gives other users access, make the directories above the file
         traversable for those users.
 
-        A program that drops its privileges itself needs this to read the file. Raises `OSError`.
+        A program that drops its privileges itself needs this to read the file. Raises `OSError` on failure.
         """
         declared = (file for file in self.params.files.values() if isinstance(file, process_params.File))
         if any(file.owner is not None or int(file.mode, 8) & 0o077 for file in declared):

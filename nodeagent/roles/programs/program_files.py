@@ -97,7 +97,9 @@ class Files:
             shutil.rmtree(place, ignore_errors=True)
 
     def fill(self, place: pathlib.Path, wanted: Wanted) -> None:
-        """Write the files to `place`, with links to the files that the program has created. Raises `OSError`."""
+        """Write the files to `place`, with links to the files that the program has created. Raises `OSError` on
+        failure.
+        """
         for name, text in wanted.items():
             write(place / name, text)
         ours = {*self._recorded(), *wanted}

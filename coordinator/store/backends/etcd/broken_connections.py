@@ -93,7 +93,7 @@ async def _greeting(endpoint: str, tls: ssl.SSLContext | None) -> bytes:
 
 
 async def _serves_tls(endpoint: str) -> bool:
-    """Whether the endpoint speaks TLS; its certificate is not verified, because nothing is sent."""
+    """Return whether the endpoint speaks TLS; its certificate is not verified, because nothing is sent."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     try:

@@ -112,7 +112,7 @@ def judge(refusal: messages.Refusal) -> Refused:
 
 
 def needs_login(reason: str) -> bool:
-    """Whether a watch that was cancelled for this reason can continue with a new token."""
+    """Return whether a watch that was cancelled for this reason can continue with a new token."""
     text = reason.rpartition(" desc = ")[2]
     return judge(messages.Refusal(message=text)).fate is Fate.LOGIN
 

@@ -40,7 +40,7 @@ def owed(directory: files.Files) -> log.Position | None:
 
 def mark(directory: files.Files, end: log.Position | None = None) -> None:
     """Durably write the marker file, which records that the member is catching up. `owed` returns `end` from then
-    on. Raises `OSError`.
+    on. Raises `OSError` on failure.
     """
     made = directory.open(MARK, 0)
     made.cut(0)
@@ -57,7 +57,9 @@ def unmark(directory: files.Files) -> None:
 
 
 def keep(directory: files.Files, end: log.Position | None, *, over: bool) -> None:
-    """Write the marker file, or remove it if `over` says that the member has caught up. Raises `OSError`."""
+    """Write the marker file, or remove it if `over` says that the member has caught up. Raises `OSError` on
+    failure.
+    """
     if over:
         unmark(directory)
     else:
@@ -77,7 +79,7 @@ async def until_kept(act: Callable[[], Awaitable[None]]) -> None:
 
 def begin_anew(directory: files.Files, identity: journal.Identity, random: effects.Random) -> None:
     """Recreate the member with an empty log and the marker file, so that it catches up from the other members.
-    Raises `OSError`.
+    Raises `OSError` on failure.
     """
     mark(directory)  # first: without it an empty member would vote
     journal.create(directory, identity, random).close()

@@ -30,7 +30,7 @@ class Keeper:
         return self._moving.locked()
 
     async def take(self, header: snapshot.Header, state: mvcc.State) -> None:
-        """Write a snapshot and remove the journal files that it covers. Raises `OSError`."""
+        """Write a snapshot and remove the journal files that it covers. Raises `OSError` on failure."""
 
         def write() -> None:
             snapshot.write(self._opened.directory, header, snapshot.encode(header, state))
@@ -40,7 +40,9 @@ class Keeper:
             await self._disk.run(lambda: self._let_go(header.end.index))
 
     async def keep_before(self, level: int, header: snapshot.Header, state: mvcc.State) -> None:
-        """Save a snapshot that older versions can read, when the group is raised to `level`. Raises `OSError`."""
+        """Save a snapshot that older versions can read, when the group is raised to `level`. Raises `OSError` on
+        failure.
+        """
         async with self._moving:
             await asyncio.to_thread(snapshot.keep, self._opened.directory, level, header, state)
 

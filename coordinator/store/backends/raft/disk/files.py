@@ -56,7 +56,7 @@ class Appender(Protocol):
 
     def clear(self, offset: int) -> None:
         """Overwrite the file with zeros from `offset` on, and continue writing at `offset`. The disk space stays
-        reserved. Raises `OSError`.
+        reserved. Raises `OSError` on failure.
         """
         ...
 

@@ -75,7 +75,7 @@ _INDEXES = msgspec.msgpack.Decoder(int)
 
 
 def exists(directory: files.Files) -> bool:
-    """Whether the directory has a journal."""
+    """Return whether the directory has a journal."""
     return bool(_segments(directory))
 
 

@@ -74,7 +74,7 @@ def decode(name: str, data: bytes) -> Loaded:
 
 def keep(directory: files.Files, level: int, header: Header, state: mvcc.State) -> None:
     """Save a copy of the state from before the Raft group was raised to feature level `level`. The copy is never
-    loaded automatically. Raises `OSError`.
+    loaded automatically. Raises `OSError` on failure.
     """
     name = f"{BEFORE_LEVEL}{level}"
     if name in directory.names():
