@@ -38,6 +38,15 @@ ASKED = {
 }
 
 
+def wrote(answer: Any) -> bool:
+    """Return whether the request with this response may have changed a key."""
+    if isinstance(answer, rpc_pb2.TxnResponse):
+        return any(wrote(getattr(one, one.WhichOneof("response"))) for one in answer.responses)
+    if isinstance(answer, rpc_pb2.DeleteRangeResponse):
+        return answer.deleted > 0
+    return isinstance(answer, rpc_pb2.PutResponse | rpc_pb2.LeaseRevokeResponse)
+
+
 class Side:
     """One of the two, and what it has answered so far."""
 
@@ -64,7 +73,9 @@ class Side:
             # Ours write it down, which raises the revision: a write of both names what follows.
             await self.ask(f"after {name}", rpc_pb2.PutRequest(key=b"after a lease"))
         else:
-            self.revisions[name] = answer.header.revision
+            # The coordinator's own writes raise our revision at any time, so only a step that wrote names a revision.
+            last = max(self.revisions.values(), default=answer.header.revision)
+            self.revisions[name] = answer.header.revision if wrote(answer) else last
             told = self.plain(answer)
         if isinstance(answer, rpc_pb2.LeaseTimeToLiveResponse) and answer.TTL > 0:
             told["TTL"] = "some"
