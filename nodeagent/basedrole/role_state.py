@@ -6,7 +6,8 @@ change is lost and no outdated one is started. Parameters that were rejected or 
 they change, on `retry`, or after a delay if the role is not running at all.
 
 The *good* parameters are the ones to fall back to. They were healthy when they were replaced, or they stayed
-healthy for the whole crash window.
+healthy for the whole crash window. The first parameters of a role with artifacts or secrets are good as soon as they
+are healthy, because the role must be able to start with them while the server waits for a later download.
 """
 
 import enum
@@ -364,8 +365,14 @@ class Slot:
             outputs = self._stop("crash")
             self._set_timers(now)
             return outputs
+        is_first = self.good is None and self.phase is Phase.UP and report.health is role.Health.HEALTHY
+        remembered = self._remember() if is_first and self._uses_downloads() else ()
         self._set_timers(now)
-        return ()
+        return remembered
+
+    def _uses_downloads(self) -> bool:
+        assert self.running is not None
+        return bool(self.running.artifacts or secret_references.of_params(self.running.params))
 
     def _other_good(self) -> bool:
         good, running = self.good, self.running

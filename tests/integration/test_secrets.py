@@ -141,6 +141,11 @@ def accepts(server, number):
     )
 
 
+def logs_of(world, server):
+    paths = [world.log(server), *world.directory(server).rglob("*.log")]
+    return "".join(f"\n--- {path}\n{path.read_text(errors='replace')[-3000:]}" for path in paths)
+
+
 def versions(world):
     uses = json.loads(client(world).call(api_client.Ask(path=f"{routes.ADMIN}/secrets/status")).body)["uses"]
     return {use["role"]: (use["version"], use["state"], use["online"]) for use in uses}
@@ -214,7 +219,10 @@ def test_a_branch_that_missed_three_rotations_reboots_without_its_line_and_then_
     coordinator = observe.holder((PLACES["c1"].address, limits.PORT_MIC)).pid
     with conditions.frozen(coordinator):
         world.start("s1")
-        town.until(lambda: accepts("s1", 1), "the branch starts with the password that it has")
+        town.until(
+            lambda: accepts("s1", 1),
+            lambda: f"the branch starts with its old password: {logs_of(world, 's1')}",
+        )
     town.until(lambda: accepts("s1", 4), "the branch has the newest password")
     assert not accepts("s1", 1)
 

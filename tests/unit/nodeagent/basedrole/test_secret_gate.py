@@ -29,3 +29,21 @@ def test_a_reboot_between_the_revision_and_the_value_starts_the_old_version(tmp_
     assert slot.supplied("", 1.0) == (events.Apply(name, old, new),)
     (tmp_path / "secrets" / pins[1]).write_bytes(b"damaged")
     assert start_gate.awaiting(None, cache, [new]) == {name: role.SECRET_MISSING}
+
+
+def test_a_role_that_was_healthy_only_briefly_can_start_with_its_old_secret_after_a_reboot():
+    name = names.RoleName("shop")
+    pins = [secret_values.pin_of(number, secret_values.new_payload(b"value")) for number in (1, 2)]
+    old, new = (
+        events.WantedRole(name, "process", {"secrets": {"db": {"from": "db", "pin": pin}}}, "n1", "north", "")
+        for pin in pins
+    )
+    slot = role_state.Slot(name, None)
+    slot.want(old, None, 0.0)
+    assert slot.handle(events.RoleStarted(name), 0.0) == ()
+    healthy = events.Reported(name, role.Report(role.Health.HEALTHY))
+    assert slot.handle(healthy, 1.0) == (events.Remember(name, old),)
+    assert slot.handle(healthy, 2.0) == ()
+
+    rebooted = role_state.Slot(name, old)
+    assert rebooted.want(new, None, 0.0, awaits=role.SECRET_MISSING) == (events.Start(name, old),)
