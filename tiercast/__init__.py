@@ -11,6 +11,7 @@ from coordinator.errors import (
     NoSpaceError,
     NotAllowedError,
     NotFoundError,
+    RefusedError,
     TiercastError,
     TimedOutError,
     UnknownOutcomeError,
@@ -20,11 +21,12 @@ from coordinator.errors import (
 from tiercast.client import Changes, Client
 from tiercast.leases import Lease, Lock
 from tiercast.local import Local
+from tiercast.outcome import Outcome
 from tiercast.transactions import Compare, Delete, Get, Put
 from tiercast.transport import InvalidDocumentError
 
 __all__ = [
-    "Client", "Local", "Lease", "Lock", "Changes", "Event", "Item", "Compare", "Put", "Delete", "Get",
+    "Client", "Local", "Lease", "Lock", "Changes", "Event", "Item", "Compare", "Put", "Delete", "Get", "Outcome",
     "TiercastError", "ConflictError", "InvalidDocumentError", "NoCoordinatorError", "NoSpaceError", "NotAllowedError",
-    "NotFoundError", "TimedOutError", "UnknownOutcomeError", "UnreachableError", "UsageError",
+    "NotFoundError", "RefusedError", "TimedOutError", "UnknownOutcomeError", "UnreachableError", "UsageError",
 ]  # fmt: skip

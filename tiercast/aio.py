@@ -18,7 +18,7 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.apitypes import kv
 from coordinator.cli import local_socket
-from tiercast import client, leases, local
+from tiercast import client, leases, local, transactions
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -148,6 +148,7 @@ class Local:
 
     async def watch(self, key: str, *, prefix: bool = False) -> AsyncIterator[kv.LocalChanges]:
         """See `tiercast.Local.watch`."""
+        transactions.check_key(key)
         place, has_responded = self.blocking.path, False
         while True:
             try:

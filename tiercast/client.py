@@ -3,7 +3,6 @@
 import os
 import pathlib
 import time
-import urllib.parse
 from collections.abc import Iterator, Sequence
 
 import msgspec
@@ -11,8 +10,11 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base, kv
 from coordinator.cli.http import api_client, https, key_requests, selection
-from coordinator.support import decoding
-from tiercast import leases, transactions, transport
+from coordinator.host import contexts
+from coordinator.support import decoding, wording
+from tiercast import leases, outcome, transactions, transport
+
+_ALL_STEPS = -1
 
 
 class Changes(msgspec.Struct, frozen=True):
@@ -43,8 +45,8 @@ class Client:
         given = {selection.CA: os.fspath(ca), selection.TOKEN: token}
         environment = {**os.environ, **{name: value for name, value in given.items() if value}}
         addresses = servers if isinstance(servers, str) else ",".join(servers)
-        system = selection.system(environment, context, addresses)
-        self._api = transport.Transport(https.HttpsClient(system), retry)
+        self._system, self._retry_s = selection.system(environment, context, addresses), retry
+        self._api = transport.Transport(https.HttpsClient(self._system), retry)
 
     # --- keys ---------------------------------------------------------------------------------------------------------
 
@@ -57,6 +59,7 @@ class Client:
         return self._read(prefix, prefix=True).items
 
     def _read(self, key: str, *, prefix: bool) -> kv.Ranged:
+        transactions.check_key(key)
         pages = [page for page, _ in key_requests.pages(self._api, {"key": key, "prefix": prefix})]
         return kv.Ranged(
             revision=pages[0].revision, items=tuple(item for page in pages for item in page.items)
@@ -94,6 +97,7 @@ class Client:
 
     def poll(self, key: str, *, prefix: bool = False, revision: int = 0) -> Changes | None:
         """Make a single long-poll request for `watch`. If no coordinator responds, pause and return None."""
+        transactions.check_key(key)
         try:
             batch = key_requests.poll(self._api.once(), key, revision, prefix=prefix) if revision else None
             if batch is not None and not batch.reset:
@@ -143,29 +147,63 @@ class Client:
             base.StatusView
         )
 
-    def apply(self, *paths: str | os.PathLike[str], message: str = "", if_revision: int = 0) -> base.Applied:
-        """Apply the document in these files without asking for confirmation. See `wait` for its rollout."""
-        source = base.Source(files=tuple(map(_file, paths)))
-        request = base.Apply(source=source, message=message, if_revision=if_revision)
-        return self._api.post(f"{api_client.CFG}/apply", request).as_(base.Applied)
+    def apply(
+        self,
+        *paths: str | os.PathLike[str],
+        message: str = "",
+        if_revision: int = 0,
+        stages: Sequence[str] | str = (),
+        steps: int | None = None,
+    ) -> base.Applied:
+        """Apply the document in these files without asking for confirmation. See `wait` for its rollout.
 
-    def wait(self, applied: base.Applied, *, timeout: float = 300.0) -> base.RolloutView:
-        """Wait until a rollout has ended, but for at most `timeout` seconds. After a timeout, the returned
-        `state` is still `running`.
+        A change that needs a migration starts one, unless the migration would wait for an offline server or cannot
+        be undone. `steps` starts it in any case, and pauses it after that many steps.
         """
-        if not applied.rollout:
-            raise errors.UsageError(
-                "the revision is rolled out in stages and is not active yet",
-                hint="follow it with `tiercast rollout`",
-            )
-        deadline, index = time.monotonic() + timeout, 0
-        while True:
-            wait_s = min(key_requests.POLL_S, max(0.0, deadline - time.monotonic())) if index else 0.0
-            path = f"{api_client.CFG}/rollouts/{urllib.parse.quote(applied.rollout)}?index={index}&wait={wait_s:.1f}s"
-            rollout = self._api.call(api_client.Ask(path=path)).as_(base.RolloutView)
-            if rollout.state != "running" or time.monotonic() >= deadline:
-                return rollout
-            index = rollout.index
+        source, path = base.Source(files=tuple(map(_file, paths))), f"{api_client.CFG}/apply"
+        stages = tuple(stages.split(",") if isinstance(stages, str) and stages else stages)
+        request: dict[str, object] = {"source": source, "message": message, "if_revision": if_revision}
+        request |= (
+            {"stages": stages} if stages else {}
+        )  # an older coordinator rejects fields that it does not know
+        if steps is not None:
+            return self._api.post(path, request | {"steps": steps}).as_(base.Applied)
+        try:
+            return self._api.post(path, request).as_(base.Applied)
+        except errors.RefusedError:
+            planned = self._api.post(f"{api_client.CFG}/plan", {"source": source}).as_(base.Planned)
+            if not planned.steps:
+                raise
+        _check_migration(planned)
+        request |= {"steps": _ALL_STEPS, "if_revision": if_revision or planned.base.revision}
+        return self._api.post(path, request).as_(base.Applied)
+
+    def wait(self, applied: base.Applied, *, timeout: float = 300.0) -> outcome.Outcome:
+        """Follow a change through its migration steps and stages until it has ended or needs an operator, but for
+        at most `timeout` seconds. After a timeout, the returned `state` is still `running`.
+        """
+        from tiercast import rollouts  # noqa: PLC0415 it imports parts of the command line
+
+        return rollouts.wait(applied, timeout, self._system, https.HttpsClient, self._add_address)
+
+    def _add_address(self, url: str) -> None:
+        """Prefer a new address of the API, because a migration may remove the old ones."""
+        system = self._system
+        servers = (url, *(server for server in system.servers if server != url))
+        self._system = contexts.Context(servers, system.ca, system.token)
+        self._api = transport.Transport(https.HttpsClient(self._system), self._retry_s)
+
+
+def _check_migration(planned: base.Planned) -> None:
+    """Raise `RefusedError` for a migration that `tiercast apply --yes` would not start either."""
+    offline = dict.fromkeys(server for step in planned.steps for server in step.waits_for)
+    final = next((step.final for step in planned.steps if step.final), "")
+    if offline or final:
+        risk = f"would wait for {wording.listing(offline)}" if offline else f"cannot be undone: {final}"
+        raise errors.RefusedError(
+            f"the change needs {len(planned.steps)} steps and {risk}",
+            hint=f"to start it anyway, pass steps={len(planned.steps)}",
+        )
 
 
 def _file(path: str | os.PathLike[str]) -> base.File:

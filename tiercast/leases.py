@@ -101,6 +101,7 @@ class Lock:
     def __init__(
         self, api: transport.Transport, name: str, value: str | bytes, ttl_s: float, timeout: float | None
     ) -> None:
+        transactions.check_key(name)
         if not name.strip("/"):
             raise errors.UsageError("the name of a lock must not be empty")
         self._api, self._name, self._value = api, name, value

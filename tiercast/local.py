@@ -8,6 +8,7 @@ import msgspec
 
 from coordinator.apitypes import kv
 from coordinator.cli import local_socket
+from tiercast import transactions
 
 
 class Local:
@@ -19,6 +20,7 @@ class Local:
 
     def read(self, key: str, *, prefix: bool = False) -> kv.LocalKeys:
         """Return one key or all keys with a prefix, together with the revision and the age of the local copy."""
+        transactions.check_key(key)
         return local_socket.read(self.path, key, prefix=prefix)
 
     def get(self, key: str) -> kv.Item | None:
@@ -27,6 +29,7 @@ class Local:
 
     def watch(self, key: str, *, prefix: bool = False) -> Iterator[kv.LocalChanges]:
         """Yield the current keys as a reset, and then the changes. The watch outlasts a restart of the server agent."""
+        transactions.check_key(key)
         return local_socket.watch(self.path, key, prefix=prefix)
 
     def view(self, *, document: bool = False) -> dict[str, Any]:

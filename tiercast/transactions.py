@@ -5,6 +5,7 @@ from typing import Literal
 
 import msgspec
 
+from coordinator import errors
 from coordinator.apitypes import kv
 from coordinator.cli.http import key_requests
 
@@ -39,23 +40,57 @@ class Get(msgspec.Struct, frozen=True):
 Operation = Put | Delete | Get
 
 
-def _coded(data: str | bytes) -> str:
-    return key_requests.coded(data.encode() if isinstance(data, str) else data)
+def check_key(key: object) -> None:
+    """Raise `UsageError` unless the key is text that UTF-8 can encode."""
+    if not isinstance(key, str):
+        raise errors.UsageError(f"a key must be a str, not {type(key).__name__}")
+    _coded(key, "a key")
 
 
-def _condition(compare: Compare) -> kv.Compare:
-    number, value = (
-        (compare.operand, "") if isinstance(compare.operand, int) else (0, _coded(compare.operand))
-    )
+def _coded(data: object, what: str) -> str:
+    if isinstance(data, bytes | bytearray | memoryview):
+        return key_requests.coded(bytes(data))
+    if not isinstance(data, str):
+        raise errors.UsageError(
+            f"{what} must be a str or bytes, not {type(data).__name__}",
+            hint="convert it first, for example with str() or json.dumps()",
+        )
+    try:
+        return key_requests.coded(data.encode())
+    except UnicodeEncodeError as error:
+        raise errors.UsageError(
+            f"{what} is not valid Unicode text at position {error.start}", hint="pass bytes instead"
+        ) from error
+
+
+def _number(number: object, what: str) -> int:
+    if not isinstance(number, int):
+        raise errors.UsageError(f"{what} must be an int, not {type(number).__name__}")
+    return int(number)
+
+
+def _condition(compare: object) -> kv.Compare:
+    if not isinstance(compare, Compare):
+        raise errors.UsageError(f"a condition must be a tiercast.Compare, not {type(compare).__name__}")
+    what, is_value = f"the operand of a comparison with `{compare.target}`", compare.target == "value"
     return kv.Compare(
-        key=_coded(compare.key), target=compare.target, relation=compare.relation, number=number, value=value
+        key=_coded(compare.key, "a key"),
+        target=compare.target,
+        relation=compare.relation,
+        number=0 if is_value else _number(compare.operand, what),
+        value=_coded(compare.operand, what) if is_value else "",
     )
 
 
-def _operation(operation: Operation) -> kv.Operation:
-    key = _coded(operation.key)
+def _operation(operation: object) -> kv.Operation:
+    if not isinstance(operation, Operation):
+        raise errors.UsageError(
+            f"an operation must be a tiercast.Put, Delete or Get, not {type(operation).__name__}"
+        )
+    key = _coded(operation.key, "a key")
     if isinstance(operation, Put):
-        return kv.Operation(op="put", key=key, value=_coded(operation.value), lease=operation.lease)
+        value, lease = _coded(operation.value, "a value"), _number(operation.lease, "the id of a lease")
+        return kv.Operation(op="put", key=key, value=value, lease=lease)
     return kv.Operation(
         op="get" if isinstance(operation, Get) else "delete", key=key, prefix=operation.prefix
     )

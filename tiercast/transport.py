@@ -36,7 +36,8 @@ def _typed(error: errors.TiercastError) -> errors.TiercastError:
     if not isinstance(error, api_client.ProblemError):
         return error
     if error.problem.code == InvalidDocumentError.code:
-        invalid = InvalidDocumentError(error.message, hint=error.hint)
+        first = "".join(f": {fault.message}" for fault in error.problem.errors[:1])
+        invalid = InvalidDocumentError(error.message + first, hint=error.hint)
         invalid.faults = error.problem.errors
         return invalid
     fallback = errors.NoCoordinatorError if is_temporary(error) else errors.TiercastError

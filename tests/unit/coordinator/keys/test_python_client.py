@@ -7,9 +7,12 @@ import msgspec
 import pytest
 
 import tiercast
-from coordinator import errors
+from coordinator import errors, names
+from coordinator.apitypes import base
+from coordinator.cli import stages_wait
 from coordinator.cli.http import api_client
-from tiercast import transport
+from coordinator.host import contexts
+from tiercast import rollouts, transport
 
 
 class Api:
@@ -39,6 +42,7 @@ def problem(code):
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
     monkeypatch.setattr(transport, "PAUSE_S", 0.001)
+    monkeypatch.setattr(stages_wait, "PAUSE_S", 0.001)
 
 
 def test_a_write_is_repeated_with_the_same_idempotency_key():
@@ -76,6 +80,75 @@ def test_a_lease_that_cannot_be_renewed_is_lost(failure):
     lease = client_of(Api({"lease": 1, "ttl_s": 0.3, "left_s": 0.3}, failure)).lease(0.3)
     assert lease.wait_lost(5)
     assert not lease.alive
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda client: client.put("a", 5),
+        lambda client: client.put("a", None),
+        lambda client: client.put("a", "\ud800"),
+        lambda client: client.put("a", "1", lease=object()),
+        lambda client: client.get(5),
+        lambda client: client.lock(None),
+        lambda client: client.txn(success=[("a", "1")]),
+        lambda client: client.txn([tiercast.Compare("a", "value", "=", 5)]),
+        lambda client: client.txn([tiercast.Compare("a", "version", "=", "5")]),
+    ],
+)
+def test_an_argument_of_the_wrong_type_is_rejected_before_any_request(call):
+    api = Api({})
+    with pytest.raises(tiercast.UsageError):
+        call(client_of(api))
+    assert not api.asks
+
+
+APPLIED = base.Applied(names.Version(1, 8), "digest", "", unchanged=False, staged=True)
+
+
+def plan_with(**step):
+    steps = [{"text": "move", "plan": None, **step}]
+    return {
+        "verdict": "refused",
+        "base": [1, 7],
+        "base_digest": "",
+        "digest": "",
+        "text": "",
+        "plan": None,
+        "steps": steps,
+    }
+
+
+def test_apply_starts_a_migration_only_if_it_is_safe_or_was_asked_for(tmp_path):
+    (path := tmp_path / "system.yaml").write_text("{}")
+    api = Api(problem("refused"), plan_with(), APPLIED)
+    assert client_of(api).apply(path) == APPLIED
+    request = msgspec.json.decode(api.asks[-1].body)
+    assert (request["steps"], request["if_revision"]) == (-1, 7)
+    for risk in ({"waits_for": ["n1"]}, {"final": "the old store is deleted"}):
+        api = Api(problem("refused"), plan_with(**risk), APPLIED)
+        with pytest.raises(tiercast.RefusedError):
+            client_of(api).apply(path)
+        assert client_of(api).apply(path, steps=1) == APPLIED
+
+
+def stages_view(state, **fields):
+    return {
+        "version": [1, 8], "digest": "", "base": [1, 7], "state": state, "stage": 1, "stages": [], "reason": "n1 failed",
+        "author": "", "message": "", "started": 0, "stage_s": 0, "keep": 1, "index": 1, **fields,
+    }  # fmt: skip
+
+
+def test_wait_follows_the_stages_and_then_the_servers():
+    def outcome_of(*script):
+        api = Api(*script)
+        return rollouts.wait(APPLIED, 60, contexts.Context("https://c1:8443", "", ""), lambda _: api, print)
+
+    rollout = base.RolloutView("r", APPLIED.version, "", "reached", 1, 1, 2, 0.0, None, 1, 1, (), (), 1)
+    outcome = outcome_of(errors.UnreachableError("down"), stages_view("done", rollout="r"), rollout)
+    assert (outcome.succeeded, outcome.rollout) == (True, rollout)
+    outcome = outcome_of(stages_view("stopped"))
+    assert (outcome.succeeded, outcome.state, outcome.reason) == (False, "stopped", "n1 failed")
 
 
 def test_importing_the_client_loads_no_heavy_library():

@@ -1,0 +1,95 @@
+"""Waits for a change with the command line's own code, so that a script and `tiercast apply` always agree.
+
+The client imports this module only when it waits, because the command line's modules take time to import.
+"""
+
+import io
+import time
+from collections.abc import Callable
+
+from coordinator import role
+from coordinator.apitypes import base, stages
+from coordinator.cli import exits, migration_wait, rollout_wait, session, stages_wait
+from coordinator.cli.http import api_client
+from coordinator.host import clock, contexts
+from tiercast import outcome
+
+_LEVEL = rollout_wait.Level.REACHABLE
+_LEAST_S = 1.0  # enough for one request, even with a timeout of 0
+
+Connect = Callable[[contexts.Context], api_client.Client]
+
+
+class _Silent(session.Session):
+    """A session that prints nothing, and that reports a new address of the API instead of saving it."""
+
+    def __init__(self, system: contexts.Context, connect: Connect, on_move: Callable[[str], None]) -> None:
+        super().__init__(
+            environment={}, stdin=io.BytesIO(), out=io.StringIO(), talk=io.StringIO(), terminal=False,
+            clock=clock.SystemClock(), random=clock.SystemRandom(), sleep=time.sleep, connect=connect,
+            catalogue=_no_catalogue,
+        )  # fmt: skip
+        self._system, self._on_move = system, on_move
+
+    def system(self) -> contexts.Context:
+        return self._system
+
+    def learn(self, url: str) -> None:
+        self._on_move(url)
+
+
+def _no_catalogue(_report: Callable[[str], None]) -> role.Catalogue:
+    raise AssertionError("waiting needs no role types")
+
+
+def wait(
+    applied: base.Applied,
+    timeout_s: float,
+    system: contexts.Context,
+    connect: Connect,
+    on_move: Callable[[str], None],
+) -> outcome.Outcome:
+    """Follow the steps or stages of a change, and then its rollout. Raises `TiercastError`."""
+    console, timeout_s = _Silent(system, connect, on_move), max(timeout_s, _LEAST_S)
+    client, deadline, rollout = console.client(), time.monotonic() + timeout_s, applied.rollout
+    if applied.migration:
+        return _of_migration(
+            migration_wait.Waiter(console, client, applied.migration, applied.version).wait(_LEVEL, timeout_s)
+        )
+    if applied.staged or applied.auto_revert:
+        waiter = stages_wait.Waiter(console, client, applied.version.revision, any_kind=applied.auto_revert)
+        code, rollout = waiter.wait(_LEVEL, timeout_s, for_window=True)
+        _check_interrupt(code)
+        if not rollout:
+            view = stages_wait.current(client).as_(stages.StagesView)
+            if view.version != applied.version:
+                return outcome.Outcome("superseded" if view.version > applied.version else "running")
+            return outcome.Outcome("running" if view.state == "done" else view.state, view.reason)
+    left_s = max(deadline - time.monotonic(), _LEAST_S)
+    return _of_rollout(rollout_wait.Waiter(console, client, rollout).wait(_LEVEL, left_s))
+
+
+def _check_interrupt(code: exits.Exit) -> None:
+    if code is exits.Exit.INTERRUPTED:
+        raise KeyboardInterrupt
+
+
+def _of_rollout(waited: rollout_wait.Waited) -> outcome.Outcome:
+    _check_interrupt(waited.exit)
+    if waited.view is None:
+        return outcome.Outcome("running", "the coordinator did not respond")
+    return outcome.Outcome(waited.view.state, rollout=waited.view)
+
+
+def _of_migration(waited: migration_wait.Waited) -> outcome.Outcome:
+    _check_interrupt(waited.exit)
+    view, reason = waited.view, waited.line(clock.SystemClock().wall())
+    if view is not None and view.state in {"paused", "stopped"}:
+        return outcome.Outcome(view.state, reason)
+    if view is not None and view.failed:
+        return outcome.Outcome("failed", reason)
+    if waited.rollout is not None and view is not None and not view.back:
+        return _of_rollout(waited.rollout)
+    if waited.exit in {exits.Exit.ABSENT, exits.Exit.TIMED_OUT}:
+        return outcome.Outcome("running", reason)
+    return outcome.Outcome("aborted" if view is not None and view.back else "superseded", reason)
