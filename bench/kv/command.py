@@ -3,6 +3,7 @@ local watchers.
 """
 
 import asyncio
+import functools
 import pathlib
 import resource
 import shutil
@@ -115,7 +116,12 @@ async def _published(servers: int, sites: int, changes: int) -> list[measures.Me
     _, open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (open_files, open_files))
     result = await published_keys.measure(servers, sites, changes)
-    for program, measure in (("etcd", fan_out.of_etcd), ("nats-server", fan_out.of_nats)):
+    etcd_with_tls = functools.partial(fan_out.of_etcd, with_tls=True)
+    for program, measure in (
+        ("etcd", fan_out.of_etcd),
+        ("etcd", etcd_with_tls),
+        ("nats-server", fan_out.of_nats),
+    ):
         if shutil.which(program) is None:
             click.echo(f"{program} is not installed and is left out", err=True)
             continue

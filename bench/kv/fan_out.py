@@ -1,7 +1,10 @@
 """Measures one change that many watchers wait for, in etcd and in NATS, and defines the measurement for all systems."""
 
 import asyncio
+import os
 import pathlib
+import socket
+import ssl
 import statistics
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -10,6 +13,7 @@ from bench import measures
 from bench.kv import load
 from bench.peers import crowd, etcd_clients, nats_clients
 from bench.store import etcd
+from coordinator.hop import tls_transport
 
 PAUSE_S = 0.05  # between two changes, so that each is measured alone
 IDLE_S = 5.0  # one interval of the periodic confirmations
@@ -63,9 +67,11 @@ async def measure(
     """Return the median time to the last watcher, and the CPU time per change of each group of processes.
 
     The CPU time excludes what the processes use while idle, because a slow run would otherwise look more expensive.
+    The group `watchers` is this process, which runs the simulated servers and the writer.
     """
     await arrivals.time(put)
     used, times = load.Used(list({pid for group in pids.values() for pid in group})), []
+    pids = {**pids, "watchers": [os.getpid()]}
 
     async def change() -> None:
         for _ in range(changes):
@@ -106,15 +112,44 @@ class _NatsWatcher(nats_clients.Connection):
         self._arrivals.note(value)
 
 
-async def of_etcd(directory: pathlib.Path, servers: int, changes: int) -> list[measures.Measure]:
-    member, arrivals = etcd.Etcd(directory, 1), Arrivals(servers)
+class _EtcdWithTls(etcd.Etcd):
+    """One member that also serves clients over TLS, on a second port."""
+
+    def __init__(self, directory: pathlib.Path) -> None:
+        super().__init__(directory, 1)
+        self.tls_port = crowd.free_port()
+        urls = f"http://{crowd.HOST}:{self.port},https://{crowd.HOST}:{self.tls_port}"
+        self._argv = [(*argv, "--listen-client-urls", urls, "--auto-tls") for argv in self._argv]
+
+
+async def _connect_with_tls(watchers: Sequence[_EtcdWatcher], port: int) -> None:
+    """Connect through the TLS layer that the simulated servers of Tiercast use."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = (
+        False,
+        ssl.CERT_NONE,
+    )  # etcd has just made up its certificate
+    context.set_alpn_protocols(["h2"])
+    for watcher in watchers:
+        plain = socket.create_connection((crowd.HOST, port))
+        plain.setblocking(False)
+        await tls_transport.start(plain, context, watcher, server_side=False)
+
+
+async def of_etcd(
+    directory: pathlib.Path, servers: int, changes: int, *, with_tls: bool = False
+) -> list[measures.Measure]:
+    member, arrivals = _EtcdWithTls(directory), Arrivals(servers)
     try:
         await member.start()
         watchers = [_EtcdWatcher(arrivals) for _ in range(servers)]
-        await crowd.connect_all(list(watchers), [member.port] * servers)
+        if with_tls:
+            await _connect_with_tls(watchers, member.tls_port)
+        else:
+            await crowd.connect_all(list(watchers), [member.port] * servers)
         for watcher in watchers:
             await watcher.watching.wait()
-        case = f"etcd, one key to {servers} servers"
+        case = f"etcd{' with TLS' if with_tls else ''}, one key to {servers} servers"
         return await measure(
             case, lambda value: member.put(_KEY, value), arrivals, {"server": member.pids}, changes
         )

@@ -30,6 +30,7 @@ from tiercast import aio
 KEY = "flag"
 BURST_PER_S = 300
 BURST_S = 10.0
+WRITERS = 64
 CONNECTING = 32  # at a time
 
 Watcher = Callable[[asyncio.Event], Coroutine[Any, Any, None]]
@@ -153,6 +154,9 @@ class _Tree:
     async def _burst(self, watchers: str) -> list[measures.Measure]:
         """Measure the age of the values that arrive, and the memory, in each half of a burst of changes."""
         lags: list[float] = []
+        await asyncio.gather(
+            *(self._http.put("unpublished", b"") for _ in range(WRITERS))
+        )  # opens the connections
         self._on_value = lambda value: lags.append(time.monotonic() - float(value))
         pids, values = [*self._pids["head_office"], *self._pids["sites"]], {}
         used, began, numbers = load.Used(pids), time.monotonic(), itertools.count()
@@ -163,7 +167,7 @@ class _Tree:
                 await self._http.put(KEY, repr(time.monotonic()).encode())
 
         for half, name in enumerate(("first", "second"), 1):
-            await asyncio.gather(*(write(began + half * BURST_S / 2) for _ in range(2 * CONNECTING)))
+            await asyncio.gather(*(write(began + half * BURST_S / 2) for _ in range(WRITERS)))
             values[f"{name}_half_max_lag_ms"] = max(lags, default=BURST_S / 2) * 1000
             values[f"{name}_half_rss_bytes"] = load.rss_bytes(pids)
             lags.clear()
@@ -187,8 +191,14 @@ class _Tree:
         client = aio.Client(tiercast.Client(servers=context.servers, ca=ca, token=context.token))
         site = self._relays[0].site
         puts = [tiercast.Put(f"{systems.PREFIX}{site}/{number}", load.VALUE) for number in range(count - 1)]
-        for start in range(0, len(puts), limits.KV_TXN_OPERATIONS):
-            await client.txn(success=puts[start : start + limits.KV_TXN_OPERATIONS])
+        size = limits.KV_TXN_OPERATIONS
+        batches = (puts[start : start + size] for start in range(0, len(puts), size))
+
+        async def write() -> None:
+            for batch in batches:
+                await client.txn(success=batch)
+
+        await asyncio.gather(*(write() for _ in range(4)))
         async with _watching([functools.partial(self._program, 0, f"{site}/0")]):
             return await self._measure(f"one of {count} keys", f"{site}/0", 1, changes)
 
