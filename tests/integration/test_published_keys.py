@@ -14,6 +14,8 @@ import yaml
 import tiercast
 from bench.demo import addresses, cluster
 from coordinator.cli import exits
+from coordinator.host import settings
+from coordinator.runtime.store import inspect
 from tests.integration import town
 from tests.support import loaded_commands
 from tiercast import aio
@@ -170,6 +172,9 @@ def test_the_relay_forwards_writes_and_admits_only_listed_tokens(system):
     assert finished(system.etcdctl(user, "put", "flags/y", "forwarded")).stdout == "OK\n"
     assert system.client.get("flags/y").text == "forwarded"
     assert "permission denied" in finished(system.etcdctl("get", "flags/x", account="unlisted")).stderr
+    for login in ((), ("--user=app:wrong",)):  # the relay's own certificate must not authorize a write
+        assert finished(system.etcdctl(*login, "put", "flags/y", "denied")).returncode
+    assert system.client.get("flags/y").text == "forwarded"
     assert "serves no leases" in finished(system.etcdctl(user, "lease", "grant", "10")).stderr
 
 
@@ -215,6 +220,13 @@ def test_asyncio_tasks_take_turns_at_a_lock_and_watch_locally(system):
     asyncio.run(asyncio.wait_for(main(), 30))
     assert order == sorted(order)
     assert len(set(order)) == 3
+
+
+def test_a_snapshot_with_published_keys_needs_a_recovery_instead_of_a_restore(system):
+    snapshot, directory = system.world.root / "snapshot", system.world.directory("c1")
+    system.run("store", "snapshot", "-o", str(snapshot), "--dir", str(directory))
+    with pytest.raises(tiercast.RefusedError):
+        list(inspect.find(settings.Layout(directory)).restore(snapshot))
 
 
 def test_a_branch_keeps_its_keys_and_its_own_locks_through_a_line_cut_and_a_reboot(system):

@@ -134,7 +134,7 @@ class Service:
             if (
                 child.is_relay
                 or current is None
-                or self.stored.get(child.member.name, (0, 0)) < current.stored
+                or self.stored.get(child.member.name, (0, 0)) != current.stored
             ):
                 child.is_asked = True
                 self._send_next(child)

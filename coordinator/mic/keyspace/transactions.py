@@ -9,7 +9,7 @@ import contextlib
 import hashlib
 import math
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Protocol, TypeVar
 
 import anyio
@@ -47,16 +47,13 @@ class Branches(msgspec.Struct, frozen=True):
 class Publisher(Protocol):
     """The interface of `kv.publishing.Publisher` that request handlers use."""
 
-    @property
-    def stored(self) -> Mapping[names.ServerName, tuple[int, int]]: ...
-
     def sites(self) -> site_quota.Sites: ...
 
     def whole_update(self, site: names.SiteName) -> bytes | None: ...
 
-    def required(self, site: names.SiteName, revision: int) -> tuple[int, int] | None: ...
+    def is_delivered(self, site: names.SiteName, server: names.ServerName, revision: int) -> bool: ...
 
-    def ask_relays(self, site: names.SiteName) -> None: ...
+    def ask_servers(self, site: names.SiteName) -> None: ...
 
 
 class Keyspace:

@@ -37,7 +37,7 @@ async def wait(ctx: context.RequestContext, caller: context.Caller, request: kv.
         if not state.waiting or left_s <= 0:
             return state
         for site in behind:
-            publisher.ask_relays(site)
+            publisher.ask_servers(site)
         await anyio.sleep(min(next(delays_s), left_s))
         ctx.may_change()
 
@@ -47,13 +47,11 @@ def _state(
 ) -> tuple[kv.Delivery, set[names.SiteName]]:
     """Return the state of the delivery, and the sites that it is waiting for."""
     convergence = ctx.master.convergence
-    required = {site: publisher.required(site, revision) for site in sites}
     confirmed, waiting, offline, behind = 0, [], [], set()
     for server, target in convergence.asked.items():
         if target.site not in sites:
             continue
-        least = required[target.site]
-        if least is not None and publisher.stored.get(target.name, (0, 0)) >= least:
+        if publisher.is_delivered(target.site, target.name, revision):
             confirmed += 1
         elif convergence.facts[server].links or not ctx.settled:
             waiting.append(target.name)

@@ -52,19 +52,18 @@ class Publisher:
                 self.origin.advance(sites)
         return self._sites
 
-    def required(self, site: names.SiteName, revision: int) -> tuple[int, int] | None:
-        """Return the generation and revision that a server of the site must have stored to include the change at
-        `revision`, or None while they are unknown.
-        """
-        if self.origin is None or self._watch is None or site not in self.origin.revisions:
-            return None
-        if max(self.origin.revision, self._watch.revision) < revision:
-            return None
-        return self._ctx.state.version.generation, min(revision, self.origin.revisions[site])
-
-    @property
-    def stored(self) -> dict[names.ServerName, tuple[int, int]]:
-        return self.service.stored
+    def is_delivered(self, site: names.SiteName, server: names.ServerName, revision: int) -> bool:
+        """Return whether a server of the site is known to have stored the change at `revision`."""
+        if (
+            self.origin is None
+            or self._watch is None
+            or max(self.origin.revision, self._watch.revision) < revision
+        ):
+            return False
+        generation, stored = self.service.stored.get(server, (0, 0))
+        return generation == self._ctx.state.version.generation and self.origin.includes(
+            site, stored, revision
+        )
 
     def whole_update(self, site: names.SiteName) -> bytes | None:
         """Return all keys of a site as one encoded update, or None if they are not available yet."""
@@ -77,7 +76,7 @@ class Publisher:
         (update,) = from_nothing.updates(current, sys.maxsize)
         return msgspec.msgpack.encode(update)
 
-    def ask_relays(self, site: names.SiteName) -> None:
+    def ask_servers(self, site: names.SiteName) -> None:
         self.service.ask(site)
 
     def _accepts(self, member: objects.Admission, is_relay: bool) -> bool:

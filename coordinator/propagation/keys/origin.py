@@ -54,6 +54,15 @@ class Origin:
             self.revisions[site] = self.revision
             self._snapshots.pop(site, None)
 
+    def includes(self, site: names.SiteName, stored: int, revision: int) -> bool:
+        """Return whether a site's snapshot at the revision `stored` includes the change at `revision`.
+
+        A snapshot that is ahead of the site's current one comes from writes that the store has since lost.
+        """
+        return (
+            site in self.revisions and min(revision, self.revisions[site]) <= stored <= self.revisions[site]
+        )
+
     def confirm(self) -> None:
         """Have the next snapshots signed again, which tells the sites that their keys are still current."""
         self._snapshots.clear()

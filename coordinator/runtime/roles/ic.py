@@ -290,7 +290,7 @@ class IcRole:
             return role.Report(role.Health.FAILED, "exception", str(self._driver.failed.result()))
         if self._listening and self._etcd is not None and self._etcd.trouble is not None:
             return self._etcd.trouble
-        return role.Report(role.Health.HEALTHY) if self._listening else self._trouble
+        return (self._keys.trouble or role.Report(role.Health.HEALTHY)) if self._listening else self._trouble
 
 
 def _has_room(directory: str) -> bool:

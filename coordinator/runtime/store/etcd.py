@@ -13,7 +13,7 @@ from coordinator import errors, limits, names
 from coordinator.host import clock, disk, settings
 from coordinator.mic.state import consistency_check, keys
 from coordinator.runtime import server_state
-from coordinator.runtime.store import control_socket, engine, files, handover, inspect
+from coordinator.runtime.store import control_socket, engine, handover, inspect
 from coordinator.store import commands, membership, mvcc
 from coordinator.store.backends.etcd import access, administration
 from coordinator.store.backends.etcd import store as etcd
@@ -59,15 +59,7 @@ class EtcdAt(inspect.StoreAt, frozen=True):
         """Restore a snapshot and yield the output lines. Raises `DamagedError`, `IdentityError`, or `InUseError`
         if the prefix already has a store.
         """
-        loaded = files.load_snapshot(file)
-        if loaded.header.cluster != self.cluster:
-            raise errors.IdentityError(
-                f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected {self.cluster})"
-            )
-        items = tuple(item for _key, item in loaded.state.keys.pairs())
-        inspected = consistency_check.inspect(items, self.cluster)
-        if inspected.findings:
-            raise errors.DamagedError(f"the snapshot cannot be used: {inspected.findings[0]}")
+        loaded, items, inspected = self._restorable(file)
 
         async def act(store: etcd.EtcdStore) -> None:
             if await administration.find(store.gateway, self.used.address.prefix, self.cluster) is not None:

@@ -3,15 +3,16 @@
 Invariants: a store that another process has open is never written to, and every change is atomic.
 """
 
+import itertools
 import pathlib
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
 from coordinator import errors, names
 from coordinator.host import clock, disk, settings
-from coordinator.mic.state import consistency_check, high_water_mark
+from coordinator.mic.state import chunks, consistency_check, high_water_mark
 from coordinator.runtime.store import control_socket, files
 from coordinator.store import port
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
@@ -19,6 +20,7 @@ from coordinator.support import wording
 from coordinator.trust import authority
 
 MEMBER_BYTES = 8
+_Loaded = snapshot.Loaded  # inside `StoreAt`, a method hides the module's name
 
 
 class StoreAt(msgspec.Struct, frozen=True):
@@ -98,15 +100,7 @@ class StoreAt(msgspec.Struct, frozen=True):
         """Restore a snapshot and yield the output lines. Raises `DamagedError`, `IdentityError`, or `InUseError`
         if a store exists.
         """
-        loaded = files.load_snapshot(file)
-        if loaded.header.cluster != self.cluster:
-            raise errors.IdentityError(
-                f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected {self.cluster})"
-            )
-        items = tuple(item for _key, item in loaded.state.keys.pairs())
-        inspected = consistency_check.inspect(items, self.cluster)
-        if inspected.findings:
-            raise errors.DamagedError(f"the snapshot cannot be used: {inspected.findings[0]}")
+        loaded, _, inspected = self._restorable(file)
         member = clock.SystemRandom().token(MEMBER_BYTES)
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         with files.held(self.directory) as held:
@@ -121,6 +115,26 @@ class StoreAt(msgspec.Struct, frozen=True):
         yield f"restored  {inspected.version}, {inspected.keys} keys, one member ({member})"
         yield from self._older_than_issued(inspected.version)
 
+    def _restorable(
+        self, file: pathlib.Path
+    ) -> tuple[_Loaded, tuple[port.KeyValue, ...], consistency_check.Inspected]:
+        """Read and check a snapshot for `restore`. Raises `DamagedError`, `IdentityError` or `RefusedError`."""
+        loaded = files.load_snapshot(file)
+        if loaded.header.cluster != self.cluster:
+            raise errors.IdentityError(
+                f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected {self.cluster})"
+            )
+        items = tuple(item for _key, item in loaded.state.keys.pairs())
+        inspected = consistency_check.inspect(items, self.cluster)
+        if inspected.findings:
+            raise errors.DamagedError(f"the snapshot cannot be used: {inspected.findings[0]}")
+        if _has_published_keys(items):
+            raise errors.RefusedError(
+                "this system has published keys, and its servers accept older keys only after a recovery",
+                hint=f"run `tiercast store recover --snapshot {shlex.quote(str(file))}` instead",
+            )
+        return loaded, items, inspected
+
     def _older_than_issued(self, version: names.Version) -> Iterator[str]:
         """Yield a warning if the coordinator has already issued a version newer than `version`. In that case the
         coordinator stays read-only until the store is recovered.
@@ -132,6 +146,22 @@ class StoreAt(msgspec.Struct, frozen=True):
                     f"warning   the newer {mark.version} was already issued; the coordinator will report "
                     "`needs recovery` and stay read-only until you run `tiercast store recover`"
                 )
+
+
+class _Publishing(msgspec.Struct, frozen=True):
+    """The part of a document that says which keys are published."""
+
+    keys: dict[str, list[str]] | None = None
+
+
+def _has_published_keys(items: Sequence[port.KeyValue]) -> bool:
+    """Return whether any stored document publishes keys. An offline server may still run an earlier document."""
+    parts = (item for item in items if item.key.startswith(consistency_check.BODIES))
+    for _, group in itertools.groupby(parts, lambda item: item.key.rpartition(b"/")[0]):
+        keys = msgspec.json.decode(chunks.joined(group) or b"{}", type=_Publishing).keys
+        if keys and keys.get("publish"):
+            return True
+    return False
 
 
 def make_room(file: pathlib.Path) -> None:

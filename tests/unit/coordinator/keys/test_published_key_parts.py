@@ -1,5 +1,9 @@
 """The parts of published keys: the cost of a catch-up, the file, the limits and the document's section."""
 
+import errno
+import os
+import threading
+
 import anyio
 import msgspec
 import pytest
@@ -11,7 +15,8 @@ from coordinator.config import model, published_keys
 from coordinator.hop.keys import journal, replica
 from coordinator.host import clock
 from coordinator.mic.keyspace import site_quota
-from coordinator.propagation.keys import hash_tree, origin, receiver, sender
+from coordinator.propagation.keys import flow, hash_tree, origin, receiver, sender, snapshot
+from nodeagent.servershell import local_keys
 from tests.simulation.published_keys import KEYRING, SIGNER, content
 
 SITES = {"north": (b"/kv/flags/", b"/kv/north/"), "south": (b"/kv/flags/", b"/kv/south/")}
@@ -76,8 +81,8 @@ def test_the_file_stays_proportional_to_its_keys(tmp_path):
 async def test_the_relay_pages_through_one_revision_and_resumes_watches(tmp_path):
     store, copy = Store(4), replica.Replica(tmp_path, clock.SystemClock(), keeps_history=True)
     reads = replica_reads.Reads(copy, 1, 1)
-    for snapshot in (store.snapshot(), store.write(2, None), store.write(3, b"new")):
-        copy.offer(snapshot)
+    for new in (store.snapshot(), store.write(2, None), store.write(3, b"new")):
+        copy.offer(new)
         await copy.store()
     span = {"key": b"flags/0001", "range_end": b"flags0"}
     page = reads.range_(rpc_pb2.RangeRequest(**span, limit=2, revision=1))
@@ -105,6 +110,74 @@ async def test_the_relay_pages_through_one_revision_and_resumes_watches(tmp_path
         await replica_reads.WatchStream(reads, write).serve(requests())
     assert [event.kv.value for response in responses for event in response.events] == [b"new"]
     assert (responses[-1].canceled, responses[-1].compact_revision) == (True, 2)
+
+
+def test_a_copy_from_writes_that_the_store_has_lost_does_not_count_as_delivered():
+    store = Store(1)
+    revision = store.write(0, b"a").revision
+    assert [store.origin.includes("north", stored, revision) for stored in (1, 2, 3)] == [False, True, False]
+
+
+def test_frequent_changes_are_combined_and_few_updates_need_an_ack():
+    pace, window = flow.Pace(), flow.Window()
+    assert [pace.reserve(100.0) for _ in range(6)] == pytest.approx([0] * 5 + [flow.INTERVAL_S], abs=1e-9)
+    assert pace.reserve(101.0) == 0
+    assert [window.add(300, must_ack=False) for _ in range(8)] == [False] * 7 + [True]
+    window.acknowledge()
+    assert window.add(limits.PUBLISHED_PART_BYTES, must_ack=False)
+
+
+def test_a_key_that_only_moves_to_another_prefix_is_not_a_change():
+    a, b, c = (hash_tree.Entry(key, b"v", 1, 1, 1) for key in (b"a/1", b"a/2", b"b/1"))
+    narrow, wide = {b"a/": hash_tree.build([a, b])}, {b"": hash_tree.build([a, c])}
+    assert snapshot.changes(narrow, wide) == [(b.key, None), (c.key, c)]
+    assert snapshot.changes(wide, narrow) == [(b.key, b), (c.key, None)]
+
+
+@pytest.mark.anyio
+async def test_a_full_disk_delays_readers_but_not_forwarding(tmp_path, monkeypatch):
+    def full(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(replica, "RETRY_FIRST_S", 0.001)
+    store, copy, failed = Store(1), replica.Replica(tmp_path, clock.SystemClock()), anyio.Event()
+    copy.on_problem = failed.set
+    copy.offer(store.snapshot())
+    await copy.store()
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(copy.keep_stored)
+        with monkeypatch.context() as disk:
+            disk.setattr(os, "fdatasync", full)
+            disk.setattr(os, "fsync", full)
+            copy.offer(store.write(0, b"new"))
+            await failed.wait()
+            assert (copy.verified.revision, copy.current.revision) == (2, 1)
+        await copy.changed.wait()
+        assert (copy.current.revision, copy.problem) == (2, None)
+        tasks.cancel_scope.cancel()
+    assert journal.Journal(tmp_path).load(0.0).revision == 2
+
+
+@pytest.mark.anyio
+async def test_many_keys_are_compared_and_listed_outside_the_event_loop(tmp_path, monkeypatch):
+    threads = set()
+
+    def noting(function):
+        return lambda *arguments: threads.add(threading.current_thread()) or function(*arguments)
+
+    store, copy = Store(12_000), replica.Replica(tmp_path, clock.SystemClock(), keeps_history=True)
+    monkeypatch.setattr(hash_tree, "difference", noting(hash_tree.difference))
+    monkeypatch.setattr(hash_tree, "get", noting(hash_tree.get))
+    await copy.load()
+    copy.offer(store.snapshot())
+    await copy.store()
+    everything = local_keys.Selection(b"/kv/", True, lambda: (b"",))
+    response = await local_keys.Reader(copy, lambda: SITES["north"]).read(everything)
+    assert [item.key for item in response.items] == sorted(
+        f"/kv/flags/{number:04}" for number in range(12_000)
+    )
+    assert threads
+    assert threading.current_thread() not in threads
 
 
 def test_a_write_is_rejected_only_if_it_grows_a_site_beyond_its_limits():
