@@ -7,7 +7,7 @@ import io
 import time
 from collections.abc import Callable
 
-from coordinator import role
+from coordinator import errors, role
 from coordinator.apitypes import base, stages
 from coordinator.cli import exits, migration_wait, rollout_wait, session, stages_wait
 from coordinator.cli.http import api_client
@@ -58,7 +58,10 @@ def wait(
         )
     if applied.staged or applied.auto_revert:
         waiter = stages_wait.Waiter(console, client, applied.version.revision, any_kind=applied.auto_revert)
-        code, rollout = waiter.wait(_LEVEL, timeout_s, for_window=True)
+        try:
+            code, rollout = waiter.wait(timeout_s, for_window=True)
+        except errors.ConflictError as error:
+            return outcome.Outcome("superseded", error.message)
         _check_interrupt(code)
         if not rollout:
             view = stages_wait.current(client).as_(stages.StagesView)

@@ -24,6 +24,7 @@ SUITES: Final = {
     "standbys-upgrade": "tests.soak.standbys:UPGRADE",
     "etcd": "tests.soak.etcd:SUITE",
     "kubernetes": "tests.soak.kubernetes:SUITE",
+    "published": "tests.soak.published:SUITE",
     "pysyncobj": "tests.soak.stock_library:SUITE",
     "firefox": "tests.soak.firefox:SUITE",
     "web-demo": "tests.soak.web_demo:SUITE",

@@ -148,17 +148,11 @@ class StoreAt(msgspec.Struct, frozen=True):
                 )
 
 
-class _Publishing(msgspec.Struct, frozen=True):
-    """The part of a document that says which keys are published."""
-
-    keys: dict[str, list[str]] | None = None
-
-
 def _has_published_keys(items: Sequence[port.KeyValue]) -> bool:
     """Return whether any stored document publishes keys. An offline server may still run an earlier document."""
     parts = (item for item in items if item.key.startswith(consistency_check.BODIES))
     for _, group in itertools.groupby(parts, lambda item: item.key.rpartition(b"/")[0]):
-        keys = msgspec.json.decode(chunks.joined(group) or b"{}", type=_Publishing).keys
+        keys = msgspec.json.decode(chunks.joined(group) or b"{}").get("keys")
         if keys and keys.get("publish"):
             return True
     return False
