@@ -68,6 +68,8 @@ class Configure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     """The name of the stored secret that holds the client secret, or an empty string for a public client."""
     ca_pem: str | None = None
     """The CA certificates of the provider, or an empty string for those of the operating system."""
+    proxy: str | None = None
+    """The HTTP proxy through which the coordinator reaches the provider, or an empty string for none."""
     web_urls: tuple[str, ...] | None = None
     """The addresses at which users open the web UI."""
     oidc_scopes: tuple[str, ...] | None = None
@@ -121,6 +123,7 @@ class SettingsView(msgspec.Struct, frozen=True, kw_only=True):
     client_id: str
     secret_name: str
     ca_pem: str
+    proxy: str
     web_urls: tuple[str, ...]
     oidc_scopes: tuple[str, ...]
     username_claim: str

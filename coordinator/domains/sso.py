@@ -32,6 +32,7 @@ class Settings(msgspec.Struct, frozen=True):
     client_id: str = ""
     secret_name: str = ""
     ca_pem: str = ""
+    proxy: str = ""
     web_urls: tuple[str, ...] = ()
     oidc_scopes: tuple[str, ...] = ("email", "profile")
     username_claim: str = "email"

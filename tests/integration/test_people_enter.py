@@ -9,7 +9,7 @@ import pytest
 
 from bench.demo import addresses
 from tests.integration import town as towns
-from tests.support import files_in_use, loaded_commands
+from tests.support import files_in_use, identity_provider, loaded_commands
 
 pytestmark = pytest.mark.integration
 
@@ -63,6 +63,28 @@ def with_mic_away(house: House) -> None:
     assert "copy from" in local.talk
 
 
+def through_single_sign_on(house: House) -> list[str]:
+    """Follows the guide to single sign-on, and returns the secrets that were involved."""
+    with identity_provider.running() as provider:
+        provider.add_user("bea", email="bea@example.com", groups=["platform"])
+        client_id, secret = provider.register("http://127.0.0.1:8250/sso/callback")
+        ca = house.world.root / "provider-ca.pem"
+        ca.write_text(provider.ca_pem)
+        assert house.typed("secret", "put", "sso/client", stdin=f"{secret}\n").returncode == 0
+        words = ("--issuer", provider.issuer, "--client-id", client_id, "--secret-name", "sso/client")
+        configured = house.typed("sso", "configure", *words, "--ca", str(ca))
+        assert configured.returncode == 0, configured.stderr
+        assert house.typed("sso", "map", "platform", "operator").returncode == 0
+        with house.world.begin("login", "--sso", "--no-browser") as login:
+            url = next(line.strip() for line in login.stderr if provider.issuer in line)
+            redirect = provider.authorize(url, "bea")
+            provider.http.get(redirect).raise_for_status()
+            assert login.wait(60) == 0, login.stderr.read()
+    assert "sso:bea@example.com, operator of acme" in house.world.run("whoami").out
+    return [secret, identity_provider.parameters(redirect)["code"], house.token()]
+
+
+@pytest.mark.filterwarnings(identity_provider.WARNINGS)
 def test_the_first_login_tokens_a_lost_password_and_no_secret_anywhere(house: House) -> None:
     secret = house.token()
     assert "one-time secret" in house.world.run("whoami").talk
@@ -105,10 +127,11 @@ def test_the_first_login_tokens_a_lost_password_and_no_secret_anywhere(house: Ho
     assert [one["detail"] for one in kept if not one["who"] and one["verb"] == "people.login"] == [
         "wrong name or password (for 'ada@acme')"
     ]
+    of_single_sign_on = through_single_sign_on(house)
     assert house.world.run("logout").code == 0
     assert house.world.run("status").code == 9
     with_mic_away(house)
-    secrets = [one.rpartition("_")[2].encode() for one in (secret, narrow, mine)]
+    secrets = [one.rpartition("_")[2].encode() for one in (secret, narrow, mine, *of_single_sign_on)]
     leaks = [
         str(path)
         for path, data in house.written()

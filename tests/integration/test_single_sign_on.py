@@ -1,13 +1,16 @@
 """Single sign-on between a coordinator in this process and an OpenID provider on the loopback interface."""
 
+import contextlib
 import socket
 import threading
 import time
 
 import anyio
+import anyio.abc
 import anyio.to_thread
 import msgspec
 import pytest
+from anyio.streams import buffered
 from joserfc import jwk, jwt, util
 from playwright.async_api import expect
 
@@ -303,6 +306,8 @@ async def test_wrong_settings_are_rejected_and_change_nothing(system):
             ({"issuer": issuer.replace("//", "//user:pasted-value@")}, "usage"),
             ({"ca_pem": system.world.authority.ca_pem.decode()}, "protocol"),
             ({"ca_pem": "nonsense"}, "usage"),
+            ({"proxy": f"http://127.0.0.1:{closed.getsockname()[1]}"}, "unreachable"),
+            ({"proxy": "http://user:pasted-value@127.0.0.1:1"}, "usage"),
             ({"secret_name": "pasted-value"}, "not_found"),
             ({"secret_name": "pasted-value =="}, "not_found"),
             ({"web_urls": (f"{ORIGIN}/ui",)}, "usage"),
@@ -316,6 +321,37 @@ async def test_wrong_settings_are_rejected_and_change_nothing(system):
     limited = sso.MapGroup(group="north", role="administrator", sites=people.SiteLimit("north"))
     assert (await system.ask(Verb.SSO_MAP, limited))[0] == "usage"
     assert await system.ok(Verb.SSO_SHOW) == before
+
+
+async def test_the_coordinator_reaches_the_provider_through_a_proxy(system):
+    port, requests = int(system.provider.issuer.rpartition(":")[2]), []
+
+    async def copy(source, target):
+        with contextlib.suppress(anyio.BrokenResourceError, OSError):
+            async for data in source:
+                await target.send(data)
+            await target.send_eof()
+
+    async def tunnel(client):
+        async with (
+            client,
+            await anyio.connect_tcp("127.0.0.1", port) as provider,
+            anyio.create_task_group() as tasks,
+        ):
+            requests.append(await buffered.BufferedByteReceiveStream(client).receive_until(b"\r\n\r\n", 4096))
+            await client.send(b"HTTP/1.1 200 OK\r\n\r\n")
+            tasks.start_soon(copy, client, provider)
+            tasks.start_soon(copy, provider, client)
+
+    async with (
+        await anyio.create_tcp_listener(local_host="127.0.0.1") as proxy,
+        anyio.create_task_group() as tasks,
+    ):
+        tasks.start_soon(proxy.serve, tunnel)
+        address = f"http://127.0.0.1:{proxy.extra(anyio.abc.SocketAttribute.local_port)}"
+        await system.ok(Verb.SSO_CONFIGURE, sso.Configure(proxy=address))
+        tasks.cancel_scope.cancel()
+    assert {tuple(request.split()[:2]) for request in requests} == {(b"CONNECT", b"127.0.0.1:%d" % port)}
 
 
 async def test_a_limited_token_gains_neither_a_role_nor_a_secret_through_the_settings(system):

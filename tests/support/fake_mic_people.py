@@ -70,6 +70,7 @@ SSO = sso.SettingsView(
     client_id="tiercast",
     secret_name="sso/client",
     ca_pem="",
+    proxy="",
     web_urls=("https://tiercast.example.com:8443",),
     oidc_scopes=("email", "profile"),
     username_claim="email",

@@ -40,6 +40,9 @@ def sso() -> None:
 @click.option(
     "--ca", metavar="FILE", help="Trust this CA for the provider [default: the operating system's CAs]."
 )
+@click.option(
+    "--proxy", metavar="URL", help="Let the coordinator reach the provider through this HTTP proxy."
+)
 @click.option("--web-url", "web_urls", multiple=True, metavar="URL",
               help="Allow logins to the web UI at this address. Can be repeated [default: the context's addresses].")  # fmt: skip
 @click.option("--oidc-scope", "oidc_scopes", multiple=True, metavar="SCOPE",
@@ -57,7 +60,7 @@ def configure(form: str, ca: str | None, **given: Any) -> int:  # noqa: ANN401 t
     """Turn single sign-on on, or change its settings.
 
     The coordinator contacts the provider before it saves the settings. An option that you omit keeps its current
-    value. To remove the secret, the CA or the display name, give an empty value.
+    value. To remove the secret, the CA, the proxy or the display name, give an empty value.
     """
     console = session.current()
     client = console.client()
@@ -136,6 +139,7 @@ def show(form: str) -> int:
         if current.secret_name
         else "none (public client)",
         "trusted CAs": "the configured CA" if current.ca_pem else "those of the operating system",
+        "proxy": current.proxy,
         "redirect URIs": ", ".join(_redirect_uris(current)),
         "OIDC scopes": " ".join(dict.fromkeys(("openid", *current.oidc_scopes))),
         "username claim": current.username_claim,

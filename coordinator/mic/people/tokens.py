@@ -53,7 +53,8 @@ async def made(
     """Create a token, and return it with the operations that store it. Raises `NoSpaceError` or `RefusedError`."""
     person, wall, new = wanted.person, ctx.clock.wall(), tokens.new_token(ctx.deps.random)
     every = await accounts.tokens_of(ctx.store)
-    expired = [token for token in every if token.expired(wall)][:SWEPT]
+    # Single sign-on sessions come last, and are swept first because they have the lower limit.
+    expired = [token for token in reversed(every) if token.expired(wall)][:SWEPT]
     own = sorted(
         (
             token

@@ -87,7 +87,7 @@ class Provider:
 
     async def _published_keys(self) -> tuple[dict[str, Any], ...]:
         return _decoded(
-            await transport.request(self._metadata.jwks_uri, self._settings.ca_pem), _Keys, "signing keys"
+            await transport.request(self._metadata.jwks_uri, self._settings), _Keys, "signing keys"
         ).keys
 
     async def _exchange(self, pending: tickets.Pending, code: str, secret: str) -> _Tokens:
@@ -106,9 +106,7 @@ class Provider:
         else:  # RFC 6749, section 2.3.1, requires both parts to be form-encoded
             credentials = ":".join(map(urllib.parse.quote_plus, (client_id, secret)))
             headers["Authorization"] = f"Basic {base64.b64encode(credentials.encode()).decode()}"
-        response = await transport.request(
-            self._metadata.token_endpoint, self._settings.ca_pem, headers, form
-        )
+        response = await transport.request(self._metadata.token_endpoint, self._settings, headers, form)
         if response.status in {400, 401, 403}:
             raise _denied(response)
         return _decoded(response, _Tokens, "ID token")
@@ -119,7 +117,7 @@ class Provider:
         if not (endpoint and access_token and access_token.isascii() and access_token.isprintable()):
             return {}
         response = await transport.request(
-            endpoint, self._settings.ca_pem, {"Authorization": f"Bearer {access_token}"}
+            endpoint, self._settings, {"Authorization": f"Bearer {access_token}"}
         )
         if response.status in {401, 403}:  # the requested scopes do not cover the endpoint
             return {}
@@ -134,7 +132,7 @@ class Provider:
 async def discover(settings: sso.Settings) -> Provider:
     """Read the provider's discovery document. Raises `UsageError`, `ProtocolError` or `UnreachableError`."""
     url = f"{settings.issuer.rstrip('/')}/.well-known/openid-configuration"
-    metadata = _decoded(await transport.request(url, settings.ca_pem), _Metadata, "discovery document")
+    metadata = _decoded(await transport.request(url, settings), _Metadata, "discovery document")
     _check_metadata(metadata, settings.issuer)
     return Provider(settings, metadata)
 

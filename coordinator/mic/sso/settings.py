@@ -93,6 +93,8 @@ def _validated(new: sso.Settings) -> sso.Settings:
             "single sign-on needs an issuer and a client ID", hint="use --issuer URL and --client-id ID"
         )
     urls.check_issuer(new.issuer)
+    if new.proxy:
+        urls.check_proxy(new.proxy)
     _check_text("the client ID", new.client_id)
     _check_text("the username claim", new.username_claim)
     _check_text("the groups claim", new.groups_claim)

@@ -1,4 +1,4 @@
-"""Sends HTTP requests to the identity provider, through the proxy of the environment if there is one.
+"""Sends HTTP requests to the identity provider, through the configured proxy if there is one.
 
 Each request runs in a thread, so neither a slow name server nor a slow provider blocks the coordinator. Redirects
 are not followed, because they could lead credentials to another host.
@@ -17,7 +17,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.mic.sso import urls
+from coordinator.domains import sso
 from coordinator.support import redaction
 
 RESPONSE_BYTES = 1024 * 1024  # the largest response, an ID token with many groups, has some tens of KiB
@@ -32,7 +32,10 @@ class Response(msgspec.Struct, frozen=True):
 
 
 async def request(
-    url: str, ca_pem: str, headers: Mapping[str, str] | None = None, form: Mapping[str, str] | None = None
+    url: str,
+    settings: sso.Settings,
+    headers: Mapping[str, str] | None = None,
+    form: Mapping[str, str] | None = None,
 ) -> Response:
     """Send a POST request if there is a form, and a GET request otherwise. Raises `UnreachableError`,
     `ProtocolError`, or `UsageError` for an invalid CA.
@@ -40,7 +43,7 @@ async def request(
     body = None if form is None else urllib.parse.urlencode(form).encode()
     headers = {"Accept": "application/json", "User-Agent": "tiercast", **(headers or {})}
     outgoing = urllib.request.Request(url, body, headers)  # noqa: S310 `_send` handles only HTTP and HTTPS
-    response = await anyio.to_thread.run_sync(_send, outgoing, ca_pem, abandon_on_cancel=True)
+    response = await anyio.to_thread.run_sync(_send, outgoing, settings, abandon_on_cancel=True)
     if response.status >= 500 or response.status == 429:
         raise unavailable(url, f"it responded with HTTP status {response.status}")
     if len(response.body) > RESPONSE_BYTES:
@@ -48,12 +51,14 @@ async def request(
     return response
 
 
-def _send(outgoing: urllib.request.Request, ca_pem: str) -> Response:
+def _send(outgoing: urllib.request.Request, settings: sso.Settings) -> Response:
     url, opener = outgoing.full_url, urllib.request.OpenerDirector()
-    opener.add_handler(urllib.request.HTTPSHandler(context=_tls(ca_pem)))
-    opener.add_handler(
-        urllib.request.HTTPHandler() if urls.is_loopback(url) else urllib.request.ProxyHandler()
-    )
+    opener.add_handler(urllib.request.HTTPSHandler(context=_tls(settings.ca_pem)))
+    opener.add_handler(urllib.request.HTTPHandler())
+    if settings.proxy and outgoing.type == "https":  # TLS runs inside the tunnel, so the proxy sees no secret
+        outgoing.add_header("Host", outgoing.host)  # urllib would otherwise send the proxy's name
+        outgoing.set_proxy(urllib.parse.urlsplit(settings.proxy).netloc, "https")
+        url += f" (through the proxy {settings.proxy})"
     try:
         with opener.open(outgoing, timeout=limits.SSO_PROVIDER_S) as response:
             return Response(url, response.status, response.read(RESPONSE_BYTES + 1))

@@ -1,6 +1,6 @@
-"""Validates the addresses of the identity provider and of the web UI.
+"""Validates the addresses of the identity provider, of its proxy and of the web UI.
 
-An address must use HTTPS. Plain HTTP is accepted only on the loopback interface, where traffic stays on the
+The provider and the web UI must use HTTPS. Plain HTTP is accepted only on the loopback interface, where traffic stays on the
 machine.
 """
 
@@ -13,7 +13,7 @@ URL_CHARACTERS = 2000
 _DEFAULT_PORTS = {"https": 443, "http": 80}
 
 
-def is_loopback(url: str) -> bool:
+def _is_loopback(url: str) -> bool:
     """Return whether a valid address refers to the machine that uses it."""
     host = urllib.parse.urlsplit(url).hostname or ""
     try:
@@ -22,17 +22,29 @@ def is_loopback(url: str) -> bool:
         return host == "localhost"
 
 
-def is_secure(url: str) -> bool:
-    """Return whether the text is an address without credentials that uses HTTPS or stays on this machine."""
+def _scheme(url: str) -> str:
+    """Return the scheme of a valid address without credentials, and an empty string for any other text."""
     if len(url) > URL_CHARACTERS or not (url.isascii() and url.isprintable()) or {" ", "\\"} & set(url):
-        return False
+        return ""
     try:
         parts = urllib.parse.urlsplit(url)
         if not parts.hostname or parts.port == 0 or "@" in parts.netloc:
-            return False
+            return ""
     except ValueError:
-        return False
-    return parts.scheme == "https" or (parts.scheme == "http" and is_loopback(url))
+        return ""
+    return parts.scheme
+
+
+def is_secure(url: str) -> bool:
+    """Return whether the text is an address without credentials that uses HTTPS or stays on this machine."""
+    scheme = _scheme(url)
+    return scheme == "https" or (scheme == "http" and _is_loopback(url))
+
+
+def check_proxy(url: str) -> None:
+    """Raise `UsageError` if the text cannot be a proxy. The error omits the text, which may contain a password."""
+    if _scheme(url) != "http" or urllib.parse.urlsplit(url).port is None:
+        raise errors.UsageError("the proxy must have the form http://HOST:PORT, without credentials")
 
 
 def check_issuer(url: str) -> None:
