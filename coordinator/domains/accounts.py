@@ -254,6 +254,8 @@ def _unknown() -> errors.UnauthenticatedError:
 
 def _person(record: TokenRecord, wall: float) -> Person:
     """Return the account of a token. Raises `UnauthenticatedError` if the token has expired."""
+    if record.expired(wall) and record.kind is Kind.SSO:
+        raise errors.UnauthenticatedError("this session has expired", hint="run `tiercast login --sso`")
     if record.expired(wall):
         raise errors.UnauthenticatedError(
             "this token has expired", hint="run `tiercast login`, or ask an administrator for a new token"

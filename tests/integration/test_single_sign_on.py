@@ -38,6 +38,8 @@ class System:
     def __init__(self, provider):
         self.provider = provider
         self.world = people_world.World(now=time.time() - 1_700_000_000.0)
+        clock = self.world.clock
+        clock.wall = lambda: time.time() + clock.ahead  # the provider uses the real time
 
     async def begin(self):
         self.mic, _ = await self.world.begun()
@@ -182,7 +184,7 @@ async def test_only_the_client_that_started_a_login_can_finish_it_and_only_in_ti
         0
     ] == "refused"
     await system.rejects(changed(mine, query=f"state={state['state']}&error=access_denied"), "access_denied")
-    system.world.clock.now += limits.SSO_LOGIN_S
+    system.world.clock.ahead += limits.SSO_LOGIN_S
     await system.rejects(mine, "minutes ago")
 
 

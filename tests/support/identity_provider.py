@@ -5,6 +5,7 @@ and adds the faults that tests inject.
 """
 
 import contextlib
+import functools
 import re
 import ssl
 import threading
@@ -31,6 +32,21 @@ oidc_provider_mock._app.AuthorizationCodeGrant.TOKEN_ENDPOINT_AUTH_METHODS = [
 
 WARNINGS = "ignore::DeprecationWarning"
 """The filter that tests need while the provider runs in their process."""
+
+
+@functools.cache
+def _imported(key):
+    return jwk.import_key(key.as_dict(is_private=True))
+
+
+class _IdTokens(oidc_provider_mock._app.OpenIDCode):
+    """Imports each signing key once. Importing it for every token would take most of the tests' time."""
+
+    def resolve_client_private_key(self, client):
+        return _imported(flask.g.oidc_provider_mock_storage.jwk)
+
+
+oidc_provider_mock._app.OpenIDCode = _IdTokens
 
 
 class _Quiet(serving.WSGIRequestHandler):
@@ -91,7 +107,7 @@ class Provider:
 
     def signer(self):
         """A function that signs claims with the provider's current key."""
-        key = jwk.import_key(self._storage.jwk.as_dict(is_private=True))
+        key = _imported(self._storage.jwk)
         return lambda claims: jwt.encode({"alg": "RS256", "kid": key.kid}, claims, key)
 
     def rotate_key(self):

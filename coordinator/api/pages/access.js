@@ -92,5 +92,5 @@ export async function access(main, { who }) {
   }
   await draw();
   show(main, heading("Users"), alert, card("Accounts", accounts, isAdministrator && collapsed("Add a user or service account", accountForm(draw))),
-    isAdministrator && card("API tokens", tokens, collapsed("Create a token", tokenForm(draw))), card("Your account", collapsed("Change your password", passwordForm(who))));
+    isAdministrator && card("API tokens", tokens, collapsed("Create a token", tokenForm(draw))), !who.name.startsWith("sso:") && card("Your account", collapsed("Change your password", passwordForm(who))));
 }
