@@ -7,6 +7,7 @@ again.
 """
 
 import contextlib
+import functools
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
@@ -28,11 +29,11 @@ from coordinator.mic.migration import ways_in
 from coordinator.mic.monitoring import rollout_trace
 from coordinator.mic.people import domain_roster, login_attempts
 from coordinator.mic.programs import active_roles, followers
-from coordinator.mic.request import authentication, context, controllers, permissions, rollout, store_loss
+from coordinator.mic.request import authentication, context, controllers, permissions, store_loss
 from coordinator.mic.rollout import controller as rollout_controller
 from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import enroll, rotate_keys, ws_certificate
-from coordinator.mic.state import high_water_mark, leadership
+from coordinator.mic.state import leadership
 from coordinator.mic.views import last_seen
 from coordinator.propagation import master
 from coordinator.propagation.parent import children, requests
@@ -60,7 +61,32 @@ async def _retire_keys(ctx: context.RequestContext) -> float:
     return RETIRE_LOOK_S
 
 
+async def _renew_lease(ctx: context.RequestContext) -> float | None:
+    """Renew the leadership lease, and step down if the renewal does not succeed in time."""
+    if ctx.office is None or ctx.step_down_reason is not None:
+        return None
+    try:
+        with anyio.fail_after(ctx.office.left_s):
+            await _renewed(ctx.office)
+    except TimeoutError:
+        ctx.step_down(leadership.DeposedError("the lease could not be renewed in time"))
+    except errors.TiercastError as problem:
+        ctx.step_down(problem)
+    return leadership.RENEW_S
+
+
+async def _renewed(office: leadership.Office) -> None:
+    while True:
+        try:
+            return await office.renew()
+        except (errors.NoQuorumError, errors.UnknownOutcomeError, errors.NoSpaceError) as problem:
+            _LOG.warning("could not renew the leadership lease yet", reason=problem.message)
+            await anyio.sleep(leadership.RETRY_S)
+
+
 CONTROLLERS = (
+    controllers.Controller("lease", _renew_lease, needs_writable=False),
+    controllers.Controller("store loss", store_loss.check, needs_writable=False),
     controllers.Controller("jobs", collector.reconcile),
     controllers.Controller("rollout", rollout_controller.reconcile, wakes_on_change=True),
     controllers.Controller("rollout traces", rollout_trace.reconcile),
@@ -70,6 +96,7 @@ CONTROLLERS = (
     controllers.Controller("old keys", _retire_keys),
     controllers.Controller("secrets", upkeep.encrypt_again),
 )
+"""The controllers that need only the context. `Mic._controllers` adds those that are objects of their own."""
 
 
 class _Noticing:
@@ -112,8 +139,6 @@ class Mic:
         self._reception = authentication.Reception(ctx)
         self.relays: frozenset[names.ServerId] = frozenset()
         """The servers whose site relays were connected when this coordinator stepped down."""
-        self.active_roles = active_roles.ActiveRoles(ctx)
-        self.followers = followers.Followers(ctx, self.active_roles)
 
     @property
     def recovery(self) -> str:
@@ -143,21 +168,11 @@ class Mic:
             case requests.Answered(number, code, data):
                 self.ctx.answered(number, code, data)
             case master.NeedsRecovery(version, reason):
-                self._recover(version, reason)
+                store_loss.require_recovery(self.ctx, version, reason)
             case master.Drained():
                 self._drained.set()
             case _:
                 raise AssertionError(f"unknown output of the coordinator's state machine: {output}")
-
-    def _recover(self, version: names.Version, reason: str) -> None:
-        """Refuse all further changes, also after a restart, until the store has been recovered."""
-        if self.ctx.recovery:
-            return
-        _LOG.error("needs recovery", reason=reason)
-        self.ctx.recovery = reason
-        if self.ctx.mark is not None:
-            self.ctx.mark.raise_to(high_water_mark.outdated(self.ctx.state.content, version, reason))
-        self.ctx.notifier.notify()
 
     async def drain(self) -> None:
         """Keep serving until every connected server has the newest configuration, for at most `limits.DRAIN_S`."""
@@ -169,16 +184,11 @@ class Mic:
         """Run until cancelled, or raise the reason why this coordinator must step down."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._settle)
-            tasks.start_soon(self._renew)
             tasks.start_soon(self._freshen)
-            tasks.start_soon(store_loss.watch, self.ctx, self._recover)
-            tasks.start_soon(self._see)
             tasks.start_soon(self._work, tasks)
             tasks.start_soon(self._count)
             tasks.start_soon(self._depart)
-            tasks.start_soon(self.active_roles.run)
-            tasks.start_soon(self.followers.run)
-            for controller in CONTROLLERS:
+            for controller in self._controllers(tasks):
                 tasks.start_soon(controllers.run, self.ctx, controller)
             while (problem := self.ctx.step_down_reason) is None:
                 await self.ctx.notifier.changed()
@@ -186,6 +196,19 @@ class Mic:
             tasks.cancel_scope.cancel()
         assert problem is not None
         raise problem
+
+    def _controllers(self, tasks: anyio.abc.TaskGroup) -> tuple[controllers.Controller, ...]:
+        standbys, watcher = active_roles.ActiveRoles(self.ctx), last_seen.Watcher(self.ctx)
+        return (
+            *CONTROLLERS,
+            controllers.Controller(
+                "last seen", watcher.reconcile, wakes_on_change=True, wakes_on_progress=True
+            ),
+            controllers.Controller(
+                "standbys", functools.partial(standbys.reconcile, tasks), wakes_on_change=True
+            ),
+            controllers.Controller("followers", followers.Followers(self.ctx, standbys).reconcile),
+        )
 
     def _dismiss(self) -> None:
         """Close all connections immediately after losing the leadership (invariant I7)."""
@@ -204,27 +227,6 @@ class Mic:
                 await anyio.sleep(SETTLE_LOOK_S)  # thousands report within a second
         self.ctx.settled = True
         self.ctx.notifier.notify()
-
-    async def _renew(self) -> None:
-        """Keep renewing the leadership lease, and step down if a renewal does not succeed in time."""
-        held = self.ctx.office
-        while held is not None and self.ctx.step_down_reason is None:
-            await anyio.sleep(leadership.RENEW_S)
-            try:
-                with anyio.fail_after(held.left_s):
-                    await self._renewed(held)
-            except TimeoutError:
-                self.ctx.step_down(leadership.DeposedError("the lease could not be renewed in time"))
-            except errors.TiercastError as problem:
-                self.ctx.step_down(problem)
-
-    async def _renewed(self, held: leadership.Office) -> None:
-        while True:
-            try:
-                return await held.renew()
-            except (errors.NoQuorumError, errors.UnknownOutcomeError, errors.NoSpaceError) as problem:
-                _LOG.warning("could not renew the leadership lease yet", reason=problem.message)
-                await anyio.sleep(leadership.RETRY_S)
 
     async def _depart(self) -> None:
         """Step down after the store has moved and the response to the request that moved it has been sent."""
@@ -259,30 +261,6 @@ class Mic:
                 )
                 self.ctx.master.freshen(self.ctx.sign(objects.Kind.FRESH, fresh))
             await store_loss.until_moved(self.ctx, limits.FRESH_S)
-
-    async def _see(self) -> None:
-        """Save the state of the servers a second after it changes, or as soon as a rollout ends.
-
-        The delay grows with the number of servers, so that saving takes only a small share of the coordinator's
-        time.
-        """
-        watcher, rest_s = last_seen.Watcher(self.ctx), limits.SEEN_COMMIT_S
-        while True:
-            while not watcher.has_news:
-                await self.ctx.notifier.wait()
-            with anyio.move_on_after(rest_s):
-                while not rollout.ended(self.ctx):
-                    await self.ctx.notifier.changed()
-            began = self.ctx.clock.monotonic()
-            try:
-                await watcher.commit()
-                rest_s = last_seen.rest_s(self.ctx.clock.monotonic() - began)
-                await self.ctx.expect_revision()
-            except errors.TiercastError as problem:
-                _LOG.warning("could not save the states of the servers", reason=problem.message)
-                await anyio.sleep(
-                    limits.SEEN_COMMIT_S
-                )  # a lasting error of the store makes the coordinator step down elsewhere
 
     async def _work(self, tasks: anyio.abc.TaskGroup) -> None:
         while True:

@@ -11,7 +11,7 @@ import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.config import expansion, standby, topology
 from coordinator.host import logs
 from coordinator.mic.request import change_events, context
@@ -50,37 +50,29 @@ class ActiveRoles:
         self._polled_at: dict[names.ServerName, float] = {}
         self._polling: set[names.ServerName] = set()
         self._count = 0
+        self._next_turn = 0.0
 
     @property
     def stored_records(self) -> dict[str, records.Record]:
         """Return the stored record of each standby group."""
         return {name: vote.record for name, vote in self._stored.items()}
 
-    async def run(self) -> None:
-        """Poll the servers and make failover decisions until this coordinator steps down."""
-        ctx = self._ctx
-        if ctx.office is None or ctx.recovery:
-            return
-        await self._recall(ctx.office)
-        async with anyio.create_task_group() as tasks:
-            while ctx.step_down_reason is None:
-                try:
-                    await self.turn(tasks)
-                except errors.TiercastError as problem:
-                    _LOG.warning("cannot store the votes about standbys", reason=problem.message)
-                    await anyio.sleep(EVERY_S)
-                await self._pause()
-            tasks.cancel_scope.cancel()
+    async def reconcile(self, tasks: anyio.abc.TaskGroup, ctx: context.RequestContext) -> float:
+        """Take a turn if one is due or the document has changed, and return the seconds until the next one. The polls
+        of the servers run in `tasks`.
+        """
+        if not self.recalled:
+            await self._recall(ctx.may_change())
+        is_new = self._contests is None or self._contests[0] is not ctx.state.expanded
+        if is_new or anyio.current_time() >= self._next_turn:
+            await self.turn(tasks)
+            self._next_turn = anyio.current_time() + (TURN_S if self._machine.sets_of else EVERY_S)
+        return max(0.0, self._next_turn - anyio.current_time())
 
     def number(self, office: leadership.Office) -> orders.Number:
         """Return the number of the next message to a server."""
         self._count += 1
         return orders.Number(self._ctx.state.version.generation, office.term, self._count)
-
-    async def _pause(self) -> None:
-        with anyio.move_on_after(TURN_S if self._machine.sets_of else EVERY_S):
-            while self._contests is None or self._contests[0] is self._ctx.state.expanded:
-                await self._ctx.notifier.changed()
 
     async def turn(self, tasks: anyio.abc.TaskGroup) -> None:
         """Make the failover decisions, store them, and start the polls that are due. Raises the errors of a

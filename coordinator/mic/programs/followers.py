@@ -48,11 +48,10 @@ class Followers:
         self._followers: dict[names.ServerName, Follower] = {}
         self._looked = -math.inf
 
-    async def run(self) -> None:
-        """Send updates until this coordinator stops being the leader."""
-        while self._ctx.office is not None and not self._ctx.recovery and self._ctx.step_down_reason is None:
-            await self.turn()
-            await anyio.sleep(LOOK_S)
+    async def reconcile(self, _ctx: context.RequestContext) -> float:
+        """Send the updates that are due, and return the seconds until the next pass."""
+        await self.turn()
+        return LOOK_S
 
     async def turn(self) -> None:
         """Send an update to every connected server that is out of date."""

@@ -24,13 +24,17 @@ class Controller(msgspec.Struct, frozen=True):
     """
     wakes_on_change: bool = False
     """Whether `Notifier.notify` starts the controller's next pass early."""
+    wakes_on_progress: bool = False
+    """Whether every report from a server wakes the controller while it has no work."""
+    needs_writable: bool = True
+    """Whether the controller is idle while the coordinator may not write to the store."""
 
 
 async def run(ctx: context.RequestContext, controller: Controller) -> None:
-    """Run a controller until cancelled. It is idle while the coordinator may not write to the store."""
+    """Run a controller until cancelled."""
     while True:
         changed, delay_s = ctx.notifier.next_change(), None  # before the run, so that no change is missed
-        if ctx.is_writable:
+        if ctx.is_writable or not controller.needs_writable:
             try:
                 delay_s = await controller.reconcile(ctx)
             except errors.TiercastError as problem:
@@ -39,5 +43,8 @@ async def run(ctx: context.RequestContext, controller: Controller) -> None:
                 )
                 await anyio.sleep(RETRY_S)
                 continue
+        if delay_s is None and controller.wakes_on_progress:
+            await ctx.notifier.wait()
+            continue
         with anyio.move_on_after(delay_s):
             await (changed.wait() if controller.wakes_on_change or delay_s is None else anyio.sleep_forever())

@@ -4,30 +4,43 @@ servers have seen.
 Without a quorum no loss is reported, but nothing can be changed then either.
 """
 
-from collections.abc import Callable
-
 import anyio
 
 from coordinator import errors, limits, names
+from coordinator.host import logs
 from coordinator.mic.request import context
+from coordinator.mic.state import high_water_mark
 from coordinator.propagation.protocol import objects
 from coordinator.store import port
 
 LOOK_S = 1.0  # the check reads memory, and queries the store only after a mismatch
 
+_LOG = logs.Log("mic")
 
-async def watch(at: context.RequestContext, recover: Callable[[names.Version, str], None]) -> None:
-    """Check the store until cancelled. If the store has lost data, call `recover` a single time."""
-    while at.deps.lineage is not None and not at.recovery:
-        seen = [port.Point(one.group, one.index, one.term) for one in at.master.signs.points]
-        try:
-            lost = await at.deps.lineage.lost(seen)
-        except errors.TiercastError:
-            lost = ()  # the next check tries again
-        if lost:
-            recover(at.state.version, lost[0])
-            return
-        await anyio.sleep(LOOK_S)
+
+async def check(ctx: context.RequestContext) -> float | None:
+    """Check once whether the store has lost data, and return the seconds until the next check."""
+    if ctx.deps.lineage is None or ctx.recovery:
+        return None
+    seen = [port.Point(one.group, one.index, one.term) for one in ctx.master.signs.points]
+    try:
+        lost = await ctx.deps.lineage.lost(seen)
+    except errors.TiercastError:
+        lost = ()  # the next check tries again
+    if lost:
+        require_recovery(ctx, ctx.state.version, lost[0])
+    return LOOK_S
+
+
+def require_recovery(ctx: context.RequestContext, version: names.Version, reason: str) -> None:
+    """Refuse all further changes, also after a restart, until the store has been recovered."""
+    if ctx.recovery:
+        return
+    _LOG.error("needs recovery", reason=reason)
+    ctx.recovery = reason
+    if ctx.mark is not None:
+        ctx.mark.raise_to(high_water_mark.outdated(ctx.state.content, version, reason))
+    ctx.notifier.notify()
 
 
 def point(at: context.RequestContext) -> objects.StorePoint | None:

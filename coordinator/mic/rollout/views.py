@@ -147,7 +147,11 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
         stage_state = state if index == current else "waiting"
     servers = [server for server in step.servers if server in known.asked]
     runs = record.state is not State.ABORTED
-    released = [server for server in servers if runs and observation.is_released(ctx, record, server)]
+    released = [
+        server
+        for server in servers
+        if runs and observation.is_released(ctx, record, server) and not known.defers(server)
+    ]
     online = sum(bool(known.facts[server].links) and server not in known.excused for server in servers)
     return stages.Stage(
         step.stage,

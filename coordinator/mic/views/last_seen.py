@@ -7,6 +7,7 @@ leader uses the data only as history, never as the state of a connected server.
 
 from collections.abc import Mapping, Sequence
 
+import anyio
 import msgspec
 
 from coordinator import limits, names
@@ -145,6 +146,26 @@ class Watcher:
         self._settled = False
         self._links: frozenset[names.ServerId] = frozenset()
         self._places = Places()
+        self._rest_s = limits.SEEN_COMMIT_S
+        self._due: float | None = None
+
+    async def reconcile(self, ctx: context.RequestContext) -> float | None:
+        """Save the state of the servers a second after it changes, or as soon as a rollout ends.
+
+        The delay grows with the number of servers, so that saving takes only a small share of the coordinator's
+        time.
+        """
+        if not self.has_news:
+            return None
+        now = anyio.current_time()
+        self._due = now + self._rest_s if self._due is None else self._due
+        if now < self._due and not request_rollout.ended(ctx):
+            return self._due - now
+        self._due = None
+        await self.commit()
+        self._rest_s = rest_s(anyio.current_time() - now)
+        await ctx.expect_revision()
+        return 0.0
 
     @property
     def has_news(self) -> bool:
