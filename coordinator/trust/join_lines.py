@@ -82,7 +82,7 @@ def vouched(wanted: str, roots: tuple[bytes, ...], der: bytes) -> tuple[names.Cl
         certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(pinned))
     except (exceptions.InvalidSignature, ValueError, TypeError) as wrong:
         raise errors.IdentityError(
-            "the server's certificate was not issued by the CA that the join token pins"
+            "the server's certificate was not issued by the CA named in the join token"
         ) from wrong
     return certificates.named(certificate)[0], pinned
 

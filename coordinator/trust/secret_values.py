@@ -62,4 +62,6 @@ def decrypt(key: bytes, data: bytes, pin: str) -> bytes:
     try:
         return aead.AESGCM(key).decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], pin.encode())
     except (ValueError, exceptions.InvalidTag) as wrong:
-        raise errors.DamagedError("the encrypted secret was altered, or has a different key") from wrong
+        raise errors.DamagedError(
+            "cannot decrypt the secret: it was altered or encrypted with a different key"
+        ) from wrong

@@ -223,7 +223,7 @@ def _request_grant(
     grant = _opened(wanted.line, cluster, public, answer.data)
     if grant.ca_pem != ca_pem:
         raise errors.IdentityError(
-            f"{place}: the certificate was not issued by the CA that the join token pins"
+            f"{place}: the certificate was not issued by the CA named in the join token"
         )
     return cluster, grant
 

@@ -151,7 +151,7 @@ class SecretSync:
         code, response = await self._ask(requests.SECRET, request)
         try:
             if code:
-                raise errors.UnreachableError(f"the coordinator did not deliver it ({code})")
+                raise errors.UnreachableError(f"the coordinator did not deliver the secret ({code})")
             payload = download.take(identity, response)
             if payload is not None:
                 await anyio.to_thread.run_sync(self._cache.write, reference.pin, payload)

@@ -67,7 +67,9 @@ class StoreOrders:
                 if order.address:
                     return "", await anyio.to_thread.run_sync(self._copy, order)
                 if self._has_mic():
-                    raise errors.InUseError("mic runs on this server")
+                    raise errors.InUseError(
+                        "the store cannot be removed while the coordinator runs on this server"
+                    )
                 await self._end()
                 await anyio.to_thread.run_sync(self._drop)
         except errors.TiercastError as refused:

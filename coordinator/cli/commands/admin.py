@@ -107,7 +107,7 @@ def list_people(domain: str, form: str) -> int:
         console.say("\n".join(f"{item.name}@{item.domain}" for item in result))
     elif result:
         wide = form == "wide"
-        head = ("NAME", "DOMAIN", "ROLE", "PASSWORD", "TOKENS", *(("MADE", "BY") if wide else ()), "NOTE")
+        head = ("NAME", "DOMAIN", "ROLE", "PASSWORD", "TOKENS", *(("CREATED", "BY") if wide else ()), "NOTE")
         console.say_coloured(printing.table(head, [_person(item, wide=wide) for item in result]))
     else:
         console.message(
@@ -343,7 +343,7 @@ def list_tokens(name: str | None, domain: str, form: str) -> int:
             "ROLE",
             "SCOPES",
             "EXPIRES",
-            *(("MADE", "BY") if wide else ()),
+            *(("CREATED", "BY") if wide else ()),
             "NOTE",
         )
         console.say_coloured(printing.table(head, [_token(item, wide=wide) for item in result]))

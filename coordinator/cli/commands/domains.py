@@ -13,7 +13,7 @@ from coordinator.cli.commands import admin
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.host import command_group, settings
-from coordinator.support import decoding, new_file, redaction
+from coordinator.support import decoding, new_file, redaction, wording
 
 DOMAINS = f"{api_client.ADMIN}/domains"
 ROSTER_FILE = "roster.json"
@@ -55,7 +55,7 @@ def list_domains(form: str, directory: str | None, *, local: bool) -> int:
     elif form == "name":
         console.say("\n".join(item.domain for item in result))
     else:
-        head = ("DOMAIN", "FQDN", "SITES", "PEOPLE", "ADMINISTRATORS", "ATTACHED")
+        head = ("DOMAIN", "FQDN", "SITES", "ACCOUNTS", "ADMINISTRATORS", "ENTITIES")
         console.say_coloured(printing.table(head, [_row(item) for item in result]))
     return exits.Exit.OK
 
@@ -156,9 +156,10 @@ def export(domain: str | None, output: pathlib.Path) -> int:
         console.raw(text.decode())
     else:
         _write(output, text)
-    persons, things = printing.count(len(result.people), "person"), len(result.entities)
+    accounts = wording.count(len(result.people), "account")
+    entities = wording.count(len(result.entities), "entity", "entities")
     console.message(
-        f"exported {persons.replace('person', 'account')} and {things} attached to roles from {result.domain} to {output}. "
+        f"exported {accounts} and {entities} from the domain {result.domain} to {output}. "
         "The file contains password hashes, so keep it private. Tokens are not exported."
     )
     return exits.Exit.OK

@@ -14,7 +14,7 @@ from coordinator.host import command_group
 
 TOKENS = f"{api_client.ADMIN}/tokens"
 SERVERS = f"{api_client.ADMIN}/servers"
-HEAD = ("ID", "STATE", "SERVER", "BY", "MADE", "EXPIRES")
+HEAD = ("ID", "STATE", "SERVER", "BY", "CREATED", "EXPIRES")
 
 
 @click.group(cls=command_group.Group)

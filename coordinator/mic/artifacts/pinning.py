@@ -49,8 +49,9 @@ def check(ctx: context.RequestContext, document: document_source.Prepared) -> No
             raise known.not_found(reference.name, placed.name)
         if not reference.digest:
             raise errors.RefusedError(
-                f"the role {placed.name} names the artifact {reference.name} through an alias, which cannot be pinned",
-                hint="write the name itself, or use a variable",
+                f"the role {placed.name} refers to the artifact {reference.name} through an alias (alias://), "
+                "so the digest of the artifact cannot be recorded in the document",
+                hint="replace the alias with the name of the artifact, or use a variable",
             )
         if reference.digest != record.digest:
             raise errors.RefusedError(

@@ -53,7 +53,7 @@ async def upload(
     if request.size > PACK_BYTES:
         raise errors.TooLargeError(f"the upload is too large: {request.size} bytes (limit {PACK_BYTES})")
     if not 0 <= request.offset <= request.offset + len(request.data) <= request.size:
-        raise errors.UsageError("the part is not within the size of the upload")
+        raise errors.UsageError("the uploaded chunk lies outside the declared size of the upload")
     store.checked_digest(request.pack)
     ctx.may_change()
     artifact_store = catalogue.of(ctx).depot.store

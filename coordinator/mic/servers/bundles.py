@@ -180,7 +180,7 @@ def _record(
     outdated = facts is not None and (
         bool(facts.links) or (facts.ack is not None and facts.ack.epoch > ack.epoch)
     )
-    if ack.code == messages.STALE:  # a site without a line never hears from the coordinator
+    if ack.code == messages.STALE:  # an offline site never hears from the coordinator
         ack = msgspec.structs.replace(ack, code="", detail="")
     if not outdated:
         convergence.row(names.LinkId(0), messages.Row(server, False, ack), ctx.clock.monotonic())

@@ -105,7 +105,9 @@ def content(seed: Seed, cluster: names.ClusterId) -> mirror.Content:
     taken = mirror.Content(mirror.SignedTrust(seed.trust, keyring.body))
     taken = taken.take_all(tuple(mirror.verify(raw, keyring) for raw in raws))
     if taken.digest != model.digest(seed.body):
-        raise errors.SignatureError("the seed is damaged: its document does not match its target")
+        raise errors.SignatureError(
+            "the initial configuration from `server init` is damaged: the document does not match its signed digest"
+        )
     return taken
 
 
@@ -122,9 +124,12 @@ def decode(data: bytes) -> Seed:
     try:
         file = msgspec.msgpack.decode(data, type=_File)
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        raise errors.DamagedError(f"the seed cannot be read: {redaction.reason(wrong)}") from wrong
+        raise errors.DamagedError(
+            f"the initial configuration from `server init` cannot be read: {redaction.reason(wrong)}"
+        ) from wrong
     if file.format != _FORMAT:
         raise errors.DamagedError(
-            f"the seed has format {file.format}, but this version reads format {_FORMAT}"
+            f"the initial configuration from `server init` has format {file.format}, "
+            f"but this version reads format {_FORMAT}"
         )
     return file.seed

@@ -180,9 +180,11 @@ def _empty(mark: HighWater, known: names.Serial, seed: mirror.Content | None) ->
         issued = "something" if mark.mark is None else str(mark.mark.version)
         return Recover(f"the store is empty, although {issued} was issued from it")
     if seed is None:
-        return Recover("the store is empty, and the seed from `server init` is missing")
+        return Recover("the store is empty, and the initial configuration from `server init` is missing")
     if known > seed.numbers.target:
-        return Recover("the store is empty, and this server has a newer revision than the seed")
+        return Recover(
+            "the store is empty, but this server already has a newer revision than the initial one"
+        )
     return TakeSeed()
 
 

@@ -78,7 +78,9 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
     if target is None:
         return None
     if trust is None:
-        raise errors.DamagedError("the store has a target, but no trust record to verify it")
+        raise errors.DamagedError(
+            "the store is damaged: the public keys that verify the active revision are missing"
+        )
     keyring = signing.Keyring.trusting(trust.value, cluster)
     raws = [item.value for item in (await store.scan(keys.ADMISSIONS)).items]
     signed = [mirror.verify(raw, keyring) for raw in (target.value, *raws)]
@@ -86,11 +88,11 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
     content = mirror.Content(mirror.SignedTrust(trust.value, keyring.body)).take_all(tuple(signed))
     raw_record = await store.get(keys.record(content.version.revision))
     if raw_record is None:
-        raise errors.DamagedError(f"the store has no record of {content.version}")
+        raise errors.DamagedError(f"the store is damaged: the record of {content.version} is missing")
     content = content.take(mirror.verify(raw_record.value, keyring))
     data = await body(store, content.digest)
     if data is None:
-        raise errors.DamagedError(f"the store has no document of {content.version}")
+        raise errors.DamagedError(f"the store is damaged: the document of {content.version} is missing")
     assert content.target is not None
     numbered = await store.get(keys.AUDIT_NEXT)
     return State(
@@ -116,7 +118,9 @@ async def _prepared(store: port.Store, content: mirror.Content, keyring: signing
         return None
     raw, data = await store.get(keys.record(pointer.revision)), await body(store, pointer.digest)
     if raw is None or data is None:
-        raise errors.DamagedError(f"the store has no document of the prepared revision {pointer.revision}")
+        raise errors.DamagedError(
+            f"the store is damaged: the document of the prepared revision {pointer.revision} is missing"
+        )
     signed = mirror.verify(raw.value, keyring)
     if not isinstance(signed, mirror.SignedRecord):
         raise errors.DamagedError(f"the record of revision {pointer.revision} is damaged")

@@ -117,9 +117,11 @@ class Sequence:
         try:
             decisions = msgspec.msgpack.decode(payload, type=Decisions)
         except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-            raise errors.SignatureError(f"decisions cannot be read: {redaction.reason(wrong)}") from wrong
+            raise errors.SignatureError(
+                f"the failover decisions cannot be read: {redaction.reason(wrong)}"
+            ) from wrong
         mine = (decisions.server_id, decisions.boot) == (server_id, boot)
         if not mine or decisions.number <= self._last:
-            raise errors.ConflictError("the decisions are meant for another server or have arrived too late")
+            raise errors.ConflictError("the failover decisions are out of date or meant for another server")
         self._last = decisions.number
         return decisions

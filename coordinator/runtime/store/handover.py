@@ -165,7 +165,7 @@ async def _sealed(
         items = {(seat.server, seat.address) for seat in membership.seats(members)}
         if items != {(servers[name], address) for name, address in wanted.items()}:
             raise errors.RefusedError(
-                f"the store is already sealed for a handover to other members ({', '.join(members)})",
+                f"a handover of the store to other members has already started ({', '.join(members)})",
                 hint="finish that handover by passing the same members to --set; you can change them again "
                 "afterwards",
             )

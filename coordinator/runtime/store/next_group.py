@@ -228,7 +228,7 @@ def _check_ended(layout: settings.Layout, cluster: names.ClusterId) -> None:
         image = files.read(held, cluster)
     if not image.state.sealed:
         raise errors.RefusedError(
-            "this server has a store from another group that has not been sealed (member "
+            "this server has a store that belongs to another Raft group, which has not handed it over (member "
             f"{image.identity.member})",
             hint=f"if that group no longer exists, move {layout.store} aside manually",
         )
