@@ -9,6 +9,7 @@ site limit, do not read that prefix and therefore reject such a token.
 """
 
 import enum
+import functools
 
 import msgspec
 
@@ -38,6 +39,7 @@ class Rank(enum.IntEnum):
         return self.name.lower()
 
 
+@functools.cache
 def rank(word: str) -> Rank:
     """Parse the name of a rank. Raises `UsageError` if the name is unknown."""
     for rank in Rank:

@@ -37,9 +37,9 @@ class _Block:
         self.size_bytes = 0
         self.newest_s = 0.0
 
-    def add(self, events: Events, now: float) -> None:
+    def add(self, events: Events, size_bytes: int, now: float) -> None:
         self.changes.append(events)
-        self.size_bytes += size(events)
+        self.size_bytes += size_bytes
         self.newest_s = now
         if self.full:
             self.keys = tuple(sorted({event.item.key for change in self.changes for event in change}))
@@ -82,9 +82,9 @@ class History:
         """Add the changes of one command, if any. `now` is the monotonic time in seconds."""
         self._compacted = state.compacted
         if events:
-            block = self._blocks[-1]
-            block.add(events, now)
-            self._size_bytes += size(events)
+            block, size_bytes = self._blocks[-1], size(events)
+            block.add(events, size_bytes, now)
+            self._size_bytes += size_bytes
             self._revision = state.revision
             if block.full:
                 self._blocks.append(_Block(state.revision, state.keys))
@@ -139,4 +139,7 @@ class History:
 
 def size(events: Iterable[port.Event]) -> int:
     """Return the size of these events, as counted against the memory limit."""
-    return sum(len(event.item.key) + len(event.item.value) + EVENT_BYTES for event in events)
+    total = 0
+    for event in events:
+        total += len(event.item.key) + len(event.item.value) + EVENT_BYTES
+    return total

@@ -42,6 +42,8 @@ class LeaseClock:
     ) -> None:
         """Update a lease's deadline after a command has changed the lease."""
         match command:
+            case commands.Txn():  # the most frequent command
+                pass
             case commands.LeaseGrant():
                 if isinstance(result, mvcc.Applied) and isinstance(result.answer, int):
                     self._renew(result.answer, state, now)

@@ -12,6 +12,7 @@ Invariants:
 """
 
 import bisect
+import operator
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
@@ -77,6 +78,7 @@ class Rejected(msgspec.Struct, frozen=True):
 
 Result = Applied | Rejected
 
+_NUMBER: Final = operator.attrgetter("number")
 _ID_MASK: Final = 2**63 - 1
 MALFORMED: Final = Rejected("malformed", "the store's log contains an entry that is not a valid command")
 
@@ -101,7 +103,7 @@ def select(
     """Return the items in [start, end), and whether `limit` omitted any. If `end` is empty, look up only the key
     `start`.
     """
-    if not end:
+    if not end or end == start + b"\0":
         item = keys.get(start)
         return ((item,) if item is not None else (), False)
     result: list[port.KeyValue] = []
@@ -141,8 +143,8 @@ class _Draft:
 
     def perform(self, operation: commands.Operation) -> port.Response:
         match operation:
-            case commands.Put(key, value, lease):
-                self.put(key, value, lease)
+            case commands.Put():
+                self.put(operation.key, operation.value, operation.lease)
                 return port.PutDone()
             case commands.Delete(key, end):
                 items, _more = select(self.keys, key, end, 0)
@@ -206,7 +208,7 @@ def _known(state: State, request: commands.RequestId | None) -> Result | None:
 
 def _place(outcomes: tuple[Outcome, ...], number: int) -> int:
     """Return the position of this request number in the sorted outcomes."""
-    return bisect.bisect_left(outcomes, number, key=lambda outcome: outcome.number)
+    return bisect.bisect_left(outcomes, number, key=_NUMBER)
 
 
 def _overtaken(session: Session, number: int) -> bool:

@@ -9,19 +9,21 @@ during it.
 import itertools
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, Generic, TypeVar
+
+import msgspec
 
 V = TypeVar("V")
 
 FAN_OUT: Final = 32  # copying two tuples of 32 pointers costs about as much as one more level
 
 
-class _Leaf(NamedTuple, Generic[V]):
+class _Leaf(msgspec.Struct, Generic[V], frozen=True):
     keys: tuple[bytes, ...]
     values: tuple[V, ...]
 
 
-class _Branch(NamedTuple, Generic[V]):
+class _Branch(msgspec.Struct, Generic[V], frozen=True):
     """An inner node. `bounds[i]` is greater than every key in `children[i]` and at most the smallest key in
     `children[i + 1]`.
     """
@@ -126,7 +128,7 @@ def _put(node: _Node[V], key: bytes, value: V) -> tuple[int, tuple[_Node[V], ...
         return _put_leaf(node, key, value)
     position = bisect_right(node.bounds, key)
     grown, parts = _put(node.children[position], key, value)
-    children = (*node.children[:position], *parts, *node.children[position + 1 :])
+    children = node.children[:position] + parts + node.children[position + 1 :]
     if len(parts) == 1:
         return grown, (_Branch(node.bounds, children),)
     bounds = (*node.bounds[:position], _first(parts[1]), *node.bounds[position:])

@@ -45,11 +45,12 @@ class Watcher:
         """Add the next change to the queue, and return whether it fitted."""
         if self._reset or self._behind or not events or events[0].item.mod_revision < self._from_revision:
             return not self._behind
-        if self._events and self._full(len(events), history.size(events)):
+        size_bytes = history.size(events)
+        if self._events and self._full(len(events), size_bytes):
             self._behind = events[0].item.mod_revision
             return False
         self._events.extend(events)
-        self._size_bytes += history.size(events)
+        self._size_bytes += size_bytes
         return True
 
     def take(self, state: mvcc.State, past: history.History) -> port.Batch:
@@ -173,4 +174,6 @@ def scan_keys(keys: tree.Tree[port.KeyValue], revision: int, wanted: Wanted) -> 
     """Scan `keys`, which are the store's keys as of `revision`."""
     start, end = wanted.bounds
     items, more = mvcc.select(keys, start, end, wanted.limit)
-    return port.Scan(items, revision, more, 0 if wanted.between is None else keys.count(start, end))
+    if wanted.between is None:
+        return port.Scan(items, revision, more)
+    return port.Scan(items, revision, more, keys.count(start, end) if more else len(items))

@@ -61,7 +61,9 @@ class Buckets:
 
     def spend(self, key: Hashable, pace: Pace, cost: float, now: float) -> None:
         """Charge the key's bucket, or refund it if `cost` is negative. The debt is at most `burst`."""
-        bucket = self.look(key, pace, now)
+        self._charge(key, self.look(key, pace, now), pace, cost)
+
+    def _charge(self, key: Hashable, bucket: Bucket, pace: Pace, cost: float) -> None:
         bucket.spent = min(2 * pace.burst, max(0.0, bucket.spent + cost))
         self._held[key] = bucket
         self._held.move_to_end(key)
@@ -73,6 +75,7 @@ class Buckets:
 
     def admits(self, key: Hashable, pace: Pace, now: float) -> bool:
         """Return whether one more request is admitted. If so, charge the bucket for the request."""
-        admitted = self.look(key, pace, now).wait_s <= 0.0
-        self.spend(key, pace, float(admitted), now)
+        bucket = self.look(key, pace, now)
+        admitted = bucket.wait_s <= 0.0
+        self._charge(key, bucket, pace, float(admitted))
         return admitted

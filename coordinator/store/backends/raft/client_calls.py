@@ -54,8 +54,8 @@ class AloneCalls:
             ) from error
 
     async def barrier(self) -> None:
-        if not await self._member.barrier():
-            raise errors.NoQuorumError("this store member is not the leader")
+        """Return immediately, because the only member applies every command before it acknowledges it."""
+        self._member.check()
 
 
 class GroupCalls:

@@ -126,24 +126,24 @@ class Member:
 
     async def propose(self, data: bytes) -> pending.Proposal:
         """Queue a command. If the queue is full, wait for space."""
-        self._check()
+        self.check()
         while self._proposals.full:
             await self.machine.moved()
-            self._check()
+            self.check()
         return self._queue(data)
 
     async def result_at(self, position: log.Position) -> mvcc.Result:
         """Wait for the entry that another member put at this position, and return its result. Raises
         `OvertakenError` or `InDoubtError`.
         """
-        self._check()
+        self.check()
         return await self.machine.pending.result_at(position, self.applied)
 
     async def barrier(self) -> bool:
         """Wait until the state contains everything acknowledged before this call. Return False if this member
         cannot confirm that as the leader.
         """
-        self._check()
+        self.check()
         ticket, confirmed = self.machine.pending.ask()
         try:
             # A read guarantees nothing new, so it need not wait for the disk.
@@ -167,7 +167,7 @@ class Member:
         """Return once everything up to `index` is applied."""
         while self.applied < index:
             await self.machine.moved()
-            self._check()
+            self.check()
 
     def give(self, given: messages.Input) -> None:
         """Queue an input for the core."""
@@ -477,7 +477,8 @@ class Member:
 
     # Closing.
 
-    def _check(self) -> None:
+    def check(self) -> None:
+        """Raise the reason why this member cannot serve requests, if there is one."""
         if self.failure is not None:
             raise errors.DamagedError(
                 f"the store has stopped: {redaction.summary(self.failure)}",
