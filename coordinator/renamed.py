@@ -35,6 +35,7 @@ MODULES = {
     "bench.propagation.stand": "bench.propagation.running_system",
     "coordinator.api.answers": "coordinator.api.responses.headers",
     "coordinator.api.bodies": "coordinator.api.requests.bodies",
+    "coordinator.api.etcd.grpc_proxy": "coordinator.api.etcd.grpc_server",
     "coordinator.api.forms": "coordinator.api.requests.parameters",
     "coordinator.api.forms_configuration": "coordinator.api.requests.build",
     "coordinator.api.forms_joining": "coordinator.api.requests.build",

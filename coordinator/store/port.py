@@ -166,6 +166,16 @@ class Lineage(Protocol):
 class Replicated(Protocol):
     """The interface of a store that has a member in this process. None of its methods waits for another member."""
 
+    @property
+    def revision(self) -> int:
+        """Return the revision of this member's own state."""
+        ...
+
+    @property
+    def term(self) -> int:
+        """Return the newest Raft term that this member knows."""
+        ...
+
     def local(self, key: bytes) -> KeyValue | None:
         """Read a key from this member's own state. The value is at least as new as the last completed read."""
         ...

@@ -3,7 +3,6 @@
 import contextlib
 import pathlib
 import ssl
-import tempfile
 from collections.abc import AsyncIterator
 
 import anyio
@@ -143,14 +142,9 @@ async def test_silent_connections_lock_no_client_out(
         assert b'{"health":"true"}' in await served.by_http()
 
 
-@pytest.mark.parametrize("name", ["missing", "x" * 100], ids=["no directory", "too long a path"])
-async def test_a_socket_that_cannot_be_made_is_an_error_of_the_listener(
-    name: str, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    if name != "missing":
-        (tmp_path / name).mkdir()
-    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / name))
-    refused = pytest.RaisesExc(errors.InUseError, match="for etcd's API: (no such file|the path of)")
-    with pytest.RaisesGroup(refused):
-        async with serving(tmp_path):
-            pytest.fail("it listens")
+async def test_a_port_that_is_in_use_is_an_error_of_the_listener(tmp_path, monkeypatch):
+    async with serving(tmp_path) as first:
+        monkeypatch.setattr(ports, "free", lambda: first.port)
+        with pytest.RaisesGroup(pytest.RaisesExc(errors.InUseError, match="for etcd's API")):
+            async with serving(tmp_path):
+                pytest.fail("it listens")

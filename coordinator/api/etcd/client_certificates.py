@@ -33,12 +33,17 @@ class ClientCertificates:
         certificate. Raises `IdentityError` if the certificate belongs to another cluster, and `NotAllowedError`
         if its server or token is no longer valid.
         """
+        if identifier := self.claimed_token(context):
+            await self.check_token(identifier)
+        return identifier
+
+    def claimed_token(self, context: Any) -> str:
+        """Like `token_id`, but the caller must check that the token is still valid."""
         if not self.required:
             return ""
         pems = context.auth_context().get(AUTH_PROPERTY, ())
         shown = self._read(pems[0] if pems else b"")
         if isinstance(shown, peers.ProgramIdentity):
-            await self._check_token(shown.token)
             self._check_issuer(shown.issuer, f"token {shown.token}")
             return shown.token
         self._check_server(shown)
@@ -51,7 +56,7 @@ class ClientCertificates:
             self._parsed[pem] = identified(pem, self._at.deps.cluster, self._at.clock.wall())
         return self._parsed[pem]
 
-    async def _check_token(self, identifier: str) -> None:
+    async def check_token(self, identifier: str) -> None:
         """Check that the token is valid. A failure is a permission error, because etcd clients retry indefinitely
         after an authentication error.
         """

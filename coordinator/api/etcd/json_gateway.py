@@ -19,7 +19,6 @@ from aiohttp import hdrs, web
 from coordinator import errors, limits
 from coordinator.api.etcd import (
     client_certificates,
-    grpc_proxy,
     json_messages,
     monitoring,
     not_served,
@@ -189,10 +188,7 @@ class _Gateway:
         self._served = served
         self._rows = rows
         self._budget = bodies.Budget()
-        self.guests = connections.Guests(
-            limits.KV_ETCD_CONNECTIONS,
-            descriptors.available(limits.KV_ETCD_CONNECTIONS * grpc_proxy.DESCRIPTORS),
-        )
+        self.guests = connections.Guests(descriptors.available(limits.KV_ETCD_CONNECTIONS))
 
     @web.middleware
     async def guard(

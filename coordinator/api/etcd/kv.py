@@ -8,8 +8,12 @@ from aetcd.rpc import rpc_pb2
 from coordinator import errors
 from coordinator.api.etcd import ranges, refusals, service, snapshot, spans, transactions
 from coordinator.domains import accounts
+from coordinator.mic.keyspace import transactions as keyspace
 from coordinator.mic.kv import operations
 from coordinator.mic.state import keys
+from coordinator.store import commands
+
+PLAIN_PUT_BYTES = 1024 * 1024  # a larger value may exceed a limit, which the transaction code checks
 
 
 async def range_(call: service.Call) -> Any:
@@ -24,15 +28,35 @@ async def range_(call: service.Call) -> Any:
         view = await snapshot.Snapshot.take(access)
         page, revision = await view.page(wanted, request.revision, limit), view.revision
     else:
-        page = await snapshot.scan(access, wanted, limit=limit)
+        # Reading the caller's token has brought this member up to date, so no second round trip is needed.
+        current = 0 if access.space.replica is None else access.space.replica.revision
+        page = await snapshot.scan(access, wanted, current, limit)
         revision = page.revision
     response = ranges.ranged(page.items, request, omitted=page.count - len(page.items))
-    response.header.CopyFrom(await service.header(call.ctx, rpc_pb2.ResponseHeader, revision))
+    await service.fill_header(call.ctx, response.header, revision)
     return response
 
 
 async def put(call: service.Call) -> Any:
-    return await transactions.single(call, rpc_pb2.RequestOp(request_put=call.request))
+    """Write a key. A put that reads nothing is the most frequent write, and skips the general transaction code."""
+    request = call.request
+    if (
+        request.prev_kv
+        or request.ignore_value
+        or request.ignore_lease
+        or len(request.value) > PLAIN_PUT_BYTES
+    ):
+        return await transactions.single(call, rpc_pb2.RequestOp(request_put=request))
+    key = spans.span(request.key, b"").start
+    access = operations.Access(call.ctx, call.caller)
+    access.rights.may_write(key)
+    branches = keyspace.Branches(success=(commands.Put(key, request.value, request.lease),))
+    if request.lease:
+        await operations.bounded(access, branches)
+    result = await access.space.commit(branches)
+    response = rpc_pb2.PutResponse()
+    await service.fill_header(call.ctx, response.header, result.revision)
+    return response
 
 
 async def delete_range(call: service.Call) -> Any:

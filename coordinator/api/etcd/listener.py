@@ -3,23 +3,33 @@
 The client certificate identifies the calling machine, and the token in the metadata identifies the account.
 """
 
+import socket
 import ssl
 from collections.abc import Callable
 from typing import Any, Final
 
 import grpc
-import grpc.aio
 import msgspec
 from aetcd.rpc import rpc_pb2
 from aiohttp import web
 
 from coordinator import errors, limits
-from coordinator.api.etcd import about, grpc_proxy, json_gateway, kv, leases, service, transactions, watches
+from coordinator.api.etcd import (
+    about,
+    client_hello,
+    grpc_server,
+    json_gateway,
+    kv,
+    leases,
+    service,
+    transactions,
+    watches,
+)
 from coordinator.api.http import connections
 from coordinator.api.http import server as http_server
 from coordinator.apitypes import base
 from coordinator.mic import service as mic_service
-from coordinator.support import redaction
+from coordinator.support import redaction, tcp
 from coordinator.trust import tls
 
 _V = base.Verb
@@ -61,6 +71,7 @@ OPTIONS: Final = (
     ("grpc.max_connection_idle_ms", int(limits.KV_ETCD_IDLE_S * 1000)),
     ("grpc.http2.min_ping_interval_without_data_ms", int(limits.KV_ETCD_PING_S * 1000)),
 )
+"""The options of the `grpc` library's server, which serves the etcd port of a site relay."""
 
 
 class Tls(msgspec.Struct, frozen=True):
@@ -71,21 +82,31 @@ class Tls(msgspec.Struct, frozen=True):
     roots: bytes
 
 
-class _Contexts:
-    """Provides the TLS context for HTTP/1.1, and rebuilds it only when the keys or roots change."""
+class _Switch:
+    """Serves gRPC to clients that offer only HTTP/2, and JSON to all others, such as curl, which offers both. The
+    TLS context is rebuilt only when the keys or roots change.
+    """
 
-    def __init__(self, given: Callable[[], Tls], *, certificates: bool) -> None:
+    def __init__(self, server: grpc_server.Server, given: Callable[[], Tls], *, certificates: bool) -> None:
+        self._server = server
         self._given = given
         self._certificates = certificates
         self._last: tuple[Tls, ssl.SSLContext] | None = None
 
-    def now(self) -> ssl.SSLContext:
+    async def serve_other(self, connected: socket.socket, guest: connections.Guest) -> bool:
+        size = client_hello.record_bytes(await tcp.peeked(connected, client_hello.RECORD_HEAD_BYTES))
+        if not size or not client_hello.speaks_h2_alone(await tcp.peeked(connected, size)):
+            return False
+        await self._server.serve(connected, self.context(), guest)
+        return True
+
+    def context(self) -> ssl.SSLContext:
         given = self._given()
         if self._last is None or self._last[0] != given:
             context = tls.https_context(given.cert, given.key)
             context.verify_mode = ssl.CERT_REQUIRED if self._certificates else ssl.CERT_NONE
             context.load_verify_locations(cadata=given.roots.decode("ascii"))
-            context.set_alpn_protocols(["http/1.1"])
+            context.set_alpn_protocols(["http/1.1", "h2"])  # in order of preference
             context.num_tickets = 0  # a resumed session would show the certificate of another day
             self._last = given, context
         return self._last[1]
@@ -128,40 +149,27 @@ class Listener:
 
     def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
         self._certificates = certificates
-        self._server = grpc.aio.server(options=OPTIONS, maximum_concurrent_rpcs=limits.KV_ETCD_STREAMS)
-        self._service = service.Service(served, certificates=certificates)
-        self._server.add_generic_rpc_handlers(self._service.handlers(ROWS))
-        self._socket: grpc_proxy.GrpcSocket | None = None
+        methods = service.Service(served, certificates=certificates)
+        self._app = json_gateway.application(methods, ROWS)
+        self._grpc = grpc_server.Server(methods.grpc_methods(ROWS), self._app[connections.GUESTS])
         self._http: web.AppRunner | None = None
 
     async def listen(self, address: str, port: int, given: Callable[[], Tls]) -> int:
         """Start listening and return the port. Each connection uses the TLS settings that `given` returns at that
         time. Raises `InUseError` if the port cannot be opened.
         """
+        switch = _Switch(self._grpc, given, certificates=self._certificates)
         try:
-            return await self._listen(address, port, given)
-        except (OSError, RuntimeError) as problem:  # RuntimeError: gRPC cannot bind its socket
+            self._http = await http_server.serve(self._app, address, port, None, switch)
+        except OSError as problem:
             reason = redaction.reason(problem)
             raise errors.InUseError(
                 f"cannot listen at {address}:{port} for etcd's API: {reason}"
             ) from problem
-
-    async def _listen(self, address: str, port: int, given: Callable[[], Tls]) -> int:
-        self._socket = grpc_proxy.GrpcSocket()
-        self._server.add_secure_port(self._socket.target, credentials(given, certificates=self._certificates))
-        self._socket.bound()
-        await self._server.start()
-        app = json_gateway.application(self._service, ROWS)
-        switch = grpc_proxy.AlpnSwitch(
-            self._socket, app[connections.GUESTS], _Contexts(given, certificates=self._certificates).now
-        )
-        self._http = await http_server.serve(app, address, port, None, switch)
         return int(self._http.addresses[0][1])
 
     async def close(self) -> None:
         """Stop the listener; requests in progress have one second to finish."""
-        await self._server.stop(1.0)
+        await self._grpc.close(1.0)
         if self._http is not None:
             await self._http.cleanup()
-        if self._socket is not None:
-            self._socket.close()

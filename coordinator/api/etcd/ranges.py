@@ -13,6 +13,7 @@ from coordinator.api.etcd import refusals, spans
 from coordinator.store import port
 
 PAIR_BYTES: Final = 64  # the most that protobuf adds to a key and its value
+_ORDERS: Final = frozenset(rpc_pb2.RangeRequest.SortOrder.values())
 _SORTS: Final[dict[int, Callable[[port.KeyValue], Any]]] = {
     rpc_pb2.RangeRequest.KEY: lambda item: item.key,
     rpc_pb2.RangeRequest.VERSION: lambda item: item.version,
@@ -37,7 +38,7 @@ def check(request: Any) -> None:
     """Check that a range request has a key and supported sort options. Raises `EtcdError` otherwise."""
     if not request.key:
         raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.KEY_MISSING)
-    if request.sort_target not in _SORTS or request.sort_order not in rpc_pb2.RangeRequest.SortOrder.values():
+    if request.sort_target not in _SORTS or request.sort_order not in _ORDERS:
         raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.SORT)
 
 

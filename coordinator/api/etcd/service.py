@@ -12,16 +12,15 @@ from typing import Any, TypeVar
 
 import anyio
 import grpc
-import grpc.aio
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.api.etcd import client_certificates, grpc_proxy, not_served, refusals
+from coordinator.api.etcd import client_certificates, grpc_server, not_served, refusals
 from coordinator.apitypes import base
 from coordinator.host import logs
 from coordinator.mic import service as mic_service
 from coordinator.mic.request import context as request_context
-from coordinator.store import port
+from coordinator.trust import tokens
 
 TOKEN = "token"  # noqa: S105 the name of the metadata in which etcd's clients show it
 AUTHENTICATE = "Authenticate"
@@ -69,16 +68,21 @@ class Service:
         """When the credentials of a stream were last verified, so that streams with equal credentials share the check."""
         self.certificates = client_certificates.ClientCertificates(served.ctx, required=certificates)
 
-    def handlers(self, rows: tuple[Row, ...]) -> tuple[Any, ...]:
-        """Return one generic gRPC handler for each service."""
-        result: dict[str, dict[str, Any]] = {}
-        for row in rows:
-            result.setdefault(row.service, {})[row.method] = handler(row, self.behaviour(row))
-        for name, methods in not_served.COMMANDS.items():
-            for method, command in methods.items():
-                refusal = refusals.unsupported(method, command)
-                result.setdefault(name, {})[method] = self._refusing(refusal)
-        return tuple(grpc.method_handlers_generic_handler(name, methods) for name, methods in result.items())
+    def grpc_methods(self, rows: tuple[Row, ...]) -> dict[str, grpc_server.Method]:
+        """Return the gRPC methods by path, including those that only name the equivalent Tiercast command."""
+        methods = {
+            f"/{row.service}/{row.method}": grpc_server.Method(
+                row.takes.FromString,
+                self.behaviour(row),
+                functools.partial(self.check, row),
+                is_stream=row.stream is not None,
+            )
+            for row in rows
+        }
+        for name, commands in not_served.COMMANDS.items():
+            for method, command in commands.items():
+                methods[f"/{name}/{method}"] = self._refusing(method, command)
+        return methods
 
     @property
     def ctx(self) -> request_context.RequestContext:
@@ -98,15 +102,12 @@ class Service:
         except errors.TiercastError as error:
             await context.abort(*refusals.status_and_message(error))
 
-    def _refusing(self, refusal: refusals.EtcdError) -> Any:
-        async def answer(_request: bytes, context: Any) -> Any:
-            try:
-                await self.certificates.token_id(context)
-            except errors.TiercastError as error:
-                await context.abort(*refusals.status_and_message(error))
-            await context.abort(*refusals.status_and_message(refusal))
+    def _refusing(self, method: str, command: str) -> grpc_server.Method:
+        async def refuse(context: Any) -> None:
+            await self.certificates.token_id(context)
+            raise refusals.unsupported(method, command)
 
-        return grpc.unary_unary_rpc_method_handler(answer)
+        return grpc_server.Method(bytes, lambda _request, context: refuse(context), refuse)
 
     def _unary(self, row: Row, act: Unary) -> Callable[[Any, Any], Awaitable[Any]]:
         async def answer(request: Any, context: Any) -> Any:
@@ -134,7 +135,7 @@ class Service:
                 await context.abort(*refusals.status_and_message(error))
             except BaseExceptionGroup as several:
                 problem = _first(several)
-                if isinstance(problem, grpc.aio.InternalError | ConnectionError):
+                if isinstance(problem, ConnectionError):
                     return  # the client is gone, so the last message could not be sent
                 if not isinstance(problem, errors.TiercastError):
                     _LOG.crashed("stream failed", method=row.method)
@@ -173,14 +174,19 @@ class Service:
         """Authorize the request and call `act`. Raises `UnauthenticatedError`, `IdentityError`, `NotAllowedError`,
         and the errors of `act`.
         """
-        token_id, source = await self.certificates.token_id(context), grpc_proxy.source(context.peer())
+        source = context.peer()
         if row.verb is None and (self.certificates.required or row.method == AUTHENTICATE):
+            await self.certificates.token_id(context)
             return await act(self._mic.ctx, request_context.Caller("", source, row.method, ""))
-        token = _token(context)
+        token, token_id = _token(context), self.certificates.claimed_token(context)
+        if token_id and token and tokens.identifier(token) != token_id:
+            await self.certificates.check_token(token_id)  # otherwise `on_behalf` checks this very token
         try:
             call = base.Call(token, source, "", b"")
             return await self._mic.on_behalf(call, row.verb or LEAST, act, certified=token_id)
         except errors.UnauthenticatedError as error:
+            if token_id:
+                await self.certificates.check_token(token_id)  # a revoked certificate has its own error
             if token:
                 raise
             raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.USER_EMPTY) from error
@@ -193,7 +199,7 @@ SHARED_CHECK = (
 
 
 def handler(row: Row, behaviour: Callable[[Any, Any], Awaitable[Any]]) -> Any:
-    """Wrap a method's behaviour as a gRPC handler."""
+    """Wrap a method's behaviour as a handler for the `grpc` library's server."""
     kind = (
         grpc.unary_unary_rpc_method_handler if row.stream is None else grpc.stream_stream_rpc_method_handler
     )
@@ -201,7 +207,10 @@ def handler(row: Row, behaviour: Callable[[Any, Any], Awaitable[Any]]) -> Any:
 
 
 def _token(context: Any) -> str:
-    return next((str(value) for key, value in context.invocation_metadata() if key == TOKEN), "")
+    for key, value in context.invocation_metadata():
+        if key == TOKEN:
+            return str(value)
+    return ""
 
 
 def _first(several: BaseExceptionGroup[BaseException]) -> BaseException:
@@ -226,10 +235,14 @@ def number(name: str) -> int:
 
 async def header(ctx: request_context.RequestContext, make: Any, revision: int = 0) -> Any:
     """Build the header of a response. If `revision` is 0, the header has the store's current revision."""
-    status: port.StoreStatus = await ctx.store.status()
-    return make(
-        cluster_id=number(ctx.deps.cluster),
-        member_id=number(ctx.deps.server_id),
-        revision=revision or status.revision,
-        raft_term=status.term or (0 if ctx.office is None else ctx.office.term),
-    )
+    return await fill_header(ctx, make(), revision)
+
+
+async def fill_header(ctx: request_context.RequestContext, header: Any, revision: int = 0) -> Any:
+    """Like `header`, but fill in and return the header of an existing response, which is cheaper."""
+    progress = await ctx.store.status() if ctx.kv is None or ctx.kv.replica is None else ctx.kv.replica
+    header.cluster_id = number(ctx.deps.cluster)
+    header.member_id = number(ctx.deps.server_id)
+    header.revision = revision or progress.revision
+    header.raft_term = progress.term or (0 if ctx.office is None else ctx.office.term)
+    return header

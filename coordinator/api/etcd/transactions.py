@@ -39,7 +39,7 @@ class Taken(msgspec.Struct, frozen=True):
 async def txn(call: service.Call) -> Any:
     """Execute a transaction. Raises `EtcdError` or the errors of a commit."""
     answer = await done(call, call.request)
-    answer.header.CopyFrom(await service.header(call.ctx, rpc_pb2.ResponseHeader, answer.header.revision))
+    await service.fill_header(call.ctx, answer.header, answer.header.revision)
     return answer
 
 
@@ -48,7 +48,7 @@ async def single(call: service.Call, operation: Any) -> Any:
     answer = await done(call, rpc_pb2.TxnRequest(success=[operation]))
     (response,) = answer.responses
     report = getattr(response, response.WhichOneof("response"))
-    report.header.CopyFrom(await service.header(call.ctx, rpc_pb2.ResponseHeader, answer.header.revision))
+    await service.fill_header(call.ctx, report.header, answer.header.revision)
     return report
 
 

@@ -11,7 +11,6 @@ response, or if the client reads nothing for `WRITE_S`.
 
 import asyncio
 import contextlib
-import errno
 import functools
 import socket
 import ssl
@@ -103,12 +102,8 @@ class Guest(asyncio.Protocol):
 class Guests:
     """Tracks and limits the client connections of one HTTP server."""
 
-    def __init__(self, limit: int | None = None, descriptors: int | None = None) -> None:
-        """Create the set of connections. `descriptors` limits the total number of open files of all connections;
-        the default allows one for each connection.
-        """
+    def __init__(self, limit: int | None = None) -> None:
         self._limit = limit or CONNECTIONS
-        self._descriptors = descriptors or self._limit
         self._all: dict[web.RequestHandler, Guest] = {}
         self._idle = connection_limit.Crowd(self._limit)
         self._reported = False
@@ -116,22 +111,9 @@ class Guests:
     def __len__(self) -> int:
         return len(self._all)
 
-    @contextlib.contextmanager
-    def borrow(self, descriptors: int) -> Iterator[None]:
-        """Count additional file descriptors of a connection against the limit. Raises `OSError` if they would
-        exceed the limit.
-        """
-        if len(self._all) + descriptors > self._descriptors:
-            raise OSError(errno.EMFILE, "too many connections")
-        self._descriptors -= descriptors
-        try:
-            yield
-        finally:
-            self._descriptors += descriptors
-
     def enter(self, guest: Guest) -> bool:
         """Add a connection. Return False if the limit is reached and all connections are busy."""
-        if len(self._all) >= min(self._limit, self._descriptors) and not self._idle.push_out(guest.source):
+        if len(self._all) >= self._limit and not self._idle.push_out(guest.source):
             self._say_full(guest.source)
             return False
         self._reported = self._reported and len(self._all) > self._limit // 2

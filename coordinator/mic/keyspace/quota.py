@@ -4,10 +4,8 @@ transactions.
 Stored and pending data together never exceed the quota. The configuration does not count towards the quota.
 """
 
-import contextlib
-from collections.abc import AsyncIterator
-
 import anyio
+import anyio.lowlevel
 
 from coordinator import errors, limits
 from coordinator.mic.keyspace import site_quota
@@ -23,7 +21,8 @@ class Usage:
     def __init__(self, store: port.Store) -> None:
         self._store = store
         self._sizes: dict[bytes, int] = {}
-        self._held: dict[Held, tuple[int, int]] = {}
+        self._held: set[Held] = set()
+        self._held_bytes = 0
         self.published = site_quota.SiteQuota({}, {})
         self._counted = anyio.Event()
         self.size_bytes = 0
@@ -59,11 +58,11 @@ class Usage:
             if new:
                 self._sizes[key] = new
             self.size_bytes += new - old
-            self.published.count(key, bool(new) - bool(old), new - old)
+            if new != old:
+                self.published.count(key, bool(new) - bool(old), new - old)
         self.revision = batch.revision
-        self._held = {
-            value: held for value, held in self._held.items() if not held[0] or held[0] > batch.revision
-        }
+        self._held = {held for held in self._held if not held.revision or held.revision > batch.revision}
+        self._held_bytes = sum(held.size_bytes for held in self._held)
         self._counted.set()
 
     async def counted(self) -> None:
@@ -77,24 +76,28 @@ class Usage:
             "the coordinator is still counting the keys under /kv/", hint="try again shortly"
         )
 
-    @contextlib.asynccontextmanager
-    async def room(self, puts: dict[bytes, int]) -> AsyncIterator["Held"]:
-        """Reserve quota for a write until the usage count includes that write. `puts` maps each key to the size
-        of its value.
-
-        Raises `NoSpaceError` if the write would exceed the quota, and `NoCoordinatorError` if the keys have not
-        been counted yet.
+    async def reserve(self, puts: dict[bytes, int]) -> "Held":
+        """Reserve quota for a write, after which the caller must call `release`. `puts` maps each key to the size
+        of its value. Raises `NoSpaceError` or `NoCoordinatorError`.
         """
-        await self.counted()
-        held = Held(
-            {
-                key: (int(key not in self._sizes), max(0, len(key) + size - self._sizes.get(key, 0)))
-                for key, size in puts.items()
-            }
-        )
-        fresh, growth = (sum(added[column] for added in held.growth.values()) for column in (0, 1))
-        self.published.check(held.growth, (other.growth for other in self._held))
-        waiting = sum(size for _revision, size in self._held.values())
+        if not self._counted.is_set():
+            await self.counted()
+        try:
+            return self._reserve(puts)
+        except errors.NoSpaceError:
+            await (
+                anyio.lowlevel.checkpoint()
+            )  # the count may be about to include a write that has freed space
+        return self._reserve(puts)
+
+    def _reserve(self, puts: dict[bytes, int]) -> "Held":
+        added, fresh, growth = {}, 0, 0
+        for key, size in puts.items():
+            is_new, more_bytes = key not in self._sizes, max(0, len(key) + size - self._sizes.get(key, 0))
+            added[key], fresh, growth = (int(is_new), more_bytes), fresh + is_new, growth + more_bytes
+        if self.published.sites:
+            self.published.check(added, (other.growth for other in self._held))
+        waiting = self._held_bytes
         if growth and self.size_bytes + waiting + growth > limits.KV_QUOTA_BYTES:
             raise errors.NoSpaceError(
                 f"the quota for keys under /kv/ is exhausted: the request needs {growth} more bytes, and {self.size_bytes + waiting} of {limits.KV_QUOTA_BYTES} are in use",
@@ -105,14 +108,16 @@ class Usage:
                 f"too many keys under /kv/: the request adds {fresh} to the existing {self.keys} (limit {limits.KV_KEYS})",
                 hint="delete keys, or attach them to leases so that they expire; configuration changes are not affected",
             )
-        self._held[held] = (0, growth)
-        try:
-            yield held
-        finally:
-            if held.revision > self.revision:
-                self._held[held] = (held.revision, growth)
-            else:
-                del self._held[held]
+        held = Held(added, growth)
+        self._held.add(held)
+        self._held_bytes += growth
+        return held
+
+    def release(self, held: "Held") -> None:
+        """End a reservation. If something was written, the space stays reserved until the count includes it."""
+        if held.revision <= self.revision:
+            self._held.remove(held)
+            self._held_bytes -= held.size_bytes
 
 
 class Held:
@@ -120,8 +125,9 @@ class Held:
     nothing was written.
     """
 
-    def __init__(self, growth: site_quota.Growth) -> None:
+    def __init__(self, growth: site_quota.Growth, size_bytes: int) -> None:
         self.growth = growth
+        self.size_bytes = size_bytes
         self.revision = 0
 
 

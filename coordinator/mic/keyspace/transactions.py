@@ -63,6 +63,8 @@ class Keyspace:
         self, store: port.Store, held: leadership.Office, clock: effects.Clock, turn: anyio.Lock
     ) -> None:
         self.store = store
+        self.replica = store if isinstance(store, port.Replicated) else None
+        """The store again, if it has a member in this process."""
         self.usage = quota.Usage(store)
         self.publisher: Publisher | None = None
         self.rates = rate_limit.Buckets()
@@ -76,7 +78,7 @@ class Keyspace:
         self.acks_updated = -math.inf
         """The monotonic time of the last update of `acks`."""
         self._lock = write_lock.WriteLock()
-        self._slots = anyio.CapacityLimiter(limits.KV_WRITES_UNDER_WAY)
+        self._slots = anyio.Semaphore(limits.KV_WRITES_UNDER_WAY, fast_acquire=True)
         self._session = 0
         self._number = 0
         self._under_way: set[int] = set()
@@ -95,7 +97,7 @@ class Keyspace:
         Raises `ConflictError` if the transaction's keys keep changing, `ReusedKeyError`, `DeposedError`,
         `NoSpaceError` or `UnknownOutcomeError`. Any other error of the store means that nothing was written.
         """
-        async with self._lock.shared(), self._slots:
+        async with self._lock, self._slots:
             return await self._committed(arguments, request)
 
     @contextlib.asynccontextmanager
@@ -109,17 +111,22 @@ class Keyspace:
             yield self._committed
 
     async def _committed(self, arguments: Branches, request: str = "") -> port.TxnResult:
-        with anyio.move_on_after(YIELD_S):
-            while self._turn.locked():  # noqa: ASYNC110 the lock has no event
-                await anyio.sleep(0.002)
+        if self._turn.locked():
+            with anyio.move_on_after(YIELD_S):
+                while self._turn.locked():  # noqa: ASYNC110 the lock has no event
+                    await anyio.sleep(0.002)
         puts = {
             item.key: len(item.value)
             for item in (*arguments.success, *arguments.failure)
             if isinstance(item, commands.Put) and item.key.startswith(keys.KV)
         }
-        async with self.usage.room(puts) as held:
-            result = await self._done(arguments, await self._marker(arguments, request))
+        held = await self.usage.reserve(puts)
+        try:
+            marker = await self._marker(arguments, request) if request else None
+            result = await self._done(arguments, marker)
             held.revision = result.revision if puts else 0
+        finally:
+            self.usage.release(held)
         return result
 
     # --- leases -----------------------------------------------------------------------------------------------------
@@ -136,17 +143,14 @@ class Keyspace:
 
     async def revoke(self, lease: int) -> None:
         """Revoke a lease. Raises `NotFoundError`, `DeposedError` or the errors of the store."""
-        async with self._lock.shared():
+        async with self._lock:
             await self._bound(self.store.revoke(lease, (self._office.guard,)))
 
     async def _bound(self, act: Awaitable[T]) -> T:
         try:
             return await act
         except errors.ConflictError as wrong:
-            raise leadership.DeposedError(
-                "another coordinator has become the leader",
-                hint="send the request again; the new leader will handle it",
-            ) from wrong
+            raise leadership.replaced() from wrong
 
     # --- transactions -----------------------------------------------------------------------------------------------
 
@@ -154,6 +158,8 @@ class Keyspace:
         """Try the success branch first. If its conditions fail, run the failure branch on the condition that the
         compared values are still the same.
         """
+        if marker is None and not request.compare:
+            return await self._unconditional(request.success)
         for _ in range(TRIES):
             result, results = await self._first(request, marker)
             if result is not None:
@@ -206,6 +212,13 @@ class Keyspace:
         )
         return None, results
 
+    async def _unconditional(self, operations: tuple[commands.Operation, ...]) -> port.TxnResult:
+        """Commit operations whose only condition is the term. Raises `DeposedError` if the term has ended."""
+        result = await self._once((), operations, ())
+        if not result.succeeded:
+            raise leadership.replaced()
+        return result
+
     async def _once(
         self,
         compare: Sequence[commands.Compare],
@@ -251,16 +264,11 @@ class Keyspace:
     def _check_term(self, response: port.Response) -> None:
         item = _item(response)
         if item is None or item.value != self._office.guard.operand:
-            raise leadership.DeposedError(
-                "another coordinator has become the leader",
-                hint="send the request again; the new leader will handle it",
-            )
+            raise leadership.replaced()
 
     # --- requests that may be repeated ------------------------------------------------------------------------------
 
-    async def _marker(self, arguments: Branches, request: str) -> "_Marker | None":
-        if not request:
-            return None
+    async def _marker(self, arguments: Branches, request: str) -> "_Marker":
         now = self._clock.monotonic()
         if not self._marker_lease or now - self._marker_made > MARKER_RENEWED_S:
             self._marker_lease, self._marker_made = await self.grant(MARKER_TTL_S), now

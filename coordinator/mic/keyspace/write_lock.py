@@ -11,24 +11,22 @@ import anyio
 
 
 class WriteLock:
-    """A readers-writer lock that orders the writes to users' keys."""
+    """The lock of one keyspace. `async with lock` holds it together with other shared writes."""
 
     def __init__(self) -> None:
         self._turn = anyio.Lock()
         self._inside = 0
-        self._left = anyio.Event()
+        self._left: anyio.Event | None = None
 
-    @contextlib.asynccontextmanager
-    async def shared(self) -> AsyncIterator[None]:
-        """Hold the lock together with other shared writes."""
+    async def __aenter__(self) -> None:
         if self._turn.locked():
             async with self._turn:
                 pass
         self._inside += 1
-        try:
-            yield
-        finally:
-            self._inside -= 1
+
+    async def __aexit__(self, *_exc: object) -> None:
+        self._inside -= 1
+        if self._left is not None:
             self._left.set()
 
     @contextlib.asynccontextmanager
@@ -38,4 +36,5 @@ class WriteLock:
             while self._inside:
                 self._left = anyio.Event()
                 await self._left.wait()
+            self._left = None
             yield

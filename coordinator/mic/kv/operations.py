@@ -50,8 +50,9 @@ class Access:
         """Charge a read of many keys to the rate limit as several requests, which delays the caller's next
         requests.
         """
-        now = self._clock.monotonic()
-        self.space.rates.spend(self._token, self.space.pace, keys_read / limits.KV_KEYS_PER_REQUEST, now)
+        if keys_read > 1:
+            cost = keys_read / limits.KV_KEYS_PER_REQUEST
+            self.space.rates.spend(self._token, self.space.pace, cost, self._clock.monotonic())
 
     def key(self, text: str, encoding: asked_of.Encoding, *, writes: bool) -> bytes:
         """Return the store key for a key in the request. Raises `UsageError` or `TooLargeError` if the key is

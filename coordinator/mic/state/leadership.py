@@ -12,6 +12,7 @@ lease of a leader that has failed (see `takeover`), so only the term, and never 
 leader then stops writing, and the next leader reloads the store.
 """
 
+import functools
 import math
 from collections.abc import Sequence
 
@@ -127,7 +128,7 @@ class Office:
         status = await self._store.status()
         self._alone = len(status.members) == 1 and not status.shared
 
-    @property
+    @functools.cached_property
     def guard(self) -> commands.Compare:
         """Return the condition that the term is unchanged, which every transaction of this coordinator includes
         (invariant I7).
@@ -141,7 +142,7 @@ class Office:
         """
         item = None if self._replica is None else self._replica.local(keys.TERM)
         if item is not None and item.value != self._value:
-            raise _replaced()
+            raise replaced()
 
     # --- the lease ------------------------------------------------------------------------------------------------
 
@@ -245,14 +246,15 @@ class Office:
         item = await self._store.get(keys.TERM)
         if item is None or item.value != self._value:
             self.over = True
-            raise _replaced()
+            raise replaced()
         raise errors.ConflictError(
             "the active revision changed while this change was being planned",
             hint="run `tiercast plan` again, and apply the new plan",
         )
 
 
-def _replaced() -> DeposedError:
+def replaced() -> DeposedError:
+    """Return the error for a coordinator that has found a later term in the store."""
     return DeposedError(
         "another coordinator has become the leader",
         hint="send the request again, and the new leader will respond",

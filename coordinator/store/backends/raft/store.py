@@ -182,6 +182,10 @@ class RaftStore:
     def revision(self) -> int:
         return self._state.revision
 
+    @property
+    def term(self) -> int:
+        return self._member.core.term
+
     def point(self) -> port.Point:
         return lost_commits.point(self._member.core, self._group)
 

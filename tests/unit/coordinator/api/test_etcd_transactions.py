@@ -110,7 +110,7 @@ async def test_whoever_wants_to_be_alone_waits_for_those_inside_and_goes_before_
     inside, leave = anyio.Event(), anyio.Event()
 
     async def first() -> None:
-        async with made.shared():
+        async with made:
             inside.set()
             await leave.wait()
             order.append("first")
@@ -122,7 +122,7 @@ async def test_whoever_wants_to_be_alone_waits_for_those_inside_and_goes_before_
             order.append("still alone")
 
     async def later() -> None:
-        async with made.shared():
+        async with made:
             order.append("later")
 
     async with anyio.create_task_group() as tasks:

@@ -1,0 +1,155 @@
+"""The server's side of HTTP/2: framing, flow control, header compression and the limits on a client."""
+
+import random
+import struct
+
+import hpack
+import pytest
+
+from coordinator.api.etcd import http2
+from coordinator.api.etcd.http2 import frame
+
+REQUEST = ((":path", "/a/b"), ("token", "one"))
+
+
+class Peer:
+    """A client's view of one connection, and the events that the connection has reported."""
+
+    def __init__(self):
+        self.streams, self.cancelled = {}, []
+        self.encoder = hpack.Encoder()
+        self.server = http2.Connection(self, 100)
+        self.server.receive(http2.PREFACE + frame(http2.SETTINGS, 0, 0))
+        self.frames()
+
+    def opened(self, stream):
+        self.streams[stream.number] = stream
+
+    def progressed(self, stream):
+        pass
+
+    def reset(self, stream):
+        self.cancelled.append(stream.number)
+
+    def open(self, number, headers=REQUEST):
+        self.server.receive(frame(http2.HEADERS, http2.END_HEADERS, number, self.encoder.encode(headers)))
+        return self.streams[number]
+
+    def grant(self, number, size):
+        self.server.receive(frame(http2.WINDOW_UPDATE, 0, number, struct.pack(">I", size)))
+
+    def frames(self):
+        """Take the server's output as (type, stream, payload)."""
+        data, self.server.output, result = bytes(self.server.output), bytearray(), []
+        while data:
+            end = 9 + int.from_bytes(data[:3])
+            result.append((data[3], int.from_bytes(data[5:9]), data[9:end]))
+            data = data[end:]
+        return result
+
+    def data(self):
+        return b"".join(payload for kind, _number, payload in self.frames() if kind == http2.DATA)
+
+
+def conversation():
+    block = hpack.Encoder().encode(REQUEST)
+    return b"".join((
+        frame(http2.HEADERS, http2.PADDED | http2.PRIORITY, 1, b"\2" + bytes(5) + block[:3] + bytes(2)),
+        frame(http2.CONTINUATION, http2.END_HEADERS, 1, block[3:]),
+        frame(0x42, 0, 1, b"an unknown type"),
+        frame(http2.DATA, http2.PADDED, 1, b"\3abc" + bytes(3)),
+        frame(http2.WINDOW_UPDATE, 0, 1, b"\0\0\0\1"),
+        frame(http2.PING, 0, 0, b"12345678"),
+        frame(http2.DATA, http2.END_STREAM, 1, b"def"),
+    ))  # fmt: skip
+
+
+def test_a_request_may_be_padded_continued_and_split_anywhere():
+    peer = Peer()
+    for byte in conversation():
+        peer.server.receive(bytes([byte]))
+    stream = peer.streams[1]
+    assert stream.headers == {b":path": b"/a/b", b"token": b"one"}
+    assert (stream.received, stream.ended) == (b"abcdef", True)
+    assert peer.frames() == [(http2.PING, 0, b"12345678")]
+
+
+def test_the_same_header_block_means_another_token_after_the_table_has_changed():
+    peer = Peer()
+    tokens = ["one", "one", "one", "two", "two", "one", "two"]
+    seen = [
+        peer.open(2 * index + 1, [("token", token)]).headers[b"token"] for index, token in enumerate(tokens)
+    ]
+    assert seen == [token.encode() for token in tokens]
+
+
+def test_a_response_waits_for_the_windows_of_its_stream_and_of_the_connection():
+    peer, body = Peer(), random.Random(1).randbytes(100_000)
+    stream = peer.open(1)
+    peer.server.send_data(stream, body)
+    assert peer.data() == body[:65_535]
+    peer.grant(1, 1000)
+    assert peer.data() == b""
+    peer.grant(0, 1_000_000)
+    assert peer.data() == body[65_535:66_535]
+    peer.server.receive(frame(http2.SETTINGS, 0, 0, struct.pack(">HI", http2.INITIAL_WINDOW_SIZE, 1_000_000)))
+    assert peer.data() == body[66_535:]
+    assert not stream.unsent
+
+
+def test_a_cancelled_stream_sends_nothing_more_and_its_late_frames_are_ignored():
+    peer = Peer()
+    peer.server.send_data(peer.open(1), bytes(100_000))
+    peer.frames()
+    peer.server.receive(frame(http2.RST_STREAM, 0, 1, bytes(4)) + frame(http2.DATA, 0, 1, b"late"))
+    peer.grant(0, 100_000)
+    peer.grant(1, 100_000)
+    assert (peer.cancelled, peer.frames(), peer.streams[1].received) == ([1], [], b"")
+
+
+def test_a_client_may_exceed_the_first_window_only_when_the_reader_expects_more():
+    peer, full = Peer(), frame(http2.DATA, 0, 1, bytes(http2.FRAME_BYTES))
+    peer.server.expect(peer.open(1), 5 * http2.FRAME_BYTES)
+    assert peer.frames() == [(http2.WINDOW_UPDATE, 1, struct.pack(">I", 5 * http2.FRAME_BYTES - 65_535))]
+    peer.server.receive(full * 5)
+    with pytest.raises(http2.ViolationError) as raised:
+        peer.server.receive(full)
+    assert raised.value.code is http2.Code.FLOW_CONTROL_ERROR
+
+
+@pytest.mark.parametrize(
+    ("data", "code"),
+    [
+        (frame(http2.DATA, 0, 1, bytes(http2.FRAME_BYTES + 1))[:9], "FRAME_SIZE_ERROR"),
+        (frame(http2.DATA, 0, 3, b"never opened"), "PROTOCOL_ERROR"),
+        (frame(http2.DATA, http2.PADDED, 1, b"\x09short"), "PROTOCOL_ERROR"),
+        (frame(http2.HEADERS, http2.END_HEADERS, 2), "PROTOCOL_ERROR"),
+        (frame(http2.HEADERS, http2.END_HEADERS, 3, b"\xff\xff\x01"), "COMPRESSION_ERROR"),
+        (frame(http2.HEADERS, http2.END_HEADERS, 3, b"\xbe" * 1000), "COMPRESSION_ERROR"),
+        (frame(http2.HEADERS, 0, 3) + frame(http2.PING, 0, 0, bytes(8)), "PROTOCOL_ERROR"),
+        (frame(http2.HEADERS, 0, 3) + frame(http2.CONTINUATION, 0, 3, bytes(9000)) * 2, "ENHANCE_YOUR_CALM"),
+        (frame(http2.HEADERS, 0, 3) + frame(http2.CONTINUATION, 0, 3), "ENHANCE_YOUR_CALM"),
+        (frame(http2.WINDOW_UPDATE, 0, 0, b"\x7f\xff\xff\xff"), "FLOW_CONTROL_ERROR"),
+        (frame(http2.PUSH_PROMISE, 0, 1), "PROTOCOL_ERROR"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_a_violation_ends_the_connection(data, code):
+    peer = Peer()
+    peer.open(1)
+    with pytest.raises(http2.ViolationError) as raised:
+        peer.server.receive(data)
+    assert raised.value.code.name == code
+
+
+def test_damaged_input_raises_nothing_but_a_violation(seed):
+    source, violations = random.Random(seed), 0
+    for _ in range(2000):
+        data = bytearray(conversation())
+        for _ in range(source.randint(1, 3)):
+            data[source.randrange(len(data))] = source.choice((source.randrange(10), source.randrange(256)))
+        try:
+            Peer().server.receive(bytes(data))
+        except http2.ViolationError:
+            violations += 1
+    assert 0 < violations < 2000
