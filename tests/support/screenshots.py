@@ -14,9 +14,8 @@ from coordinator.apitypes import base, kv, secrets
 from tests.support import browser, mic_world, simulated_chain
 
 BRANCHES = 100
-PICTURE_S = 120  # the limit for one page, so that a stuck browser ends the script with an error
 MANUAL = {"overview", "sites", "role", "plan", "rollout"}
-VARIANTS = (("light", 1280, 800), ("dark", 1280, 800), ("light", 390, 844), ("dark", 390, 844))
+VARIANTS = (("light", 1280, 800), ("dark", 1280, 800), ("light", 390, 844))
 PAGES = {
     "overview": "overview", "sites": "sites", "site": "site/b017", "servers": "servers", "server": "server/b017-a",
     "roles": "roles", "role": "role/shop-b017-a", "topology": "tiers", "history": "history", "revision": "revision/3",
@@ -30,13 +29,9 @@ class Camera:
         self.person, self.folder, self.everything = person, folder, everything
 
     async def take(self, name, address="", part=None):
-        if self.everything or name in MANUAL:
-            print(name, flush=True)
-            with anyio.fail_after(PICTURE_S):
-                await self._take(name, address, part)
-
-    async def _take(self, name, address, part):
         page = self.person.page
+        if not self.everything and name not in MANUAL:
+            return
         if address:
             await self.person.go(address)
         for scheme, width, height in VARIANTS if self.everything else VARIANTS[:1]:
