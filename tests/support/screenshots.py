@@ -4,6 +4,7 @@
 every page in both colour schemes and at phone width, for reviewing a change to the design.
 """
 
+import faulthandler
 import pathlib
 import sys
 
@@ -14,8 +15,9 @@ from coordinator.apitypes import base, kv, secrets
 from tests.support import browser, mic_world, simulated_chain
 
 BRANCHES = 100
+STEP_S = 180  # if one picture takes longer than this, the script prints where it is stuck and exits
 MANUAL = {"overview", "sites", "role", "plan", "rollout"}
-VARIANTS = (("light", 1280, 800), ("dark", 1280, 800), ("light", 390, 844))
+VARIANTS = (("light", 1280, 800), ("dark", 1280, 800), ("light", 390, 844), ("dark", 390, 844))
 PAGES = {
     "overview": "overview", "sites": "sites", "site": "site/b017", "servers": "servers", "server": "server/b017-a",
     "roles": "roles", "role": "role/shop-b017-a", "topology": "tiers", "history": "history", "revision": "revision/3",
@@ -32,6 +34,8 @@ class Camera:
         page = self.person.page
         if not self.everything and name not in MANUAL:
             return
+        print(name, flush=True)
+        faulthandler.dump_traceback_later(STEP_S, exit=True)
         if address:
             await self.person.go(address)
         for scheme, width, height in VARIANTS if self.everything else VARIANTS[:1]:
@@ -113,4 +117,5 @@ async def main(folder, everything):
 if __name__ == "__main__":
     destination = pathlib.Path(sys.argv[1])
     destination.mkdir(exist_ok=True)
+    faulthandler.dump_traceback_later(STEP_S, exit=True)
     anyio.run(main, destination, "--all" in sys.argv[2:])
