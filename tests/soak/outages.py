@@ -25,8 +25,8 @@ LIE = """
 import os
 import msgspec
 from coordinator.propagation import convergence
-from nodeagent.servershell import shell
-shell._ENVIRONMENT = {**shell._ENVIRONMENT, "PYTHONPATH": os.environ["PYTHONPATH"]}  # for the node with MIC
+from nodeagent.supervision import fork_protocol
+fork_protocol.ENVIRONMENT["PYTHONPATH"] = os.environ["PYTHONPATH"]  # for the node with MIC
 _honest = convergence.Convergence._reached
 def _reached(self, ack, *, leaving):
     if ack is not None:
