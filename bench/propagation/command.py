@@ -145,12 +145,13 @@ def check_sites(servers: int, sites: int) -> None:
 def check(wish: run.ChangeRequest, chosen: Sequence[running_system.System]) -> None:
     """Check everything before the run. Raises `UsageError`."""
     flat = any(system.flat and not system.missing() for system in chosen)
+    descriptors = 4 if wish.mode == roster.FULL else 1  # an agent's cache keeps three open
     checks.check(
         checks.Need(
             agents=wish.agents,
             links_of_one=wish.agents
             if flat
-            else max(-(-wish.agents // n) for n in (wish.processes, wish.sites)),
+            else max(-(-wish.agents // wish.processes) * descriptors, -(-wish.agents // wish.sites)),
             document_bytes=wish.document_bytes,
             programs=wish.sites + wish.processes + 1,
         )

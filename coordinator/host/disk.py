@@ -25,8 +25,9 @@ class DirectoryDisk:
     """Reads and atomically replaces the files below `root`. The directory is created if it is missing."""
 
     def __init__(self, root: str | pathlib.Path, often: Collection[str] = ()) -> None:
-        """Open the directory. `often` lists files that are replaced frequently, contain no secrets and are read
-        only by this process. Their previous version is kept on disk too.
+        """Open the directory. `often` lists files that are replaced frequently and contain no secrets. Their
+        previous version is kept on disk and overwritten by the next write, so another process must read such a file
+        until two reads agree.
         """
         self._often = frozenset(often)
         self._pairs: dict[str, file_pair.FilePair] = {}

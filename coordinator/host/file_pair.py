@@ -62,14 +62,14 @@ class FilePair:
         self.close()
 
     def _former_size(self) -> int | None:
-        """Return the size of the previous version, or None if it has been replaced or others can access it."""
+        """Return the size of the previous version, or None if it has been replaced, is read-only or is accessible to others."""
         try:
             found = os.lstat(self._former_path)
         except (FileNotFoundError, NotADirectoryError):
             return None
         same = _identity(found) == self._files[self._former]
         own = (found.st_mode, found.st_nlink, found.st_uid) == (_MODE, 1, os.geteuid())
-        return found.st_size if same and own else None
+        return found.st_size if same and own and os.access(self._former_path, os.W_OK) else None
 
 
 def _identity(found: os.stat_result) -> tuple[int, int]:

@@ -35,7 +35,13 @@ class Untouched:
         self._below = below
 
     def read(self, name: str) -> bytes | None:
-        return self._below.read(name)
+        """Read the file until two reads agree. The owner reuses the previous version of a frequently replaced
+        file, so a reader that is delayed for two writes can get a mixture of two versions.
+        """
+        data = self._below.read(name)
+        while name in ledger.OFTEN and (again := self._below.read(name)) != data:
+            data = again
+        return data
 
     def names(self, prefix: str = "") -> Sequence[str]:
         return self._below.names(prefix)

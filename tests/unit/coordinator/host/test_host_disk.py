@@ -3,10 +3,13 @@ import os
 import pathlib
 import shutil
 import stat
+import types
 
 import pytest
 
+from coordinator.hop import ledger
 from coordinator.host import disk, file_pair
+from coordinator.runtime import server_state
 
 
 def mode(path: pathlib.Path) -> int:
@@ -241,3 +244,9 @@ def test_descriptors_of_files_that_are_replaced_often_go_with_their_disk(tmp_pat
             one.write("x", data + b"%d" % number)
     del one
     assert opened() == before
+
+
+def test_a_reader_in_another_process_repeats_a_read_that_two_writes_overtook() -> None:
+    reads = iter((b"old and ne", b"newest", b"newest"))
+    below = types.SimpleNamespace(read=lambda _name: next(reads))
+    assert server_state.Untouched(below).read(ledger.NEWEST) == b"newest"
