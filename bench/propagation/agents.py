@@ -21,6 +21,8 @@ from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
 
+_READY, _OK = messages.Level.READY, messages.Outcome.OK
+
 
 class Believing(signing.Keyring):
     """Accepts every signature; checks kind and cluster only."""
@@ -52,18 +54,16 @@ class Agent:
 
     def handle(self, event: events.Input, now: float) -> tuple[object, ...]:
         outputs: tuple[object, ...] = ()
-        for refused in self.subscriber.handle(event, now):
-            match refused:
-                case events.Accepted(version, digest):
-                    self._received.note(digest)
-                    self._seq += 1
-                    outputs += self.subscriber.send_ack(_ready(version, digest, self._seq))
-                case intake.Changed():
-                    pass
-                case subscriber.TellAgain() if self.subscriber.ack is not None:
-                    outputs += self.subscriber.send(messages.Ack(self.subscriber.ack))
-                case _:
-                    outputs += (refused,)
+        for output in self.subscriber.handle(event, now):
+            if type(output) is events.Accepted:
+                self._received.note(output.digest)
+                self._seq += 1
+                ack = messages.AckState(output.version, output.digest, _READY, _OK, names.Epoch(1, self._seq))
+                outputs += self.subscriber.send_ack(ack)
+            elif type(output) is subscriber.TellAgain and self.subscriber.ack is not None:
+                outputs += self.subscriber.send(messages.Ack(self.subscriber.ack))
+            elif type(output) is not intake.Changed:
+                outputs += (output,)
         return outputs
 
     def drained(self, link: names.LinkId, now: float) -> tuple[object, ...]:  # noqa: ARG002 it has no children
@@ -81,10 +81,6 @@ class Agent:
                 pass
 
 
-def _ready(version: names.Version, digest: names.Digest, seq: int) -> messages.AckState:
-    return messages.AckState(version, digest, messages.Level.READY, messages.Outcome.OK, names.Epoch(1, seq))
-
-
 async def work(line: program.Line) -> None:
     """Arguments: directory, first, last (not included), ports of the ICs, mode.
 
@@ -97,7 +93,9 @@ async def work(line: program.Line) -> None:
     for number in range(first, last):
         agent = Agent(participants, number, received, mode)
         book = (
-            ledger.Ledger(disk.DirectoryDisk(directory / f"agent{number}")) if mode == roster.FULL else None
+            ledger.Ledger(disk.DirectoryDisk(directory / f"agent{number}", ledger.OFTEN))
+            if mode == roster.FULL
+            else None
         )
         driven = propagation_drivers.driven(
             agent, participants, participants.agent(number), agent.perform, book

@@ -38,6 +38,7 @@ REASON_CHARACTERS = 200  # limit for text from a parent whose identity has not b
 
 Me = handshake.Me
 _Phase = parent_search.Phase
+_GREETING, _LINKED = _Phase.GREETING, _Phase.LINKED  # looking up a member of an enum is slow in Python 3.11
 _Attempt = parent_search.Attempt
 
 
@@ -117,7 +118,7 @@ class Subscriber:
     def link(self) -> names.LinkId | None:
         """Return the connection in use, if any."""
         main = self._search.main
-        return main.link if main is not None and main.phase is _Phase.LINKED else None
+        return main.link if main is not None and main.phase is _LINKED else None
 
     @property
     def parent(self) -> events.Parent | None:
@@ -186,12 +187,12 @@ class Subscriber:
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
         """Handle one input. Inputs for connections that do not belong to this subscriber are ignored."""
+        if type(event) is events.Heard:  # faster than `match`, for the two inputs of every revision
+            return self._heard(event, now)
+        if type(event) is events.Stored:
+            outputs = self.intake.stored(event.ticket, event.problem, event.lacks)
+            return (*outputs, *self._drop_revoked(now)) if self.intake.keyring.revoked else outputs
         match event:
-            case events.Heard():
-                return self._heard(event, now)
-            case events.Stored():
-                outputs = self.intake.stored(event.ticket, event.problem, event.lacks)
-                return (*outputs, *self._drop_revoked(now)) if self.intake.keyring.revoked else outputs
             case events.Judged():
                 return self.intake.judged(event.digest, event.refusal)
             case events.Tick():
@@ -326,11 +327,11 @@ class Subscriber:
             return ()
         attempt.heard = now
         frame = event.frame
-        if attempt.phase is _Phase.GREETING:
+        if attempt.phase is _GREETING:
             return self._greeted(attempt, frame, now)
+        if type(frame) is messages.Offer:
+            return self.intake.offered(event.link, frame)
         match frame:
-            case messages.Offer():
-                return self.intake.offered(event.link, frame)
             case messages.Chunk():
                 return self.intake.piece(event.link, frame)
             case messages.Heartbeat():
