@@ -12,6 +12,7 @@ COMMANDS = {
     "compare": "bench.compare:compare",
     "convergence": "bench.convergence:convergence",
     "documents": "bench.documents:documents",
+    "footprint": "bench.footprint:footprint",
     "growth": "bench.growth:growth",
     "herd": "bench.links:herd",
     "idle": "bench.links:idle",

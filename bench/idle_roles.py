@@ -15,7 +15,7 @@ from typing import Any
 
 import click
 
-from bench import measures, showing
+from bench import footprint, measures, showing
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.propagation import cpu_load, running_system
 from coordinator.cli.output import printing
@@ -138,9 +138,9 @@ def _idle(world: cluster.World) -> dict[str, float]:
     time.sleep(WATCHED_S)
     used = {pid: (_cpu_s(pid) - before[pid]) / WATCHED_S * 1000 for pid in before}
     return {
-        "server_memory_bytes": _memory_bytes(shell),
+        "server_memory_bytes": footprint.memory_bytes(shell),
         "server_cpu_ms_each_s": round(used[shell], 2),
-        "nodes_memory_bytes": sum(map(_memory_bytes, nodes)),
+        "nodes_memory_bytes": sum(map(footprint.memory_bytes, nodes)),
         "nodes_cpu_ms_each_s": round(sum(used[pid] for pid in nodes), 2),
     }
 
@@ -152,9 +152,3 @@ def _is_node(pid: int) -> bool:
 def _cpu_s(pid: int) -> float:
     fields = pathlib.Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / TICKS
-
-
-def _memory_bytes(pid: int) -> int:
-    """Its proportional share of memory (PSS)."""
-    text = pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii")
-    return next(int(line.split()[1]) for line in text.splitlines() if line.startswith("Pss:")) * 1024

@@ -22,13 +22,13 @@ def page(result: saved.Saved, name: str, lacks: Mapping[str, str]) -> str:
     for curve in grown:
         parts += [
             f"## {curve.title[0].upper()}{curve.title[1:]}",
-            _table(curve.head, map(curve.cells, curve.rows)),
+            table(curve.head, map(curve.cells, curve.rows)),
             curve.sentence + ".",
         ]
     benches = dict.fromkeys(measure.bench for measure in result.figures)
     for bench in benches:
         some = measures.medians(measure for measure in result.figures if measure.bench == bench)
-        parts += [f"## bench {bench}", _table(measures.HEAD, (measure.cells for measure in some))]
+        parts += [f"## bench {bench}", table(measures.HEAD, (measure.cells for measure in some))]
     parts.append(_notes(rows, result, lacks))
     return "\n\n".join(parts) + "\n"
 
@@ -54,7 +54,7 @@ def _groups(rows: Sequence[results.Row], grown: Sequence[growth_series.Curve]) -
             continue
         size = results.size(size_bytes)
         yield f"## {size}, {change} change, to {agents:,} agents below {sites} sites, mode {mode}"
-        yield _table(HEAD, (_cells(row, some) for row in some))
+        yield table(HEAD, (_cells(row, some) for row in some))
         yield from floors.tls_sentences(some)
 
 
@@ -80,7 +80,7 @@ def _notes(rows: Sequence[results.Row], result: saved.Saved, lacks: Mapping[str,
     return "\n".join(["## What each does not do", "", *lines, f"- {results.LOADED_WORDS}"])
 
 
-def _table(head: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
+def table(head: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
     cells = list(head)
     lines = [cells, ["---"] * len(cells), *(list(row) for row in rows)]
     return "\n".join("| " + " | ".join(line) + " |" for line in lines)

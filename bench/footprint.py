@@ -1,0 +1,104 @@
+"""`tiercast bench footprint`: measures the memory that Tiercast needs on a small server with idle programs.
+
+The server runs the programs from its cached configuration and has no other roles. Memory is the proportional set
+size (PSS), which divides each page among the processes that share it. The programs themselves are not counted.
+"""
+
+import pathlib
+import time
+from collections.abc import Iterator
+
+import click
+import msgspec
+
+from bench import measures, showing
+from bench.demo import addresses, cleanup, cluster, observe
+from coordinator import errors
+from coordinator.cli.output import printing
+from coordinator.config import model
+from coordinator.host import clock, settings
+from coordinator.runtime.server_commands import bootstrap
+from nodeagent.main import control_client
+from nodeagent.servershell import status
+
+PLACE = addresses.Place("n1", "branch", "127.0.35.1")
+READY_S = 120.0
+SETTLED_S = 11.0
+"""The wait before the measurement, in which every periodic task of a worker process runs at least once."""
+
+
+@click.command()
+@click.option(
+    "--programs",
+    type=click.IntRange(1, 1000),
+    default=4,
+    show_default=True,
+    help="The number of idle programs.",
+)
+@click.option("--one-node", is_flag=True, help="Run all programs in one worker process.")
+@printing.output("table", "json")
+def footprint(form: str, programs: int, *, one_node: bool) -> int:
+    """Measure the memory of the server agent and the worker processes on a server with idle programs."""
+    return showing.drain(showing.Showing(form, None), _measured(programs, one_node=one_node))
+
+
+def _measured(programs: int, *, one_node: bool) -> Iterator[measures.Measure]:
+    with cluster.World({PLACE.name: PLACE}) as world:
+        layout = settings.Layout(world.directory(PLACE.name))
+        first = bootstrap.First(
+            name=PLACE.name, address=PLACE.address, site=PLACE.site, master_domain="acme", fqdn="acme.example"
+        )
+        document = _document(programs, one_node=one_node)
+        bootstrap.initialise(layout, first, document, clock.SystemClock(), clock.SystemRandom())
+        world.start(PLACE.name)
+        workers = _ready_workers(layout)
+        time.sleep(SETTLED_S)
+        helpers = [one.pid for one in cleanup.belonging(layout.root) if cleanup.is_fork_server(one.pid)]
+        agent = memory_bytes(world.shells[PLACE.name].pid)
+        of_workers, of_helpers = sum(map(memory_bytes, workers)), sum(map(memory_bytes, helpers))
+        figures = {
+            "agent_bytes": agent,
+            "fork_server_bytes": of_helpers,
+            "worker_bytes": of_workers // len(workers),
+            "worker_private_bytes": memory_bytes(workers[0], "Private_Dirty"),
+            "program_bytes": (of_workers + of_helpers) // programs,
+            "total_bytes": agent + of_workers + of_helpers,
+        }
+    case = f"{programs} idle programs, {'one worker process' if one_node else 'a worker process each'}"
+    for name, value in figures.items():
+        yield measures.Measure(bench="footprint", case=case, figure=name, value=value)
+
+
+def _document(programs: int, *, one_node: bool) -> model.Document:
+    idle = {"type": "process", "params": {"command": ["sleep", "1000000"]}}
+    roles = {f"idle{number}": idle | ({"node": "all"} if one_node else {}) for number in range(programs)}
+    content = {
+        "schema": model.SCHEMA,
+        "general": {"master_domain": "acme"},
+        "domains": {"acme": {"fqdn": "acme.example"}},
+        "sites": {PLACE.site: {"type": "master", "domains": ["acme"]}},
+        "servers": {PLACE.name: {"interfaces": {"lan": PLACE.address}}},
+        "roles": roles,
+        "structure": {PLACE.site: {PLACE.name: list(roles)}},
+    }
+    return msgspec.convert(content, model.Document)
+
+
+def _ready_workers(layout: settings.Layout) -> list[int]:
+    """Wait until all programs are ready, and return the pids of the worker processes. Raises `UnseenError`."""
+    until = time.monotonic() + READY_S
+    while time.monotonic() < until:
+        time.sleep(0.2)
+        try:
+            server = msgspec.json.decode(control_client.request(layout, "status"), type=status.Status)
+        except errors.UnreachableError:
+            continue
+        if server.level == "ready":
+            return [node.pid for node in server.nodes]
+    raise observe.UnseenError(f"the programs did not become ready within {READY_S:g} s")
+
+
+def memory_bytes(pid: int, kind: str = "Pss") -> int:
+    """Return one kind of a process's memory, as /proc/<pid>/smaps_rollup names it."""
+    lines = pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii").splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith(f"{kind}:")) * 1024

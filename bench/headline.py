@@ -1,0 +1,165 @@
+"""Writes the headline figures of a results folder into README.md and docs/bench.md.
+
+Usage: `python -m bench.headline FOLDER PAGE...`. In each page, the text between `<!-- figures: NAME -->` and
+`<!-- end of figures -->` is replaced. Each ratio is computed from a single file, and therefore from a single run. If the
+folder lacks a figure, or if the figure was measured on a loaded machine, the text stays and the exit code is 1.
+"""
+
+import functools
+import pathlib
+import re
+import sys
+import textwrap
+from collections.abc import Callable, Mapping, Sequence
+
+from bench import markdown, measures, saved
+from bench.propagation.report import results
+
+_BLOCK = re.compile(r"(<!-- figures: ([a-z-]+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
+PRODUCT, MINIMAL, FULL, FOOTPRINT = "product-1KiB", "propagation-1KiB", "full-1KiB", "footprint"
+TREE = "tree-python"
+PEERS = {
+    "etcd": "etcd",
+    "zookeeper": "ZooKeeper",
+    "nats": "NATS",
+    "redis": "Redis",
+    TREE: "Bare tree in Python",
+    "tree-c": "Bare tree in C",
+}
+MEMORY = {
+    "agent_bytes": "The server agent",
+    "fork_server_bytes": "The fork server",
+    "worker_bytes": "Each worker process",
+    "worker_private_bytes": "The part of a worker process that is not shared",
+    "program_bytes": "Each program, with its share of the fork server",
+    "total_bytes": "The whole server",
+}
+
+
+class UnusableError(Exception):
+    """A figure is missing, or was measured on a loaded machine."""
+
+
+class Folder:
+    """The saved results of one machine."""
+
+    def __init__(self, path: pathlib.Path) -> None:
+        self._path = path
+
+    def read(self, name: str) -> saved.Saved:
+        path = self._path / f"{name}.jsonl"
+        if not path.exists():
+            raise UnusableError(f"{path} does not exist")
+        return saved.read([path])
+
+    def row(self, name: str, system: str = "tiercast", *, tls: bool = False) -> results.Row:
+        """Return the medians of one system in one file."""
+        transport = "tls" if tls else "plain"
+        for row in results.rows(self.read(name).revisions):
+            if (row.kind.system, row.kind.transport) == (system, transport):
+                if row.loaded:
+                    raise UnusableError(f"{name}.jsonl: {system} was measured on a loaded machine")
+                return row
+        raise UnusableError(f"{name}.jsonl has no figures for {system} with the transport {transport}")
+
+
+def _paragraph(text: str) -> str:
+    return textwrap.fill(text, 120, break_on_hyphens=False)
+
+
+def _ms(row: results.Row) -> str:
+    return f"{row.convergence_ms:,.0f} ms"
+
+
+def _task(row: results.Row) -> str:
+    kind = row.kind
+    return f"a {results.size(kind.document_bytes)} change to {kind.agents:,} servers at {kind.sites} sites"
+
+
+def _readme(folder: Folder) -> str:
+    ours = folder.row(PRODUCT, tls=True)
+    table = markdown.table(
+        ("Tiercast with mutual TLS, as in production", "etcd without TLS", "A bare relay tree in Python"),
+        [map(_ms, (ours, folder.row(PRODUCT, "etcd"), folder.row(PRODUCT, TREE)))],
+    )
+    before = f"""The table shows the time to deliver {_task(ours)} and collect all acknowledgements, with all
+components on one machine with two cores. Tiercast's agents run the product's connection and subscriber code. Like the
+minimal clients of the other systems, they do not verify signatures or write to disk in this comparison."""
+    return f"{_paragraph(before)}\n\n{table}"
+
+
+def _agents(folder: Folder) -> str:
+    cases = (
+        ("The product's agents, mutual TLS", PRODUCT, True),
+        ("The product's agents, no TLS", PRODUCT, False),
+        ("Minimal agents, mutual TLS", MINIMAL, True),
+        ("Minimal agents, no TLS", MINIMAL, False),
+    )
+    lines = []
+    for title, name, tls in cases:
+        row = folder.row(name, tls=tls)
+        ratio = row.convergence_ms / folder.row(name, TREE).convergence_ms
+        lines.append((title, _ms(row), f"{ratio:.1f}", *_cpu(row)))
+    for system, title in PEERS.items():
+        row = folder.row(PRODUCT, system)
+        ratio = row.convergence_ms / folder.row(PRODUCT, TREE).convergence_ms
+        lines.append((title, _ms(row), f"{ratio:.1f}", *_cpu(row)))
+    task = _task(folder.row(PRODUCT, tls=True))
+    head = (
+        f"Delivering {task}",
+        "Time",
+        "Times the Python tree",
+        "Server CPU per agent",
+        "CPU of each agent",
+    )
+    return markdown.table(head, lines)
+
+
+def _cpu(row: results.Row) -> tuple[str, str]:
+    return f"{row.server_us_per_agent:,.0f} µs", f"{row.agents_us_per_agent:,.0f} µs"
+
+
+def _full(folder: Folder) -> str:
+    row = folder.row(FULL, tls=True)
+    return _paragraph(
+        f"With `--mode full --tls`, each agent also verifies the signature and writes the revision to disk before it "
+        f"acknowledges it. That costs each agent {row.agents_us_per_agent / 1000:.2f} ms of CPU time. Delivery then takes "
+        f"{_ms(row)}, because all {row.kind.agents:,} agents share one disk, which real servers do not."
+    )
+
+
+def _memory(folder: Folder) -> str:
+    figures = measures.medians(folder.read(FOOTPRINT).figures)
+    lines = [(MEMORY[measure.figure], measure.words) for measure in figures]
+    return markdown.table((figures[0].case, "Proportional memory (PSS)"), lines)
+
+
+BLOCKS: Mapping[str, Callable[[Folder], str]] = {
+    "headline": _readme,
+    "agents": _agents,
+    "full": _full,
+    "memory": _memory,
+}
+
+
+def _replacement(folder: Folder, problems: list[str], block: re.Match[str]) -> str:
+    try:
+        return f"{block[1]}{BLOCKS[block[2]](folder)}\n{block[3]}"
+    except UnusableError as problem:
+        problems.append(f"kept the old figures in the block `{block[2]}`: {problem}")
+        return block[0]
+
+
+def update(folder: pathlib.Path, pages: Sequence[pathlib.Path]) -> list[str]:
+    """Rewrite the figures in the pages. Return a message for each block that could not be rewritten."""
+    problems: list[str] = []
+    replace = functools.partial(_replacement, Folder(folder), problems)
+    for page in pages:
+        page.write_text(_BLOCK.sub(replace, page.read_text(encoding="utf-8")), encoding="utf-8")
+    return problems
+
+
+if __name__ == "__main__":
+    if len(sys.argv) < 3:
+        sys.exit("usage: python -m bench.headline FOLDER PAGE...")
+    sys.exit("\n".join(update(pathlib.Path(sys.argv[1]), list(map(pathlib.Path, sys.argv[2:])))) or None)

@@ -1,0 +1,50 @@
+"""The headline figures of the manual are rendered from saved results."""
+
+import pathlib
+import shutil
+
+import msgspec
+
+from bench import headline, saved
+from bench.propagation.report import results
+
+ROOT = pathlib.Path(headline.__file__).parents[1]
+SAMPLE = saved.read([ROOT / "bench/results/two-cores/propagation-1KiB.jsonl"]).revisions[0]
+
+
+def save(folder, name, times_ms, foreign=0.0):
+    lines = [
+        msgspec.structs.replace(
+            SAMPLE, system=system, transport=transport, convergence_ms=ms, foreign=foreign
+        )
+        for (system, transport), ms in times_ms.items()
+    ]
+    (folder / f"{name}.jsonl").write_text("\n".join(map(results.line, lines)))
+
+
+def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
+    peers = {(name, "plain"): 20.0 for name in headline.PEERS}
+    ours = {("tiercast", "tls"): 58.0, ("tiercast", "plain"): 44.0}
+    save(tmp_path, headline.PRODUCT, peers | ours)
+    save(tmp_path, headline.MINIMAL, ours | {(headline.TREE, "plain"): 40.0})
+    save(tmp_path, headline.FULL, {("tiercast", "tls"): 777.0})
+    shutil.copy(ROOT / "bench/results/two-cores/footprint.jsonl", tmp_path)
+    pages = [pathlib.Path(shutil.copy(ROOT / name, tmp_path)) for name in ("README.md", "docs/bench.md")]
+    assert headline.update(tmp_path, pages) == []
+    readme, manual = (page.read_text() for page in pages)
+    assert "| 58 ms | 20 ms | 20 ms |" in readme
+    assert "| The product's agents, mutual TLS | 58 ms | 2.9 |" in manual
+    assert "| Minimal agents, no TLS | 44 ms | 1.1 |" in manual
+    assert "777 ms" in manual
+    assert all(f"<!-- figures: {name} -->" in readme + manual for name in headline.BLOCKS)
+
+
+def test_figures_that_are_missing_or_from_a_loaded_machine_leave_the_page_unchanged(tmp_path):
+    text = "".join(f"<!-- figures: {name} -->\nold\n<!-- end of figures -->\n" for name in ("full", "memory"))
+    page = tmp_path / "page.md"
+    page.write_text(text)
+    save(tmp_path, headline.FULL, {("tiercast", "tls"): 777.0}, foreign=0.5)
+    loaded, missing = headline.update(tmp_path, [page])
+    assert "loaded machine" in loaded
+    assert "footprint.jsonl does not exist" in missing
+    assert page.read_text() == text
