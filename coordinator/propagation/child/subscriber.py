@@ -187,9 +187,9 @@ class Subscriber:
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
         """Handle one input. Inputs for connections that do not belong to this subscriber are ignored."""
-        if type(event) is events.Heard:  # faster than `match`, for the two inputs of every revision
+        if isinstance(event, events.Heard):  # faster than `match`, for the two inputs of every revision
             return self._heard(event, now)
-        if type(event) is events.Stored:
+        if isinstance(event, events.Stored):
             outputs = self.intake.stored(event.ticket, event.problem, event.lacks)
             return (*outputs, *self._drop_revoked(now)) if self.intake.keyring.revoked else outputs
         match event:
