@@ -8,6 +8,9 @@
    channel.
 4. The agent responds with `PROCEED`. If the channel closes first, the new process exits without having done
    anything, so a start that the agent has abandoned can never lead to a second worker process.
+
+After an upgrade, an agent that is still running starts a fork server of the new version, so these messages must stay
+compatible between releases.
 """
 
 import sys
