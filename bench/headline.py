@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from bench import markdown, measures, saved
 from bench.propagation.report import results
+from coordinator import errors
 
 _BLOCK = re.compile(r"(<!-- figures: ([a-z-]+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
 PRODUCT, MINIMAL, FULL, FOOTPRINT = "product-1KiB", "propagation-1KiB", "full-1KiB", "footprint"
@@ -36,7 +37,7 @@ MEMORY = {
 }
 
 
-class UnusableError(Exception):
+class UnusableError(errors.TiercastError):
     """A figure is missing, or was measured on a loaded machine."""
 
 
@@ -146,7 +147,7 @@ def _replacement(folder: Folder, problems: list[str], block: re.Match[str]) -> s
     try:
         return f"{block[1]}{BLOCKS[block[2]](folder)}\n{block[3]}"
     except UnusableError as problem:
-        problems.append(f"kept the old figures in the block `{block[2]}`: {problem}")
+        problems.append(f"kept the old figures in the block `{block[2]}`: {problem.message}")
         return block[0]
 
 
