@@ -86,7 +86,7 @@ class Place(msgspec.Struct, frozen=True):
 
 def open_book(layout: settings.Layout) -> ledger.Ledger:
     """Open the server's local configuration cache (the ledger). Raises `DamagedError` or `OSError`."""
-    return ledger.Ledger(disk.DirectoryDisk(layout.ledger))
+    return ledger.Ledger(disk.DirectoryDisk(layout.ledger, ledger.OFTEN))
 
 
 def load(place: Place, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
@@ -474,7 +474,8 @@ class ServerShell:
             directory.mkdir(mode=0o700, exist_ok=True)
             await anyio.to_thread.run_sync(orphans.end, directory)
             await self._prepare_folder(name)
-            command, forks = self._command(wanted, version), self._place.forks
+            command = self._command(wanted, version)
+            forks = self._place.forks if len(self._planned()) > 1 else None  # a single worker shares nothing
             process = self._place.launcher.spawn(command) if forks is None else await forks.spawn(command)
             self._record(directory, process)
         except OSError as problem:
