@@ -11,6 +11,7 @@ progress at a time, and objects that arrive during it wait for the next one.
 Invariants: the accepted version never decreases (I3). A body that failed is not pulled twice in a row.
 
 Every child runs this code for every revision, so each rarely used part is skipped by testing a single attribute.
+The usual offer, which contains the whole next revision, takes a shortcut that has the same outputs as the general path.
 """
 
 from collections.abc import Callable, Sequence
@@ -97,6 +98,8 @@ class Intake:
         self._frame = _NO_FRAME
         """The zstd frame of the most recently received body, as returned by `Assembly.came`."""
         self._storing: tuple[mirror.AnySigned, ...] | None = None
+        self._direct: tuple[mirror.SignedTarget, mirror.SignedRecord] | None = None
+        """The batch that is being stored, if it has taken the shortcut."""
         self._ticket = 0
         self._wanted: next_target.Wanted | None = None
         self._refused: names.Serial | None = None
@@ -152,6 +155,10 @@ class Intake:
         if link and not below:
             self._parent = link
         pair = signed_revision.verified(offer.objects, self.keyring)
+        if pair is not None and offer.body is not None and self._is_idle():
+            store = self._store_directly(pair[0], pair[1], offer.body)
+            if store is not None:
+                return (store,)
         if pair is None:
             outputs, records = self._considered(link, offer, below=below)
         else:
@@ -279,6 +286,63 @@ class Intake:
                     if isinstance(signed, mirror.SignedTarget):
                         return signed
         return self.content.target
+
+    # --- the shortcut ----------------------------------------------------------------------------------------------
+
+    def _is_idle(self) -> bool:
+        """Return whether nothing is being received, stored or prepared, and no target has been rejected."""
+        return (
+            self._wanted is None
+            and self._storing is None
+            and not self._staged
+            and self._staged_held is None
+            and self._refused is None
+            and self.holding.pointer is None
+        )
+
+    def _store_directly(
+        self, record: mirror.SignedRecord, signed: mirror.SignedTarget, chunk: messages.Chunk
+    ) -> events.Store | None:
+        """Start storing the next revision if `chunk` is its whole, new and valid body. In every other case, return
+        None, which leaves the offer to the general path.
+        """
+        target, held, shelf = signed.content, self.content.target, self.shelf
+        digest, size_bytes = record.content.digest, record.content.size_bytes
+        if (
+            self.led
+            or self.relays
+            or held is None
+            or not next_target.is_plain_successor(target, record.content, held.content)
+            or (self._floor is not names.NO_VERSION and target.version < self._floor)
+            or size_bytes > limits.DOCUMENT_BYTES
+            or digest in shelf
+            or digest == held.content.active.digest
+        ):
+            return None
+        body = shelf.unpack(chunk, digest, size_bytes)
+        if body is None or self._check(body) is not None:
+            return None
+        shelf.add(digest, body)
+        self._storing = self._direct = (signed, record)
+        self._storing_body = digest
+        self._ticket += 1
+        raws = {mirror.TARGET_KEY: signed.raw, mirror.RECORD_KEY: record.raw}
+        frame = b"" if body is chunk.data else chunk.data
+        return events.Store(
+            self._ticket, raws, (digest, body), shelf.digests, frame, chunk.base, self.patient
+        )
+
+    def _accept_directly(
+        self, signed: mirror.SignedTarget, record: mirror.SignedRecord
+    ) -> tuple[Output, ...]:
+        """Put into effect what `_store_directly` has stored."""
+        before, digest = self.content, record.content.digest
+        body = self.shelf.get(digest)
+        assert before.target is not None
+        assert body is not None
+        self.content = mirror.Content(before.trust, signed, record, before.admissions)
+        self.shelf.keep(frozenset((before.target.content.active.digest, digest, self.in_use)))
+        return (_CHANGED, events.Accepted(signed.content.version, digest, body))
 
     # --- the target's body -----------------------------------------------------------------------------------------
 
@@ -467,6 +531,9 @@ class Intake:
         if self._storing is None or ticket != self._ticket:
             return ()
         batch, self._storing = self._storing, None
+        direct, self._direct = self._direct, None
+        if direct is not None and not problem and self._is_idle():
+            return self._accept_directly(direct[0], direct[1])
         refusal = prepared_body.full(problem, lacks) if problem else None
         if refusal is not None and batch:
             return self._no_room(batch, refusal)

@@ -110,6 +110,17 @@ def record_of(target: objects.Target, records: Sequence[mirror.SignedRecord]) ->
     return None
 
 
+def is_plain_successor(new: objects.Target, record: objects.Record, held: objects.Target) -> bool:
+    """Return whether `new` activates a later revision than `held`, needs no other body, and matches `record`."""
+    return (
+        new.prepared is None
+        and new.unconfirmed is None
+        and record.digest == new.active.digest
+        and record.is_of(new)
+        and new.follows(held)
+    )
+
+
 def out_of_order(new: mirror.SignedTarget, held: mirror.SignedTarget) -> tuple[str, str] | None:
     """Return why a target is not accepted, as a log message and a detail, or None if the target is newer.
 

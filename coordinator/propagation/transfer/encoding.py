@@ -119,13 +119,15 @@ class BodyCache:
 
     def keep(self, digests: frozenset[names.Digest]) -> None:
         """Remove all documents except those with these digests."""
-        for digest in self._bodies.keys() - digests:
-            del self._bodies[digest]
+        for digest in tuple(self._bodies):
+            if digest not in digests:
+                del self._bodies[digest]
         if self._encodings:
             for pair in [p for p in self._encodings if p[0] not in self._bodies]:
                 del self._encodings[pair]
-        for gone in self._trails.keys() - self._bodies.keys():
-            del self._trails[gone]
+        if self._trails:
+            for gone in self._trails.keys() - self._bodies.keys():
+                del self._trails[gone]
         if self._chosen:
             self._chosen = {pair: used for pair, used in self._chosen.items() if digests.issuperset(pair)}
 
@@ -183,6 +185,18 @@ class BodyCache:
         if assembly.trail:
             self._trails[assembly.digest] = assembly.trail
         return body
+
+    def unpack(self, chunk: messages.Chunk, digest: names.Digest, size_bytes: int) -> bytes | None:
+        """Return the body if this one chunk contains all of it and the digest matches. Otherwise return None."""
+        data = chunk.data
+        if chunk.digest != digest or chunk.offset or chunk.total != len(data) or chunk.size != size_bytes:
+            return None
+        if 0 < len(data) == size_bytes < prefix_digest.STEP_BYTES and not chunk.base:
+            return data if hashlib.sha256(data).hexdigest() == digest else None
+        try:
+            return self.put_together(Assembly(digest, size_bytes), chunk)
+        except errors.ProtocolError:
+            return None
 
     def learn(self, came: "Assembly", own: names.Digest) -> None:
         """Cache a received encoding, so that it need not be computed again for the children.
