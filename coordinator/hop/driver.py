@@ -176,7 +176,7 @@ class Driver:
         if self._busy:
             self._inbox.append(event)
             return
-        if self._acks.pending:
+        if self._table is not None and self._acks.pending:
             self._acks.end()
         if self._closed:
             return
@@ -319,11 +319,15 @@ class Driver:
     # --- output ---------------------------------------------------------------------------------------------------
 
     def _do(self, output: object) -> None:
+        if type(output) is events.Send:  # faster than `match`, for the two outputs of every revision
+            self._send(output)
+        elif type(output) is events.Store:
+            self._store(output)
+        else:
+            self._do_other(output)
+
+    def _do_other(self, output: object) -> None:
         match output:
-            case events.Send():
-                self._send(output)
-            case events.Store():
-                self._store(output)
             case events.Judge():
                 self._spawn(self._judge(output))
             case events.Close(link_id, reason):
@@ -352,6 +356,12 @@ class Driver:
     def _send(self, output: events.Send) -> None:
         if output.encoded:
             self._write(output.links, output.frame, output.encoded)
+            return
+        if type(output.frame) is messages.Ack and not self._older:
+            encoded = wire.encode(split_acks.split(output.frame.state))
+            for link_id in output.links:
+                if (made := self._links.get(link_id)) is not None:
+                    made.send_encoded(encoded)
             return
         for links, frame in versions.addressed(output.links, output.frame, self._older):
             self._write(links, frame, wire.encode(frame))
