@@ -36,7 +36,7 @@ def origin(port: int) -> str:
 
 
 def login(console: session.Session, ttl_s: float | None, port: int, *, browser: bool) -> api_client.Answer:
-    """Run one login, and return the response that contains the token. Raises `TiercastError`."""
+    """Run one login, and return the response that contains the token. Raises `TiercastError` if the login fails."""
     client = console.client()
     start = msgspec.json.encode(sso.Start(origin(port)))
     started = client.call(api_client.post(f"{LOGIN}/start", start, console.random.token(16))).as_(sso.Started)

@@ -26,15 +26,17 @@ def name_of(expanded: expansion.Expanded, role: expansion.PlacedRole) -> str:
 
 
 def keys(name: str, site: str, keep_per: str) -> tuple[Key, ...]:
-    """Return the counts that one replica is part of. If `keep_per` is empty, it counts both at its site and in the
-    whole system.
+    """Return the scopes in which a replica is counted for `--keep`: its site, the whole system, or both if
+    `keep_per` is empty.
     """
     scopes = {SYSTEM: ("",), SITE: (site,)}.get(keep_per, (site, ""))
     return tuple((name, scope) for scope in scopes)
 
 
 def to_keep(key: Key, keep: int, keep_per: str) -> int:
-    """Return how many replicas of a count must stay up. By default, each site keeps one and the system keeps `keep`."""
+    """Return how many replicas must stay up in one site or in the whole system. By default, each site keeps one
+    and the system keeps `keep`.
+    """
     return min(keep, 1) if key[1] and not keep_per else keep
 
 

@@ -78,7 +78,7 @@ class Window(msgspec.Struct, frozen=True):
 
     @classmethod
     def parse(cls, text: str) -> "Window":
-        """Parse `22:00-05:00`. Raises `UsageError`."""
+        """Parse a daily window such as `22:00-05:00`. Raises `UsageError` if the text is not a valid window."""
         match = _WINDOW.fullmatch(text)
         if match is None:
             raise errors.UsageError(

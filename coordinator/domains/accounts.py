@@ -41,7 +41,7 @@ class Rank(enum.IntEnum):
 
 @functools.cache
 def rank(word: str) -> Rank:
-    """Parse the name of a rank. Raises `UsageError` if the name is unknown."""
+    """Parse the name of an access role (`Rank`). Raises `UsageError` if the name is unknown."""
     for rank in Rank:
         if rank.word == word:
             return rank

@@ -25,7 +25,7 @@ Handshake = TypeVar("Handshake", bound=Hashable)
 
 
 class Verdict(enum.Enum):
-    """What to do with a handshake whose turn has come."""
+    """What to do with the handshake at the front of the queue."""
 
     COMPUTE = "compute"
     REJECT = "reject"

@@ -1,5 +1,5 @@
-"""Computes the coordinator's view of how far each server has come with the current target, from the rows that
-relays report.
+"""Computes the coordinator's view of how far each server has come with the current target, from the per-server
+states (rows) that relays report.
 
 A server is counted in up to three sets:
 
@@ -12,8 +12,8 @@ A server is counted in up to three sets:
 - It is *ready* if its latest ack is reported on an open connection and has exactly the expected version, digest
   and level.
 
-Offline servers never block a rollout. docs/reference/states.md defines the states. The counts are updated as
-rows arrive, so a row costs the same with ten servers as with ten thousand.
+Offline servers never block a rollout. docs/reference/states.md defines the states. The counts are updated as rows
+arrive, so a row costs the same with ten servers as with ten thousand.
 
 Invariants: an ack for another version or digest never counts. `ready <= reachable <= asked` always holds. The
 result does not depend on how the rows and disconnects of different connections are interleaved.

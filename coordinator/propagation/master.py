@@ -36,7 +36,7 @@ class NewerAdmission(msgspec.Struct, frozen=True):
 
 
 class NeedsRecovery(msgspec.Struct, frozen=True):
-    """An output which reports that a server holds a newer target than the store."""
+    """Tells the caller that a server has a newer configuration than the store, so the store needs recovery."""
 
     version: names.Version
     reason: str

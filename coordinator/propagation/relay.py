@@ -1,5 +1,5 @@
-"""The site relay's state machine: mirrors the coordinator, serves the servers of its site, and rolls up their
-acks.
+"""The site relay's state machine: mirrors the coordinator, serves the servers of its site, and reports their acks
+to the coordinator in batches.
 
 It combines a subscriber and a publisher with the ack table, request forwarding and draining.
 
@@ -19,7 +19,9 @@ from coordinator.propagation.transfer import encoding
 
 
 class Drained(msgspec.Struct, frozen=True):
-    """Output: every connected child has accepted the newest configuration, or the drain has timed out."""
+    """An output which reports that every connected child has accepted the newest configuration, or the drain has
+    timed out.
+    """
 
 
 Output = (
@@ -62,8 +64,8 @@ class Relay:
         check: intake.Check,
         floor: names.Version = names.NO_VERSION,
     ) -> None:
-        """Start from the stored `content`. `floor` is a previously accepted version whose body was lost; no older
-        version is accepted.
+        """Start from the stored `content`. `floor` is a previously accepted version whose document was lost; no
+        older version is accepted.
         """
         self.intake = intake.Intake(content, shelf, me.cluster, check, floor=floor)
         self.intake.relays = True

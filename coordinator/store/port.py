@@ -225,7 +225,9 @@ class Store(Protocol):
     """The interface for reading and writing keys. Keys are bytes, at most `limits.STORE_KEY_BYTES` long."""
 
     async def get(self, key: bytes) -> KeyValue | None:
-        """Return the current value of a key, or None if it does not exist. Raises `NoQuorumError`."""
+        """Return the current value of a key, or None if it does not exist. Raises `NoQuorumError` if the store
+        has no quorum.
+        """
         ...
 
     async def scan(
@@ -273,7 +275,7 @@ class Store(Protocol):
         ...
 
     async def keep_alive(self, lease: int, guard: commands.Guard = ()) -> None:
-        """Renew a lease. Raises NotFoundError if it has expired."""
+        """Renew a lease. Raises `NotFoundError` if it has expired."""
         ...
 
     async def revoke(self, lease: int, guard: commands.Guard = ()) -> None:

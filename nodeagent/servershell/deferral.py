@@ -53,7 +53,9 @@ def schedule(
 
 
 class Deferral:
-    """The wait for one revision. The turns begin when the window is open and the server has the revision."""
+    """Tracks one revision that waits for a maintenance window. The servers begin to restart in turn when the
+    window is open and this server has the revision.
+    """
 
     def __init__(self) -> None:
         self.schedule: Schedule | None = None
@@ -71,7 +73,9 @@ class Deferral:
         return self.schedule is not None and self._is_open is None
 
     def follow(self, wanted: Schedule | None, now: float) -> None:
-        """Take the schedule of the newest target. The turns begin again whenever the schedule changes."""
+        """Adopt the schedule of the newest target. The wait for this server's turn starts again whenever the
+        schedule changes.
+        """
         if wanted == self.schedule:
             return
         if wanted is None or self.schedule is None or wanted.revision != self.schedule.revision:
@@ -87,7 +91,9 @@ class Deferral:
         return True
 
     def read(self, wall: float, now: float) -> None:
-        """Take a reading of the wall clock. Once the turns have begun, they finish even if the window closes."""
+        """Process the current wall-clock time. Once the servers have begun to restart in turn, they continue even
+        if the window closes.
+        """
         if self.schedule is None:
             return
         period, zone = self.schedule.period, rollout_settings.zone_named(self.schedule.zone)

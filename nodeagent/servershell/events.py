@@ -161,7 +161,9 @@ class Keep(msgspec.Struct, frozen=True):
 
 
 class Renew(msgspec.Struct, frozen=True):
-    """A local program requests another certificate, with a new key if `new_key` is set."""
+    """An output which reports that a local program has requested a new certificate. If `new_key` is set, the key
+    is replaced too.
+    """
 
     new_key: bool
 

@@ -21,7 +21,7 @@ class Running:
     """The revision that this server runs."""
 
     def __init__(self, server: names.ServerId, accepted: intake.Intake, floor: names.Version) -> None:
-        """`floor` is the version that was accepted before the agent started."""
+        """Create the object. `floor` is the version that was accepted before the agent started."""
         self._floor = floor
         self._server = server
         self._intake = accepted

@@ -57,7 +57,7 @@ class SecretSync:
         self._wake.set()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Fetch the needed secrets and delete the unneeded ones until the task is cancelled."""
         own = self._env.own
         while isinstance(own, credentials.Credentials):
             self._wake = anyio.Event()

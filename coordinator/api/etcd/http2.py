@@ -188,7 +188,7 @@ class Connection:
     # Receiving.
 
     def receive(self, data: bytes) -> None:
-        """Process bytes from the client. Raises `ViolationError`."""
+        """Process bytes from the client. Raises `ViolationError` if the client violates the protocol."""
         data, position = self._input + data, 0
         if not self.is_established:
             _require(PREFACE.startswith(data[: len(PREFACE)]))
@@ -330,7 +330,9 @@ class _HeaderDecoder:
         self._cache: dict[bytes, Headers] = {}
 
     def decode(self, block: bytes) -> Headers:
-        """Return the headers of a block. If a name is repeated, its first value counts. Raises `ViolationError`."""
+        """Return the headers of a block. If a name is repeated, its first value counts. Raises `ViolationError`
+        if the block is malformed or too large.
+        """
         if (cached := self._cache.get(block)) is not None:
             return cached
         table = self._decoder.header_table

@@ -1,4 +1,6 @@
-"""Build etcd's answer to a `Range` request: filter, sort and limit the pairs as the request says. Pure."""
+"""Build etcd's answer to a `Range` request: filter, sort and limit the pairs as the request says. The module is
+pure.
+"""
 
 import bisect
 import itertools

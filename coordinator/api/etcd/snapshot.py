@@ -14,8 +14,8 @@ COMPARED_KEYS: Final = 2000  # by the ranges of one transaction: each becomes a 
 
 
 async def scan(access: operations.Access, wanted: spans.Span, revision: int = 0, limit: int = 0) -> port.Scan:
-    """Read a span that is not empty, and charge the read to the caller's rate limit. Raises `EtcdError` if the
-    revision is not available.
+    """Read a key range that is not empty, and charge the read to the caller's rate limit. Raises `EtcdError` if
+    the revision is not available.
     """
     try:
         page = await access.space.store.scan(keys.KV, limit=limit, revision=revision, between=wanted.bounds)
@@ -41,8 +41,8 @@ class Snapshot:
         return cls(access, (await access.space.store.scan(keys.KV, limit=1)).revision)
 
     async def read(self, wanted: spans.Span, revision: int = 0) -> list[port.KeyValue]:
-        """Return the keys of a span, at an older `revision` if one is given. Raises `EtcdError` if the revision
-        is not available.
+        """Return the keys of a key range, at an older `revision` if one is given. Raises `EtcdError` if the
+        revision is not available.
         """
         return list((await self.page(wanted, revision)).items)
 

@@ -28,8 +28,8 @@ class Step(msgspec.Struct, frozen=True):
 
 
 async def made(item: Any, view: snapshot.Snapshot | None) -> Step:
-    """Return the step for one operation. `view` is None if the operation needs no earlier read. Raises
-    `EtcdError` if the operation is invalid.
+    """Translate one operation of an etcd request into a step of a store transaction. `view` is None if the
+    operation needs no earlier read. Raises `EtcdError` if the operation is invalid.
     """
     match item.WhichOneof("request"):
         case "request_put":

@@ -35,7 +35,7 @@ _AWAY = b'event: coordinator\ndata: {"state":"away"}\n\n'
 _BACK = b'event: coordinator\ndata: {"state":"active"}\n\n'
 
 Ask = Callable[[views.Events], Awaitable[views.EventsView]]
-"""Requests events with the client's own token. Raises `TiercastError`."""
+"""Requests events with the client's own token. Raises `TiercastError` if the request fails."""
 
 
 def encoded(kind: str, number: str, data: bytes) -> bytes:

@@ -78,7 +78,7 @@ class Sessions:
 
     async def login(self, request: web.Request, request_id: str) -> web.Response:
         """Log in with a password, a one-time code or single sign-on, and set the session cookie. Raises
-        `TiercastError`.
+        `TiercastError` if the login fails.
         """
         from_here = request.headers.get("Sec-Fetch-Site", "none") in _HERE
         if request.content_type != parameters.JSON or not from_here:

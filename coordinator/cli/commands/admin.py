@@ -117,7 +117,7 @@ def list_people(domain: str, form: str) -> int:
 
 
 def role_at(role: str, sites: people.SiteLimit | None) -> str:
-    """Return a role with its site limit, as lists show it."""
+    """Format an account's access role together with the sites that it is limited to."""
     return role if sites is None else f"{role} at {' with '.join(filter(None, (sites.site, sites.label)))}"
 
 

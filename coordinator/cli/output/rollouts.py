@@ -47,7 +47,7 @@ def closing(view: base.RolloutView, took_s: float | None = None) -> str:
 
 
 def waits_for_windows(view: base.RolloutView) -> bool:
-    """Return whether closed maintenance windows are all that delays the reachable servers."""
+    """Return whether the reachable servers are waiting only for their maintenance windows to open."""
     return 0 < view.waiting_for_window == view.reachable - view.ready
 
 

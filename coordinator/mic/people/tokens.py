@@ -30,7 +30,7 @@ class Wanted(msgspec.Struct, frozen=True):
     kind: accounts.Kind
     ttl_s: float
     rank: accounts.Rank | None = None
-    """The maximum rank; None for the rank of the account."""
+    """The highest rank that the token may have, or None for the rank of its account."""
     scopes: accounts.Scopes = ()
     note: str = ""
     groups: tuple[str, ...] = ()
@@ -38,7 +38,7 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 def ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") -> float:
-    """Validate a token's lifetime. Raises `UsageError`."""
+    """Validate a token's lifetime. Raises `UsageError` if it is out of range."""
     if not TTL_MIN_S <= seconds <= most:
         raise errors.UsageError(
             f"invalid token lifetime: {seconds:g} s (must be between {TTL_MIN_S:.0f} s and {most / 86400:.0f} days)",
@@ -50,7 +50,9 @@ def ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") ->
 async def made(
     ctx: context.RequestContext, caller: context.Caller, wanted: Wanted
 ) -> tuple[accounts.TokenRecord, tokens.Token, list[commands.Operation]]:
-    """Create a token, and return it with the operations that store it. Raises `NoSpaceError` or `RefusedError`."""
+    """Create a token, and return it with the operations that store it. Raises `NoSpaceError` if the system has
+    reached its limit of tokens, and `RefusedError` if the account has.
+    """
     person, wall, new = wanted.person, ctx.clock.wall(), tokens.new_token(ctx.deps.random)
     every = await accounts.tokens_of(ctx.store)
     # Single sign-on sessions come last, and are swept first because they have the lower limit.
@@ -122,8 +124,8 @@ def issued(record: accounts.TokenRecord, token: tokens.Token) -> apitypes_people
 async def create(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.CreateToken
 ) -> apitypes_people.Issued:
-    """Create an API token. Raises `UsageError`, `NotFoundError`, `NotAllowedError`, `NoSpaceError` or
-    `RefusedError`.
+    """Create an API token. Raises `UsageError` for invalid properties, `NotFoundError` for an unknown account,
+    `NotAllowedError` if the caller may not grant these rights, and the errors of `made`.
     """
     if caller.person.first and not request.name:
         raise errors.UsageError(
@@ -157,7 +159,9 @@ async def create(
 
 
 def parse_scopes(texts: tuple[str, ...], inherited: accounts.Scopes = ()) -> accounts.Scopes:
-    """Parse and validate a list of scopes. `inherited` applies if the list is empty. Raises `UsageError`."""
+    """Parse and validate a list of scopes. `inherited` applies if the list is empty. Raises `UsageError` if the
+    list is invalid.
+    """
     if len(texts) > limits.SCOPES_PER_TOKEN:
         raise errors.UsageError(f"too many scopes: {len(texts)} (limit {limits.SCOPES_PER_TOKEN})")
     held = tuple(scopes.parse(text) for text in texts) or inherited

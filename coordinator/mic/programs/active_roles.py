@@ -58,8 +58,8 @@ class ActiveRoles:
         return {name: vote.record for name, vote in self._stored.items()}
 
     async def reconcile(self, tasks: anyio.abc.TaskGroup, ctx: context.RequestContext) -> float:
-        """Take a turn if one is due or the document has changed, and return the seconds until the next one. The polls
-        of the servers run in `tasks`.
+        """Run one pass of the failover logic if it is due or the document has changed, and return the seconds
+        until the next pass. The servers are polled in `tasks`.
         """
         if not self.recalled:
             await self._recall(ctx.may_change())

@@ -21,7 +21,9 @@ _REVISION = re.compile(r"r?([1-9][0-9]{0,17})", re.ASCII)
 
 
 def find(ctx: context.RequestContext, word: str) -> state_records.Rollout:
-    """Return the rollout named by an id, by a revision (`42` or `r42`) or by `active`. Raises `NotFoundError`."""
+    """Return the rollout named by an id, by a revision (`42` or `r42`) or by `active`. Raises `NotFoundError` if
+    no such rollout is stored.
+    """
     known = ctx.state.rollouts
     entry = known.get(ctx.state.rollout if word == ACTIVE else names.RolloutId(word))
     revision = _REVISION.fullmatch(word)

@@ -53,11 +53,11 @@ class Server(msgspec.Struct, frozen=True):
     since: float = 0.0
     """The monotonic time at which the server entered this state."""
     released: bool = False
-    """The target tells the server to run the new revision."""
+    """Whether the signed target already tells the server to run the new revision."""
     healthy_s: float | None = None
     """The longest time for which the server was healthy on the new revision without a break, or None if it never was."""
     restarts: tuple[ReplicaSet, ...] = ()
-    """One entry for each replica that is up now and will restart."""
+    """The replica set of each role on the server that is up now and will restart."""
     has_started: bool = False
     """The server has reported that it runs the new revision."""
     turn: int = 0
@@ -74,33 +74,33 @@ class Server(msgspec.Struct, frozen=True):
 
 
 class Release(msgspec.Struct, frozen=True):
-    """Tell these servers to run the new revision."""
+    """The decision to tell these servers to run the new revision."""
 
     servers: tuple[names.ServerId, ...]
 
 
 class Activate(msgspec.Struct, frozen=True):
-    """Make the new revision the active one."""
+    """The decision to make the new revision the active one."""
 
 
 class Advance(msgspec.Struct, frozen=True):
-    """Move on to the next step."""
+    """The decision to continue with the next step of the rollout."""
 
 
 class Skip(msgspec.Struct, frozen=True):
-    """Stop waiting for these servers."""
+    """The decision to stop waiting for these servers."""
 
     servers: tuple[names.ServerId, ...]
 
 
 class Stop(msgspec.Struct, frozen=True):
-    """Halt until an operator retries or aborts."""
+    """The decision to halt the rollout until an operator retries or aborts it."""
 
     reason: str
 
 
 class Revert(msgspec.Struct, frozen=True):
-    """Return every server to the document that the rollout started from."""
+    """The decision to return every server to the document that the rollout started from."""
 
     reason: str
     is_expired: bool = False
@@ -108,17 +108,17 @@ class Revert(msgspec.Struct, frozen=True):
 
 
 class Migrate(msgspec.Struct, frozen=True):
-    """Begin the next step of a migration, which is either a document or an action."""
+    """The decision to begin the next step of a migration, which is either a document or an action."""
 
     step: steps.Step
 
 
 class Finish(msgspec.Struct, frozen=True):
-    """End the rollout."""
+    """The decision to end the rollout."""
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """Do nothing for now."""
+    """The decision to wait, because the rollout cannot continue yet."""
 
     code: str
     """What the rollout is waiting for. `apitypes.stages.StagesView.waiting_for` lists the values."""
@@ -139,9 +139,9 @@ class Observed(msgspec.Struct, frozen=True):
     servers: Mapping[names.ServerId, Server] = {}
     replicas_up: Mapping[ReplicaSet, int] = {}
     replicas: Mapping[ReplicaSet, int] = {}
-    """The size of each set, without the replicas on servers that are offline or in maintenance."""
+    """The size of each replica set, not counting the replicas on servers that are offline or in maintenance."""
     settled: bool = True
-    """The servers have had time to connect to this coordinator."""
+    """Whether the servers have had time to connect to this coordinator."""
     since: float = 0.0
     """The monotonic time from which this coordinator has seen the rollout in its current step and state."""
     confirm_by: float | None = None
@@ -164,10 +164,11 @@ def decide(record: Record, observed: Observed, now: float) -> Decision:
 
 
 def _hold(record: Record, observed: Observed) -> objects.Hold:
-    """Return the servers that must not restart when their window opens and their turn comes.
+    """Return the servers that must not restart yet, even if their maintenance window is open.
 
-    The servers choose the time themselves, so the coordinator can only hold them back: all of them during a pause, after
-    a failure and during a freeze, and otherwise those whose restart would violate `--keep`.
+    Each server chooses the time of its restart, so the coordinator can only hold it back. All servers are held
+    back during a pause, after a failure and during a freeze. Otherwise, only those whose restart would violate
+    `--keep` are.
     """
     stage = frozenset(_stage(record))
     due = [
@@ -302,7 +303,9 @@ def _progress(record: Record, step: rollout_record.Step, observed: Observed, now
 
 
 def _keeps(record: Record, observed: Observed, servers: Sequence[Server]) -> bool:
-    """Return whether all these servers can be released together. In a maintenance window, they take turns."""
+    """Return whether all these servers can be released together without violating `--keep`. In a maintenance
+    window, they restart in turn.
+    """
     return bool(record.policy.window) or len(_keeping(record, observed, servers)) == len(servers)
 
 

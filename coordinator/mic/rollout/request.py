@@ -55,7 +55,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     document: document_source.Prepared
     """The document to activate. It differs from `requested` if it was merged with a migration in progress."""
     running: rollout_record.Record | None
-    """The rollout in progress."""
+    """The rollout that is already in progress, if there is one."""
     policy: rollout_record.Policy
     plan: transition.Plan
     way: steps.Way | None = None
@@ -86,7 +86,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def migration_steps(self) -> tuple[steps.Step, ...]:
-        """The steps, if a migration can make the change."""
+        """Return the steps of the migration that makes the change, if a migration is needed and possible."""
         return () if self.way is None or self.way.refusals else self.way.steps
 
     @property

@@ -24,7 +24,9 @@ _PAST_TENSE = {"pause": "paused", "resume": "resumed", "retry": "retried", "abor
 async def steer(
     ctx: context.RequestContext, caller: context.Caller, request: stages.Steer
 ) -> stages.StagesView:
-    """Apply an action to the current rollout. Raises `NotFoundError`, `ConflictError` or `RefusedError`."""
+    """Apply an action to the current rollout. Raises `NotFoundError` if there is no such rollout, `ConflictError`
+    if its revision or state does not allow the action, and `RefusedError` if a rule forbids the action.
+    """
     async with ctx.write_lock:
         ctx.may_change()
         record = views.selected(ctx, any_kind=request.any_kind)
@@ -161,7 +163,9 @@ def _check_in_time(ctx: context.RequestContext, record: Record) -> None:
 async def withdraw(
     ctx: context.RequestContext, caller: context.Caller, request: prepare.Withdraw
 ) -> prepare.Withdrawn:
-    """Withdraw the prepared revision. Its number is never used again. Raises `NotFoundError` or `ConflictError`."""
+    """Withdraw the prepared revision. Its number is never used again. Raises `NotFoundError` if no revision is
+    prepared, and `ConflictError` if another revision is prepared or its rollout is in progress.
+    """
     digest = idempotency.digest(caller, request)
     async with ctx.write_lock:
         ctx.may_change()

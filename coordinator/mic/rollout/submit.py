@@ -38,7 +38,10 @@ without the write lock, and may raise a `TiercastError`. A rollback skips them, 
 
 
 async def apply(ctx: context.RequestContext, caller: context.Caller, arguments: base.Apply) -> base.Applied:
-    """Make a document the active revision. Raises `InvalidError`, `UsageError`, `RefusedError` or `ConflictError`."""
+    """Make a document the active revision. Raises `InvalidError` for an invalid document, `UsageError` for
+    invalid options, `RefusedError` if a rule forbids the change, and `ConflictError` if it conflicts with another
+    change.
+    """
     return await submit(ctx, caller, _change_request(caller, arguments, source=arguments.source))
 
 
@@ -124,7 +127,9 @@ async def _submit(
 
 
 async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: base.Plan) -> base.Planned:
-    """Return what an apply with these options would do. Raises `InvalidError`, `UsageError` or `ConflictError`."""
+    """Return what an apply with these options would do. Raises `InvalidError` for an invalid document,
+    `UsageError` for invalid options, and `ConflictError` if the change conflicts with a rollout in progress.
+    """
     options = msgspec.convert(arguments, stages.Options, from_attributes=True)
     change = request.ChangeRequest(source=arguments.source, options=options, steps=-1)
     request.check_options(change)

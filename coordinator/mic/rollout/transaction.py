@@ -264,7 +264,9 @@ class Transaction:
         )
 
     async def commit(self) -> None:
-        """Commit and publish. Raises what `RequestContext.commit` raises."""
+        """Commit the transaction, and send the new state to the servers. Raises the same errors as
+        `RequestContext.commit`.
+        """
         ctx, before, after = self.ctx, self.ctx.state, self.state
         operations = [*self.operations, *rollout_store.writes(before.latest_rollout, after.latest_rollout)]
         operations += await upkeep.on_activation(ctx, after)

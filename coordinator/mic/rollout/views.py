@@ -22,7 +22,7 @@ _UNFINISHED = {"running": State.RUNNING, "failed": State.STOPPED}
 
 def selected(ctx: context.RequestContext, *, any_kind: bool) -> Record:
     """Return the current rollout if `any_kind` is set, and otherwise the most recent staged rollout. Raises
-    `NotFoundError`.
+    `NotFoundError` if there is none.
     """
     state, record = ctx.state, ctx.state.latest_rollout.record
     if not any_kind:
@@ -90,7 +90,7 @@ async def look(
     ctx: context.RequestContext, _caller: context.Caller, request: stages.Look
 ) -> stages.StagesView:
     """Return the current rollout as soon as the long-poll index exceeds the index in the request. Raises
-    `NotFoundError`.
+    `NotFoundError` if there is no rollout to report.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
     return view(ctx, selected(ctx, any_kind=request.any_kind), any_kind=request.any_kind)
@@ -168,14 +168,14 @@ async def look_at_migration(
     ctx: context.RequestContext, _caller: context.Caller, request: migration.Look
 ) -> migration.MigrationView:
     """Return the most recent migration as soon as the long-poll index exceeds the index in the request. Raises
-    `NotFoundError`.
+    `NotFoundError` if there has been no migration.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
     return await migration_view(ctx)
 
 
 async def migration_view(ctx: context.RequestContext) -> migration.MigrationView:
-    """Describe the most recent migration. Raises `NotFoundError`."""
+    """Describe the most recent migration. Raises `NotFoundError` if there has been no migration."""
     record, documents = ctx.state.latest_rollout.record, ctx.state.latest_rollout.documents
     if record is None or record.migration is None:
         record = rollout_summaries.from_migration(ctx.state.latest_rollout.summaries)
@@ -238,7 +238,9 @@ def _blocking(
 async def look_at_prepared(
     ctx: context.RequestContext, _caller: context.Caller, _request: prepare.Look
 ) -> prepare.PreparedView:
-    """Return how far each server has got with checking the prepared revision. Raises `NotFoundError`."""
+    """Return how far each server has got with checking the prepared revision. Raises `NotFoundError` if no
+    revision is prepared.
+    """
     prepared = ctx.state.prepared
     if prepared is None:
         raise errors.NotFoundError("no revision is prepared", hint="tiercast apply --prepare FILES")

@@ -50,7 +50,7 @@ def signing_keys(published: Sequence[dict[str, Any]]) -> jwk.KeySet:
 
 
 def verify(text: str, keys: jwk.KeySet, settings: sso.Settings, nonce: str, wall: float) -> dict[str, Any]:
-    """Return the claims of a valid ID token. Raises `UnauthenticatedError`."""
+    """Return the claims of a valid ID token. Raises `UnauthenticatedError` if the token is invalid."""
     claims = _signed_claims(text, keys)
     if missing := next((name for name in _REQUIRED if claims.get(name) is None), None):
         raise _rejected(f"lacks the claim {missing}", _SETTINGS)

@@ -84,7 +84,9 @@ async def _unchanged_settings(ctx: context.RequestContext, pending: tickets.Pend
 
 
 def _code(query: str, pending: tickets.Pending, issuer: str) -> str:
-    """Return the authorization code in the provider's redirect. Raises `UnauthenticatedError`."""
+    """Return the authorization code in the provider's redirect. Raises `UnauthenticatedError` if the redirect has
+    no valid code.
+    """
     values = dict(urllib.parse.parse_qsl(query))
     if not hmac.compare_digest(values.get("state", "").encode(), pending.state.encode()):
         raise errors.UnauthenticatedError(

@@ -41,7 +41,7 @@ async def required(ctx: context.RequestContext) -> sso.Settings:
 async def show(
     ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing
 ) -> api.SettingsView:
-    """Return the settings and the group mappings. Raises `NotFoundError`."""
+    """Return the settings and the group mappings. Raises `NotFoundError` if single sign-on is off."""
     current, wall = await required(ctx), ctx.clock.wall()
     groups = tuple(
         api.GroupView(group, grant.rank.word, site_limits.view(grant.sites), tuple(map(str, grant.scopes)))
@@ -87,7 +87,7 @@ async def configure(
 
 
 def _validated(new: sso.Settings) -> sso.Settings:
-    """Return the settings with their addresses in canonical form. Raises `UsageError`."""
+    """Return the settings with their addresses in canonical form. Raises `UsageError` if a setting is invalid."""
     if not (new.issuer and new.client_id):
         raise errors.UsageError(
             "single sign-on needs an issuer and a client ID", hint="use --issuer URL and --client-id ID"
@@ -120,7 +120,7 @@ def _check_text(what: str, text: str) -> None:
 
 
 async def disable(ctx: context.RequestContext, caller: context.Caller, _request: api.Disable) -> people.Done:
-    """Remove the settings and end all sessions. Raises `NotAllowedError`."""
+    """Remove the settings and end all sessions. Raises `NotAllowedError` if the caller may not do this."""
     keeping.check_reach(caller, accounts.Rank.ADMINISTRATOR)
     async with ctx.write_lock:
         ctx.may_change()

@@ -62,7 +62,9 @@ def check_issuer(url: str) -> None:
 
 
 def origin(url: str) -> str:
-    """Return the scheme, host and port of a web UI as a browser writes them. Raises `UsageError`."""
+    """Return the scheme, host and port of a web UI as a browser writes them. Raises `UsageError` if the address
+    is invalid.
+    """
     if not is_secure(url) or (parts := urllib.parse.urlsplit(url)).path not in {"", "/"} or parts.query:
         raise errors.UsageError(
             "the address of the web UI must have the form https://HOST or https://HOST:PORT"

@@ -16,7 +16,7 @@ from coordinator.support import format_number, redaction
 from coordinator.trust import authority, signing, tokens
 
 FILE = "identity/seed"
-"""The seed's path, relative to the server's data directory."""
+"""The path of the initial configuration (the seed), relative to the server's data directory."""
 GENERATION = 1
 AUTHOR = "init"
 _FORMAT = 1
@@ -97,8 +97,8 @@ def coordinator_addresses(expanded: expansion.Expanded) -> tuple[objects.ParentA
 
 
 def content(seed: Seed, cluster: names.ClusterId) -> mirror.Content:
-    """Verify a seed and return its content. Raises `SignatureError` if a signature or the document's digest is
-    wrong.
+    """Verify the initial configuration (the seed) and return its content. Raises `SignatureError` if a signature
+    or the document's digest is wrong.
     """
     keyring = signing.Keyring.trusting(seed.trust, cluster)
     raws = (seed.target, seed.record, seed.admission)
@@ -112,13 +112,13 @@ def content(seed: Seed, cluster: names.ClusterId) -> mirror.Content:
 
 
 def encode(seed: Seed) -> bytes:
-    """Encode the seed as the content of a single file."""
+    """Encode the initial configuration (the seed) as the content of a single file."""
     return msgspec.msgpack.encode(_File(_FORMAT, seed))
 
 
 def decode(data: bytes) -> Seed:
-    """Decode a seed file. Raises `DamagedError` if it cannot be read, and `NewerError` if a newer version wrote
-    it.
+    """Decode the file with the initial configuration (the seed). Raises `DamagedError` if it cannot be read, and
+    `NewerError` if a newer version wrote it.
     """
     format_number.check(FILE, format_number.of(data), _FORMAT)
     try:

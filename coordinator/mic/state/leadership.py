@@ -46,7 +46,7 @@ class HeldError(errors.ConflictError):
 
 async def holder(store: port.Store, server: names.ServerId) -> names.ServerId | None:
     """Return the other server that holds the leadership, or None if the leadership is free. Raises
-    `NoQuorumError`.
+    `NoQuorumError` if the store has no quorum.
 
     A lease from this server counts as free. The process that acquired the lease had this server's store open, and
     only one process can have the store open at a time.
@@ -60,7 +60,7 @@ async def holder(store: port.Store, server: names.ServerId) -> names.ServerId | 
 
 async def name_of(store: port.Store, server: names.ServerId) -> str:
     """Return a server's name for messages, or its id if the store has no membership record for it. Raises
-    `NoQuorumError`.
+    `NoQuorumError` if the store has no quorum.
     """
     item = await store.get(keys.admission(server))
     if item is None:
@@ -72,7 +72,7 @@ async def name_of(store: port.Store, server: names.ServerId) -> str:
 
 
 class Means(msgspec.Struct, frozen=True):
-    """The dependencies that leadership gets from its process."""
+    """The services that the leadership code receives from the process that it runs in."""
 
     server: names.ServerId
     clock: effects.Clock

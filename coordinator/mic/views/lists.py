@@ -28,7 +28,7 @@ LAST = "~"  # sorts after every site name: parked servers have none
 
 _Entry = TypeVar("_Entry")
 _Key = tuple[str, str, str]
-"""Site, server, and the name of the item on it."""
+"""The sort key of a list entry: its site, its server and its name."""
 
 
 class _Place(msgspec.Struct, frozen=True):

@@ -49,7 +49,7 @@ async def rollout(
     ctx: context.RequestContext, _caller: context.Caller, request: base.WaitRollout
 ) -> base.RolloutView:
     """Return the rollout as soon as the long-poll index exceeds the index in the request, or after `wait_s`.
-    Raises `NotFoundError`.
+    Raises `NotFoundError` if there is no such rollout.
     """
     if request_rollout.is_active(
         ctx, request_rollout.find(ctx, request.rollout)
@@ -399,7 +399,7 @@ def _parent(ctx: context.RequestContext, links: Iterable[names.LinkId]) -> str:
 async def describe(
     ctx: context.RequestContext, _caller: context.Caller, request: base.Describe
 ) -> base.Described:
-    """Request the server's own status over its connection. Raises `NotFoundError`."""
+    """Request the server's own status over its connection. Raises `NotFoundError` if there is no such server."""
     name = names.ServerName(request.server)
     shown, server = _find(ctx, name)
     code, data = await ctx.ask(server, "status") if membership.enrolled(server) else ("unreachable", b"")

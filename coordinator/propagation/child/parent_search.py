@@ -108,7 +108,9 @@ class Search:
         self.start_over(now)
 
     def start_over(self, now: float) -> None:
-        """Reset the back-off, so that the best parent is dialled next and without delay."""
+        """Reset the back-off, so that the next connection attempt goes to the best parent and starts without
+        delay.
+        """
         self._next, self._round, self._not_before, self._tried = 0, 0, now, 0
         self._strays, self._stale_links = 0, 0
         self._candidate_at = now
@@ -205,7 +207,7 @@ class Search:
         return events.Dial(attempt.dial, attempt.parent, delay)
 
     def by_dial(self, dial: int) -> Attempt | None:
-        """Return the attempt that is waiting for the result of this dial, if any."""
+        """Return the attempt that is waiting for the result of the `Dial` output with this number, if any."""
         for attempt in self.attempts:
             if attempt.dial == dial and attempt.phase is Phase.DIALLING:
                 return attempt
@@ -219,7 +221,7 @@ class Search:
         return candidate if candidate is not None and candidate.link == link else None
 
     def failed(self, attempt: Attempt, now: float, *, busy: bool) -> None:
-        """Remove an attempt whose dial has failed. `busy` means that the parent has reported overload."""
+        """Remove a connection attempt that has failed. `busy` means that the parent has reported overload."""
         rejections = self._rejections.pop(attempt.parent, 0)
         if busy:
             self._rejections[attempt.parent] = rejections + 1

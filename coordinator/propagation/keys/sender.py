@@ -42,8 +42,8 @@ class Sender:
         return self.position < target.head.position
 
     def skip_to(self, target: snapshot.Snapshot) -> bool:
-        """Record that the child receives the `Shared` update from its position to `target`. Return False if the
-        child cannot use shared updates yet.
+        """Record that the child is sent the update that all up-to-date children share (`Shared`), which takes it
+        to `target`. Return False if the child cannot use such updates yet.
         """
         # A child that has just connected may have a draft, so its position does not determine its keys.
         if not self._trees:

@@ -26,12 +26,12 @@ class Kind(enum.StrEnum):
 
 
 class Pointer(msgspec.Struct, frozen=True, array_like=True):
-    """One revision and the digest of its body."""
+    """One revision and the digest of its document."""
 
     revision: int
     digest: names.Digest
     size_bytes: int = 0
-    """The size of the body. It is needed for a prepared revision, which has no record yet."""
+    """The size of the document. It is needed for a prepared revision, which has no record yet."""
 
 
 class Early(msgspec.Struct, frozen=True, array_like=True):
@@ -50,7 +50,9 @@ class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
     """
 
     previous: Pointer
-    """The revision to revert to. It includes `size_bytes`, because a server that lacks the body has to fetch it."""
+    """The revision to revert to. It includes `size_bytes`, because a server that lacks the document has to fetch
+    it.
+    """
     seconds: float
     """The confirmation timeout. Each server counts its own running time from the moment when it accepts the
     revision.
@@ -129,7 +131,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     generation: int
     revision: int
     parent: str
-    """The digest of the body that this revision replaced. It is empty for the first revision."""
+    """The digest of the document that this revision replaced. It is empty for the first revision."""
     digest: names.Digest
     size_bytes: int
     author: str
@@ -185,7 +187,7 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     """The server's site. It is empty while the server is unassigned."""
     parents: tuple[ParentAddress, ...]
     former: str = ""
-    """Digest of the former key, which stays valid until the server reports that it uses the new one."""
+    """The digest of the server's former key, which stays valid until the server reports that it uses the new one."""
 
     def names_key(self, digest: str) -> bool:
         """Return whether a peer with this key counts as this server. If the record specifies no key, the server
@@ -249,7 +251,7 @@ _FRESH = msgspec.msgpack.Decoder(Fresh)
 
 
 decode_target: Callable[[bytes], Target] = _TARGET.decode
-"""Decode a target. Raises `msgspec.ValidationError` or `DecodeError`."""
+"""Decode a target. Raises `msgspec.ValidationError` or `DecodeError` if the payload is malformed."""
 decode_record: Callable[[bytes], Record] = _RECORD.decode
 """Decode a revision record. Raises the same exceptions as `decode_target`. Neither decoder has a wrapper
 function, because every child calls both for every revision.
@@ -257,10 +259,10 @@ function, because every child calls both for every revision.
 
 
 def decode_admission(payload: bytes) -> Admission:
-    """Decode a membership record. Raises `msgspec.ValidationError` or `DecodeError`."""
+    """Decode a membership record. Raises `msgspec.ValidationError` or `DecodeError` if the payload is malformed."""
     return _ADMISSION.decode(payload)
 
 
 def decode_fresh(payload: bytes) -> Fresh:
-    """Decode a freshness object. Raises `msgspec.ValidationError` or `DecodeError`."""
+    """Decode a freshness object. Raises `msgspec.ValidationError` or `DecodeError` if the payload is malformed."""
     return _FRESH.decode(payload)

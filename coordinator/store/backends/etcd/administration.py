@@ -40,7 +40,9 @@ _HOLDERS: Final = msgspec.msgpack.Decoder(tuple[bytes, ...])
 
 
 class Found(msgspec.Struct, frozen=True):
-    """The guard key's content, and the revision at which it was read."""
+    """The content of the guard key (the etcd key that identifies the cluster), and the revision at which it was
+    read.
+    """
 
     guard: keys.Guard
     revision: int

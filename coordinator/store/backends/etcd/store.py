@@ -126,8 +126,10 @@ class EtcdStore:
             self._marks.due = self._marks.due or _writes(txn)  # also where the outcome is unknown
 
     async def _followed(self, act: Callable[[], Awaitable[R]]) -> R:
-        """Call `act`. If the call fails only because the store's feature level has changed, reread the guard key
-        and call `act` again.
+        """Run the store operation `act`, and repeat it if it failed only because the store's feature level has
+        changed.
+
+        The new level is read from etcd before the second attempt.
         """
         try:
             return await act()

@@ -4,8 +4,8 @@ A coordinator runs in the same event loop as its store member, so a member that 
 coordinator either. The verdict only decides when a standby takes over. A wrong verdict costs a takeover and never
 any data, because every write is conditional on the coordinator's term.
 
-Invariants: a member that is still connected is given more time than its own recent pauses took. No verdict rests
-on a period in which this member was itself paused or cut off.
+Invariants: a member that is still connected is given more time than its own recent pauses took. No verdict is
+based on a period in which this member was itself paused or cut off.
 """
 
 from collections import deque

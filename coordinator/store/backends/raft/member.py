@@ -134,7 +134,7 @@ class Member:
 
     async def result_at(self, position: log.Position) -> mvcc.Result:
         """Wait for the entry that another member put at this position, and return its result. Raises
-        `OvertakenError` or `InDoubtError`.
+        `OvertakenError` if another entry has taken the position, and `InDoubtError` if the result is unknown.
         """
         self.check()
         return await self.machine.pending.result_at(position, self.applied)

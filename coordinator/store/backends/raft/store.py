@@ -140,7 +140,9 @@ class RaftStore:
         return self._state.level
 
     async def raise_level(self) -> int:
-        """Raise the feature level to the one that all members support, and return it. Raises RefusedError."""
+        """Raise the feature level to the one that all members support, and return it. Raises `RefusedError` if
+        there is no higher level.
+        """
         raising = await self._member.levels.now()
         await self._done(raising)
         return raising.level
@@ -290,7 +292,7 @@ async def open_store(  # noqa: PLR0913 everything a store is given of its world
     needs `group`; it is returned immediately and may have no quorum yet. `halt` is called if the disk fails, and
     should not return.
 
-    Raises `InUseError`, `NotFoundError`, `DamagedError`, `IdentityError` or `NoSpaceError`.
+    Raises `InUseError` if another process has the store open, and the errors of `recovery.resume`.
     """
     held = await asyncio.to_thread(files.DiskFiles, directory)
     try:
@@ -316,7 +318,7 @@ async def create_member(
     directory: Path, identity: journal.Identity, random: effects.Random, snapshot_file: Path | None = None
 ) -> None:
     """Create a member of a Raft group, either empty or from the snapshot that all members start from. Raises
-    `InUseError` or `DamagedError`.
+    `InUseError` if the directory already contains a store, and `DamagedError` if the snapshot is corrupt.
     """
 
     def act() -> None:
