@@ -49,6 +49,14 @@ def structured(form: str, body: bytes) -> str | None:
     return None
 
 
+def say_structured(console: session.Session, form: str, body: bytes) -> bool:
+    """Print a response if the format is JSON or YAML, and return whether it was printed."""
+    text = structured(form, body)
+    if text is not None:
+        console.say(text)
+    return text is not None
+
+
 def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
     """Return the lines of a table, starting with the header. Control characters are removed from the cells."""
     return [line for lines in table_rows(head, rows) for line in lines]

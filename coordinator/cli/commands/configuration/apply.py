@@ -482,9 +482,7 @@ class Change:
 
     def _unshipped(self, answer: api_client.Answer, line: str) -> int:
         """Print the response to a request that prepared no revision."""
-        structured = printing.structured(self._choice.form, prepared.whole(answer.body, b"null"))
-        if structured is not None:
-            self._console.say(structured)
+        printing.say_structured(self._console, self._choice.form, prepared.whole(answer.body, b"null"))
         self._console.message(line)
         return exits.Exit.OK
 
@@ -549,12 +547,8 @@ class Change:
     def _print(self, applied: bytes, rollout: bytes, line: str, migration: bytes = b"") -> None:
         parts = {"applied": msgspec.Raw(applied), "rollout": msgspec.Raw(rollout)}
         whole = msgspec.json.encode(parts | ({"migration": msgspec.Raw(migration)} if migration else {}))
-        structured = printing.structured(self._choice.form, whole)
-        if structured is None:
-            self._console.say(line)
-        else:
-            self._console.say(structured)
-            self._console.message(line)
+        is_printed = printing.say_structured(self._console, self._choice.form, whole)
+        (self._console.message if is_printed else self._console.say)(line)
 
 
 class _Rollback(Change):

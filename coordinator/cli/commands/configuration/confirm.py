@@ -30,9 +30,7 @@ def confirm(revision: int | None, form: str) -> int:
     answer = console.client().call(
         api_client.post(f"{api_client.CFG}/confirm", body, console.random.token(16))
     )
-    structured = printing.structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
+    printing.say_structured(console, form, answer.body)
     trial = answer.as_(stages.Trial)
     console.message(f"revision {trial.version.revision} was confirmed by {trial.by}")
     return exits.Exit.OK

@@ -11,32 +11,29 @@ import click
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import completion
+from coordinator.cli import options as shared_options
 from coordinator.cli.http import api_client
 from coordinator.support import wording
 
 ALL = -1
 
 
-def options(command: click.decorators.FC) -> click.decorators.FC:
-    """Add the options to a command."""
-    for option in (
-        click.option(
-            "--strand",
-            multiple=True,
-            metavar="SERVER",
-            help="Do not wait for this offline server. It may need a new address to reconnect (repeatable).",
-            shell_complete=completion.servers,
-        ),
-        click.option(
-            "--step",
-            type=click.IntRange(min=1),
-            default=None,
-            metavar="N",
-            help="Take only the first N steps of a migration, and then pause.",
-        ),
-    ):
-        command = option(command)
-    return command
+options = shared_options.together(
+    click.option(
+        "--step",
+        type=click.IntRange(min=1),
+        default=None,
+        metavar="N",
+        help="Take only the first N steps of a migration, and then pause.",
+    ),
+    click.option(
+        "--strand",
+        multiple=True,
+        metavar="SERVER",
+        help="Do not wait for this offline server. It may need a new address to reconnect (repeatable).",
+        shell_complete=completion.servers,
+    ),
+)
 
 
 def fields(planned: base.Planned | None, step: int | None, strand: tuple[str, ...]) -> Mapping[str, Any]:

@@ -49,28 +49,21 @@ def _say(console: session.Session, form: str, body: bytes, view: apitypes_migrat
     console.say(structured or "\n".join(migrations.page(view, console.clock.wall())))
 
 
-@migration.command(epilog=options.examples("tiercast migration pause"))
-@options.system
-@printing.output("table", "json", "yaml")
-def pause(form: str) -> int:
-    """Pause the migration before its next step."""
-    return _sent("pause", form)
+def _steering(act: str, text: str) -> click.Command:
+    """Add the command that applies one action to the migration."""
+
+    @migration.command(act, help=text, epilog=options.examples(f"tiercast migration {act}"))
+    @options.system
+    @printing.output("table", "json", "yaml")
+    def steer(form: str) -> int:
+        return _sent(act, form)
+
+    return steer
 
 
-@migration.command(epilog=options.examples("tiercast migration resume"))
-@options.system
-@printing.output("table", "json", "yaml")
-def resume(form: str) -> int:
-    """Continue a paused migration."""
-    return _sent("resume", form)
-
-
-@migration.command(epilog=options.examples("tiercast migration retry"))
-@options.system
-@printing.output("table", "json", "yaml")
-def retry(form: str) -> int:
-    """Continue a migration after you have fixed what blocked it."""
-    return _sent("retry", form)
+pause = _steering("pause", "Pause the migration before its next step.")
+resume = _steering("resume", "Continue a paused migration.")
+retry = _steering("retry", "Continue a migration after you have fixed what blocked it.")
 
 
 @migration.command(epilog=options.examples("tiercast migration cancel"))

@@ -10,6 +10,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import prepare as apitypes_prepare
 from coordinator.cli import exits, polling, rollout_wait, session
+from coordinator.cli import options as shared_options
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.support import wording
@@ -36,18 +37,14 @@ def withdraw(console: session.Session, form: str, *, yes: bool, dry_run: bool) -
     revision = number(client)
     body = msgspec.json.encode({"revision": revision})
     if dry_run:
-        structured = printing.structured(form, body)
-        if structured is not None:
-            console.say(structured)
+        printing.say_structured(console, form, body)
         console.message(f"dry run: revision {revision} would be withdrawn; nothing was changed")
         return exits.Exit.OK
     if not yes and not console.confirmed(f"withdraw the prepared revision {revision}?"):
         console.message("nothing was changed")
         return exits.Exit.OK
     answer = client.call(api_client.post(f"{api_client.CFG}/withdraw", body, console.random.token(16)))
-    structured = printing.structured(form, answer.body)
-    if structured is not None:
-        console.say(structured)
+    printing.say_structured(console, form, answer.body)
     console.message(f"revision {revision} was withdrawn; its number will not be used again")
     return exits.Exit.OK
 
@@ -202,16 +199,12 @@ def chosen(*, prepare: bool, prepared: bool, withdrawn: bool, source: bool) -> N
         )
 
 
-def options(command: click.decorators.FC) -> click.decorators.FC:
-    """Add the options to `apply`."""
-    for option in (
-        click.option("--withdraw", "withdrawn", is_flag=True, help="Withdraw the prepared revision."),
-        click.option("--prepared", is_flag=True, help="Activate the prepared revision."),
-        click.option(
-            "--prepare",
-            is_flag=True,
-            help="Distribute the revision and check it on every server, without running it.",
-        ),
-    ):
-        command = option(command)
-    return command
+options = shared_options.together(
+    click.option(
+        "--prepare",
+        is_flag=True,
+        help="Distribute the revision and check it on every server, without running it.",
+    ),
+    click.option("--prepared", is_flag=True, help="Activate the prepared revision."),
+    click.option("--withdraw", "withdrawn", is_flag=True, help="Withdraw the prepared revision."),
+)

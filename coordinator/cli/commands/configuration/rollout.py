@@ -42,9 +42,7 @@ def show(form: str) -> int:
 
 def _print(console: session.Session, response: api_client.Answer, form: str) -> int:
     view = response.as_(apitypes_stages.StagesView)
-    structured = printing.structured(form, response.body)
-    if structured is not None:
-        console.say(structured)
+    if printing.say_structured(console, form, response.body):
         return exits.Exit.OK
     console.say_coloured(stages_text.lines(console, view))
     if hint := stages_text.following(view):

@@ -14,7 +14,7 @@ replace = click.option(
     "--replace", is_flag=True, help="End the rollout in progress and make this change instead."
 )
 # fmt: off
-_OPTIONS = (
+given = options.together(
     click.option("--stages", default="", metavar="1,10%,rest", envvar=VARIABLE,
                  help=f"Roll out in stages, and stop at the first failure ({VARIABLE}). "
                       "A stage is a number, a percentage, site:NAME, server:NAME, label:KEY=VALUE or rest."),
@@ -37,13 +37,6 @@ _OPTIONS = (
 )
 # fmt: on
 _FIELDS = ("by", "stage_s", "keep", "keep_per", "auto_revert", "confirm_s", "window", "at_once", "replace")
-
-
-def given(command: click.decorators.FC) -> click.decorators.FC:
-    """Add the options to a command."""
-    for option in reversed(_OPTIONS):
-        command = option(command)
-    return command
 
 
 def fields(values: dict[str, Any], *, runs: bool = True) -> dict[str, Any]:
