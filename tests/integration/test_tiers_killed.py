@@ -4,6 +4,7 @@ What is not killed goes on: its process stays the same, unless the change itself
 and status never says that everything has converged while a program still says something else.
 """
 
+import datetime as dt
 import itertools
 import socket
 from collections.abc import Iterator, Mapping
@@ -143,6 +144,23 @@ def test_killed_between_two_stages_mic_goes_on_with_the_rollout(town: towns.Town
     town.revision, town.word = number, "staged"
     town.settled()
     assert town.run("rollout").out.startswith("done: ")
+
+
+def test_a_server_waits_for_its_window_although_its_agent_is_killed(town: towns.Town) -> None:
+    old, hour = town.word, dt.datetime.now(dt.UTC).hour
+    window = f"{(hour + 6) % 24}:00-{(hour + 7) % 24}:00"
+    number = begun(town, "nightly", "--window", window, "--keep", "0")
+    towns.until(lambda: town.sync("n2") == "held", lambda: town.run("status").out)
+    town.world.shells["n2"].kill()
+    town.world.shells["n2"].wait()
+    towns.until(lambda: town.sync("n2") == "pending", lambda: town.run("status").out)
+    town.world.start("n2")
+    towns.until(lambda: town.sync("n2") == "held", lambda: town.run("status").out)
+    assert greeting(town, "n2") == old
+    town.run("rollout", "resume", "--now")
+    town.revision, town.word = number, "nightly"
+    town.settled()
+    towns.until(lambda: town.run("rollout").out.startswith("done: "), lambda: town.run("rollout").out)
 
 
 def test_a_failing_stage_stops_and_an_abort_brings_the_old_word_back(town: towns.Town) -> None:

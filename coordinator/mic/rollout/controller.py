@@ -10,7 +10,7 @@ from coordinator.mic.config import prepare_status, returning, revision_traces
 from coordinator.mic.migration import actions
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import decide, engine, observation, request, strategy, transaction
+from coordinator.mic.rollout import decide, engine, observation, request, transaction, windows
 from coordinator.mic.state import rollout_progress, rollout_record
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.propagation.protocol import objects
@@ -105,7 +105,7 @@ async def _decided(
     ctx, state_before = txn.ctx, record.state
     match decision:
         case objects.Hold():
-            txn.retarget(window=strategy.window(record, decision))
+            txn.retarget(window=windows.instruction(record, decision))
         case decide.Release(servers):
             record = engine.release(txn, record, decide.early(record, observed, servers))
         case decide.Activate():

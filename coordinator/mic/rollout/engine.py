@@ -15,7 +15,7 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import request, strategy, transaction
+from coordinator.mic.rollout import request, strategy, transaction, windows
 from coordinator.mic.state import migrations, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
 from coordinator.propagation.protocol import effective, objects
@@ -82,7 +82,7 @@ async def _activate(txn: transaction.Transaction, record: Record, revision: tran
 
 def _window(txn: transaction.Transaction, record: Record) -> objects.Window | None:
     """Return the maintenance window of the rollout. The servers that the target holds back stay held."""
-    return strategy.window(record, None if txn.target.window is None else txn.target.window.hold)
+    return windows.instruction(record, None if txn.target.window is None else txn.target.window.hold)
 
 
 def _note_offline(txn: transaction.Transaction, record: Record) -> Record:

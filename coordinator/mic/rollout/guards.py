@@ -9,14 +9,14 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import errors
-from coordinator.config import core_params, published_keys, rollout_settings
-from coordinator.config.changes import diff, removal_guard, transition
+from coordinator.config import published_keys
+from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import rendering, steps
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import plan
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
-from coordinator.mic.rollout import request, strategy
+from coordinator.mic.rollout import request, windows
 from coordinator.mic.state import rollout_record
 from coordinator.propagation.protocol import effective
 from coordinator.support import wording
@@ -176,40 +176,6 @@ def _can_be_reverted(ctx: context.RequestContext, proposal: request.Proposal) ->
         )
 
 
-def _fits_the_window(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    """Reject a change for which the servers cannot wait for their maintenance windows independently."""
-    if not proposal.policy.window:
-        return
-    document, facts = proposal.document.document, ctx.master.convergence.facts
-    hint = "apply the change with --now at a suitable time"
-    for change in proposal.plan.difference.roles:
-        placed = change.placed or ctx.state.expanded.roles[change.role]
-        if placed.type == core_params.MIC and change.action is not diff.Action.HOT:
-            raise errors.RefusedError(
-                f"{change.role} is a coordinator, so its change cannot wait for a maintenance window",
-                hint=hint,
-            )
-        if change.old and change.new and change.old.site != change.new.site:
-            old_zone = rollout_settings.zone_name(ctx.state.document, change.old.site)
-            if old_zone != rollout_settings.zone_name(document, change.new.site):
-                raise errors.RefusedError(
-                    f"{change.role} moves to another time zone, so it would run twice or not at all "
-                    "between the two maintenance windows",
-                    hint=hint,
-                )
-    changed = strategy.changed_servers(proposal.plan.difference)
-    outdated = sorted(
-        entry.name
-        for server, entry in ctx.master.convergence.asked.items()
-        if entry.name in changed and (ack := facts[server].ack) and ack.speaks < effective.WINDOW_SINCE
-    )
-    if outdated:
-        raise errors.RefusedError(
-            f"servers that run a version before 0.3.0 cannot wait for a maintenance window: {wording.listing(outdated)}",
-            hint=f"upgrade them, or {hint}",
-        )
-
-
 def _published_keys_fit(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     """Reject new published prefixes under which a site would receive too many keys."""
     active, wanted = (
@@ -234,6 +200,6 @@ GUARDS: tuple[Guard, ...] = (
     Guard(_rules_of_change, in_plan=""),
     Guard(_removals_are_allowed, in_plan=""),
     Guard(_can_be_reverted),
-    Guard(_fits_the_window),
+    Guard(windows.check),
     Guard(_published_keys_fit),
 )

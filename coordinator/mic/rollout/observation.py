@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, replica_sets
+from coordinator.config import replica_sets
 from coordinator.config.migration import kinds, steps, ways_in
 from coordinator.mic.artifacts import usage
 from coordinator.mic.config import plan, prepare_status, returning
@@ -16,7 +16,7 @@ from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
 from coordinator.mic.migration import ways_in as admin_access
 from coordinator.mic.request import context
-from coordinator.mic.rollout import decide, replicas, strategy
+from coordinator.mic.rollout import decide, replicas, windows
 from coordinator.mic.state import holds, rollout_record
 from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation import convergence
@@ -81,7 +81,7 @@ class Observer:
         self, ctx: context.RequestContext, record: Record, observed: decide.Observed
     ) -> decide.Observed:
         if record.version != self._version:
-            self._turns = await _turns(ctx, record)
+            self._turns = await windows.turns(ctx, record)
             self._version, self._healthy_since, self._healthy_s = record.version, {}, {}
         view, skipped = ctx.master.convergence, frozenset(record.skipped)
         up, total, up_by_server = _count_replicas(ctx, record)
@@ -115,7 +115,7 @@ class Observer:
             )
         target = ctx.state.content.target
         window = None if target is None else target.content.window
-        hold = window.hold if window and window == strategy.window(record, window.hold) else None
+        hold = window.hold if window and window == windows.instruction(record, window.hold) else None
         return msgspec.structs.replace(observed, servers=servers, replicas_up=up, replicas=total, hold=hold)
 
     def _updating_since(self, server: names.ServerId, facts: convergence.Facts, now: float) -> float:
@@ -184,17 +184,6 @@ class Observer:
         self._planned = situation, index, outcome
         self._plan_again_at = started + (1 + PLANNING_SHARE) * (ctx.clock.monotonic() - started)
         return outcome
-
-
-async def _turns(ctx: context.RequestContext, record: Record) -> dict[names.ServerName, int]:
-    """Return the order in which the servers restart during the maintenance window, as they compute it themselves."""
-    window = strategy.window(record)
-    document = None if window is None else await ctx.document(record.version.revision)
-    if window is None or document is None:
-        return {}
-    return await plan.beside(
-        ctx.state, lambda: replica_sets.turns(expansion.expand(document), window.keep, window.keep_per)
-    )
 
 
 def _has_started(facts: convergence.Facts, record: Record) -> bool:

@@ -10,10 +10,10 @@ from coordinator.config.changes import change_summary, diff
 from coordinator.host import durations
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.request import context
-from coordinator.mic.rollout import cohorts, replicas
+from coordinator.mic.rollout import cohorts, replicas, windows
 from coordinator.mic.state import failover, membership, records, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record
-from coordinator.propagation.protocol import activity, effective, objects
+from coordinator.propagation.protocol import activity, effective
 from coordinator.support import wording
 
 ROLLOUT_ID_BYTES = 3
@@ -81,7 +81,7 @@ def with_steps(
     is_final = rollout_record.has_arrived(record, document.digest)
     if not (policy.auto_revert or (is_gradual and not is_final)):
         last = msgspec.structs.replace(last, healthy_s=0.0)  # the servers only need to become ready
-    left_over = _left_over(ctx) if policy.window else {}
+    left_over = windows.left_over(ctx) if policy.window else {}
     if is_final and not (policy.auto_revert or left_over or Precondition.WINDOW in preconditions):
         last = msgspec.structs.replace(last, on_failure=OnFailure.REPORT)
     unlisted = sorted(left_over.keys() - {member.id for member in members})
@@ -103,23 +103,6 @@ def _needs_download(difference: diff.Difference) -> bool:
         change.placed and artifact_references.of(change.placed.type, change.placed.params)
         for change in relocated
     )
-
-
-def _left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ...]]:
-    """Return the servers that still wait to start an earlier change, with the replicas that restart there."""
-    view, earlier = ctx.master.convergence, ctx.state.latest_rollout.record
-    restarts = {} if earlier is None else earlier.restarts
-    return {server: restarts.get(server, ()) for server in view.asked if view.defers(server)}
-
-
-def window(record: Record, hold: objects.Hold | None = None) -> objects.Window | None:
-    """Return the instruction that makes servers wait for the maintenance window of a rollout, if it has one."""
-    policy = record.policy
-    if not policy.window:
-        return None
-    is_together = record.is_staged and not record.steps[-1].is_gradual
-    period = "" if record.ignores_window else policy.window
-    return objects.Window(period, 0 if is_together else policy.keep, policy.keep_per, hold or objects.Hold())
 
 
 def check_stages(
@@ -158,16 +141,11 @@ def _obstacle_to_stages(
     return ""
 
 
-def changed_servers(difference: diff.Difference) -> set[names.ServerName]:
-    """Return the names of the servers on which something changes."""
-    return {server for _, servers in change_summary.summary(difference).servers for server in servers}
-
-
 def affected(
     ctx: context.RequestContext, document: model.Document, difference: diff.Difference
 ) -> list[cohorts.Member]:
     """Return the enrolled servers that the change affects. Servers of 0.1.0 only ever run the active revision."""
-    changed = changed_servers(difference)
+    changed = {server for _, servers in change_summary.summary(difference).servers for server in servers}
     changed -= {name for name, protocol in plan.older(ctx).items() if protocol < effective.SINCE}
     convergence = ctx.master.convergence
     coordinators = {role.server for role in ctx.state.expanded.by_type.get(core_params.MIC, ())}
@@ -230,7 +208,7 @@ def _policy_lines(ctx: context.RequestContext, record: Record, document: model.D
         sites = {known[server].site for server in record.servers} or document.sites.keys()
         zones = sorted({rollout_settings.zone_name(document, site) for site in sites})
         yield f"maintenance window: {policy.window} ({wording.listing(zones, LISTED)}); --now overrides it"
-    if not policy.window and (waiting := _left_over(ctx)):
+    if not policy.window and (waiting := windows.left_over(ctx)):
         listed = wording.listing(sorted(known[server].name for server in waiting), LISTED)
         yield f"this change has no maintenance window, so the servers that wait for one restart now: {listed}"
     if policy.auto_revert:

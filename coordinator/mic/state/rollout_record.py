@@ -181,10 +181,15 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         return tuple(server for step in self.steps for server in step.servers)
 
     @property
+    def restarts_together(self) -> bool:
+        """Whether the change cannot be staged, so that its servers must not take turns in a maintenance window."""
+        return self.is_staged and not self.steps[-1].is_gradual
+
+    @property
     def is_replaceable(self) -> bool:
         """Whether the revision is active and only waits for maintenance windows, so that another change may follow."""
         is_guarded = self.policy.auto_revert or self.awaits_confirmation or self.migration is not None
-        return self.state is State.RUNNING and self.activated and not is_guarded
+        return self.state is State.RUNNING and self.activated and not (is_guarded or self.restarts_together)
 
     @property
     def awaits_confirmation(self) -> bool:

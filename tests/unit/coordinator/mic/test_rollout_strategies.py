@@ -187,7 +187,20 @@ async def test_a_window_is_rejected_if_an_affected_server_would_ignore_it(chain)
     chain.agents["b2"].speaks = 3
     await chain.run(2)
     code, problem = await chain.apply(document("v2"), window="22:00-05:00")
-    assert (code, problem["detail"].endswith("maintenance window: b2")) == ("refused", True)
+    assert (code, problem["detail"].endswith("version 0.3.0: b2")) == ("refused", True)
+
+
+@pytest.mark.parametrize(("site", "code"), [("b", ""), ("d", "refused")])
+async def test_in_a_window_a_role_moves_only_within_its_time_zone_and_without_turns(chain, site, code):
+    def move(plain):
+        plain["structure"][site][f"{site}2"].append(plain["structure"]["a"]["a2"].pop())
+
+    await at_utc(chain, 11)
+    assert (await chain.apply(document(change=move), window="22:00-05:00"))[0] == code
+    if not code:
+        await chain.run(10)
+        assert (chain.target.window.keep, chain.waiting) == (0, "window")
+        assert (await chain.apply(document("v2", change=move)))[0] == "conflict"
 
 
 async def test_by_default_each_branch_keeps_a_replica_up(chain):

@@ -1,0 +1,80 @@
+"""The coordinator's part in a maintenance window: the instruction for the servers, and the changes that cannot wait.
+
+Each server agent decides when its window is open. `decide` chooses the servers that the instruction holds back.
+"""
+
+from collections.abc import Iterator
+
+from coordinator import errors, names
+from coordinator.config import core_params, expansion, replica_sets, rollout_settings
+from coordinator.config.changes import change_summary, diff
+from coordinator.mic.config import plan
+from coordinator.mic.request import context
+from coordinator.mic.rollout import request
+from coordinator.mic.state.rollout_record import Record
+from coordinator.propagation.protocol import effective, objects
+from coordinator.support import wording
+
+
+def instruction(record: Record, hold: objects.Hold | None = None) -> objects.Window | None:
+    """Return the part of a target that makes servers wait for the window of a rollout, if the rollout has one."""
+    policy = record.policy
+    if not policy.window:
+        return None
+    period, keep = (
+        "" if record.ignores_window else policy.window,
+        0 if record.restarts_together else policy.keep,
+    )
+    return objects.Window(period, keep, policy.keep_per, hold or objects.Hold())
+
+
+def left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ...]]:
+    """Return the servers that still wait to start an earlier change, with the replicas that restart there."""
+    view, earlier = ctx.master.convergence, ctx.state.latest_rollout.record
+    restarts = {} if earlier is None else earlier.restarts
+    return {server: restarts.get(server, ()) for server in view.asked if view.defers(server)}
+
+
+async def turns(ctx: context.RequestContext, record: Record) -> dict[names.ServerName, int]:
+    """Return the order in which the servers restart during the maintenance window, as they compute it themselves."""
+    window = instruction(record)
+    document = None if window is None else await ctx.document(record.version.revision)
+    if window is None or document is None:
+        return {}
+    return await plan.beside(
+        ctx.state, lambda: replica_sets.turns(expansion.expand(document), window.keep, window.keep_per)
+    )
+
+
+def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """Reject a change for which the servers cannot wait for their maintenance windows independently."""
+    if proposal.policy.window and (obstacle := next(_obstacles(ctx, proposal), "")):
+        raise errors.RefusedError(
+            f"the change cannot wait for a maintenance window: {obstacle}",
+            hint="apply it with --now at a suitable time",
+        )
+
+
+def _obstacles(ctx: context.RequestContext, proposal: request.Proposal) -> Iterator[str]:
+    difference, active, view = proposal.plan.difference, ctx.state.expanded, ctx.master.convergence
+    for change in difference.roles:
+        if (
+            change.placed or active.roles[change.role]
+        ).type == core_params.MIC and change.action is not diff.Action.HOT:
+            yield f"{change.role} is a coordinator"
+        if change.old is None or change.new is None:
+            continue
+        old_zone = rollout_settings.zone_name(active.document, change.old.site)
+        if old_zone != rollout_settings.zone_name(proposal.document.document, change.new.site):
+            if change.action is diff.Action.MOVE:
+                yield f"{change.role} moves to another time zone, so it would run twice or not at all for hours"
+        elif not any(role.enabled for role in active.by_server.get(change.new.server, ())):
+            yield f"{change.role} moves to {change.new.server}, which runs no role yet and would start it immediately"
+    changed = {server for _, servers in change_summary.summary(difference).servers for server in servers}
+    outdated = sorted(
+        entry.name
+        for server, entry in view.asked.items()
+        if entry.name in changed and (ack := view.facts[server].ack) and ack.speaks < effective.WINDOW_SINCE
+    )
+    if outdated:
+        yield f"these servers must first be upgraded to version 0.3.0: {wording.listing(outdated)}"
