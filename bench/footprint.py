@@ -85,7 +85,9 @@ def _document(programs: int, *, one_node: bool) -> model.Document:
 
 
 def _ready_workers(layout: settings.Layout) -> list[int]:
-    """Wait until all programs are ready, and return the pids of the worker processes. Raises `UnseenError`."""
+    """Wait until all programs are ready, and return the pids of the worker processes. Raises `UnseenError` if the
+    expected result is not observed.
+    """
     until = time.monotonic() + READY_S
     while time.monotonic() < until:
         time.sleep(0.2)

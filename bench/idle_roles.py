@@ -59,7 +59,7 @@ def _measured(count: int, *, one_node: bool) -> Iterator[measures.Measure]:
 
 
 def _run(world: cluster.World, *words: str) -> None:
-    """Raises `UnseenError`."""
+    """Raises `UnseenError` if the expected result is not observed."""
     ran = world.run(*words)
     if ran.code:
         raise observe.UnseenError(f"`tiercast {words[0]}` failed: {ran.talk or ran.out}")
@@ -130,7 +130,7 @@ def _change(world: cluster.World, count: int, word: str, *, hot: bool, one_node:
 
 
 def _idle(world: cluster.World) -> dict[str, float]:
-    """Figures of the ServerShell, and of its worker processes and their fork server together."""
+    """Figures of the server agent, and of its worker processes and their fork server together."""
     shell = world.shells[PLACE.name].pid
     present = (process.pid for process in cleanup.belonging(world.directory(PLACE.name)))
     nodes = [pid for pid in present if pid != shell and (_is_node(pid) or cleanup.is_fork_server(pid))]

@@ -15,7 +15,7 @@ HEAD = (
 
 
 def page(result: saved.Saved, name: str, lacks: Mapping[str, str]) -> str:
-    """The whole page; `lacks` says for each system what it does not do."""
+    """Return the whole page; `lacks` says for each system what it does not do."""
     rows = results.rows(result.revisions)
     grown = growth_series.series_of(rows)
     parts = [f"# {name}", *_head(result), *_groups(rows, grown)]

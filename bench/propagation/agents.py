@@ -82,7 +82,7 @@ class Agent:
 
 
 async def work(line: program.Line) -> None:
-    """Arguments: directory, first, last (not included), ports of the ICs, mode.
+    """Arguments: directory, first, last (not included), ports of the site relays, mode.
 
     Questions: `settle`, `linked`, `returned`, `report` (a digest).
     """

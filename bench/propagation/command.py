@@ -99,12 +99,13 @@ def propagation(
     picture: pathlib.Path | None,
     **asked: object,
 ) -> int:
-    """Publish revisions at a real MIC, through real ICs, to many agents; the time ends at MIC with the last ack.
+    """Publish revisions at a real coordinator, through real site relays, to many agents; the time ends at the
+    coordinator with the last ack.
 
     Mode lean: minimal agents in Python that check the digest and ack, like the clients of other systems. Mode
     propagation: the product's agents do the same. Mode full: they also verify signatures and write their ledgers
-    durably, which no other system does. Everything runs on this machine, over loopback, below one temporary directory
-    that is removed at the end.
+    durably, which no other system does. Everything runs on this machine, over loopback, below one temporary
+    directory that is removed at the end.
     """
     wish = run.ChangeRequest(
         sites=_int(asked["sites"]),

@@ -83,7 +83,7 @@ class DriverEnv(msgspec.Struct, frozen=True):
 
 
 class Side:
-    """Forwards the connection events of one listener or one dial to the driver."""
+    """Forwards the connection events of one listener or one connection attempt to the driver."""
 
     def __init__(self, driver: "Driver", dial_number: int | None) -> None:
         self._driver = driver
@@ -460,7 +460,7 @@ class Driver:
         return total
 
     async def close(self, reason: str) -> None:
-        """Close all listeners and connections, and cancel pending dials and timers."""
+        """Close all listeners and connections, and cancel pending connection attempts and timers."""
         self._closed = True
         if self._ground.own is not None:
             self._ground.own.unwatch(self._weed)

@@ -40,7 +40,7 @@ class FilePair:
 
     def write(self, data: bytes) -> bool:
         """Replace the file durably. Return False, leaving the file unchanged, if the two versions cannot be
-        swapped. Raises `OSError`.
+        swapped. Raises `OSError` on failure.
         """
         size = self._former_size()
         if size is None:

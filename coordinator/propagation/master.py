@@ -22,14 +22,14 @@ _NO_LINK = names.LinkId(0)
 
 
 class Released(msgspec.Struct, frozen=True):
-    """An output which reports that the server no longer runs any earlier revision, so it can become unassigned."""
+    """Tells the caller that the server no longer runs any earlier revision, so it can become unassigned."""
 
     server: names.ServerId
 
 
 class NewerAdmission(msgspec.Struct, frozen=True):
-    """An output which reports that a server presented a newer membership record than the store has, so the store
-    was restored from an older copy.
+    """Tells the caller that a server presented a newer membership record than the store has, so the store was
+    restored from an older copy.
     """
 
     admission: objects.Admission
@@ -43,8 +43,8 @@ class NeedsRecovery(msgspec.Struct, frozen=True):
 
 
 class Drained(msgspec.Struct, frozen=True):
-    """An output which reports that every connected server has accepted the newest configuration, or the drain has
-    timed out.
+    """Tells the caller that every connected server has accepted the newest configuration, or the drain has timed
+    out.
     """
 
 

@@ -19,8 +19,8 @@ from coordinator.propagation.transfer import encoding
 
 
 class Drained(msgspec.Struct, frozen=True):
-    """An output which reports that every connected child has accepted the newest configuration, or the drain has
-    timed out.
+    """Tells the caller that every connected child has accepted the newest configuration, or the drain has timed
+    out.
     """
 
 

@@ -23,8 +23,8 @@ from nodeagent.basedrole import acks, events
 
 
 class Configure(msgspec.Struct, frozen=True):
-    """An output which reports that the server has accepted this configuration. `roles` lists all roles of this
-    worker process.
+    """Tells the caller that the server has accepted this configuration. `roles` lists all roles of this worker
+    process.
     """
 
     view: role.View
@@ -32,9 +32,7 @@ class Configure(msgspec.Struct, frozen=True):
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """An output which reports that the server agent has asked to retry the parameters that were rejected or have
-    failed.
-    """
+    """Tells the caller that the server agent has asked to retry the parameters that were rejected or have failed."""
 
 
 class Restart(msgspec.Struct, frozen=True):

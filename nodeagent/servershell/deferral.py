@@ -1,8 +1,9 @@
-"""Decides when this server starts a revision that must wait for a maintenance window. Pure.
+"""Decides when this server starts a revision that must wait for a maintenance window. The module is pure.
 
-The decision needs only the signed target, the two documents and the server's own clocks, so it does not depend on a
-connection. The wall clock decides whether the window is open. It is read anew every second, so daylight saving time and
-corrections of the clock take effect immediately. The wait for the server's turn uses the monotonic clock.
+The decision needs only the signed target, the two documents and the server's own clocks, so it does not depend on
+a connection. The wall clock decides whether the window is open. It is read anew every second, so daylight saving
+time and corrections of the clock take effect immediately. The wait for the server's turn uses the monotonic
+clock.
 """
 
 import math

@@ -161,8 +161,8 @@ class Keep(msgspec.Struct, frozen=True):
 
 
 class Renew(msgspec.Struct, frozen=True):
-    """An output which reports that a local program has requested a new certificate. If `new_key` is set, the key
-    is replaced too.
+    """Tells the caller that a local program has requested a new certificate. If `new_key` is set, the key is
+    replaced too.
     """
 
     new_key: bool

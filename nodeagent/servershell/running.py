@@ -1,8 +1,8 @@
-"""Choose which revision of the accepted target this server and its worker processes run. Pure.
+"""Choose which revision of the accepted target this server and its worker processes run. The module is pure.
 
-`effective.running` makes the choice, which takes effect as soon as the revision's document is stored here. If the target
-has a maintenance window, `deferral` decides when a newer revision starts, and until then the worker processes keep the
-target that they have. A server and its worker processes always run the same revision.
+`effective.running` makes the choice, which takes effect as soon as the revision's document is stored here. If the
+target has a maintenance window, `deferral` decides when a newer revision starts, and until then the worker
+processes keep the target that they have. A server and its worker processes always run the same revision.
 """
 
 from collections.abc import Callable

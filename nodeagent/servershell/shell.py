@@ -451,7 +451,7 @@ class ServerShell:
         self.driver.feed(events.RestartNodes(nodes))
 
     async def _prepare_folder(self, name: names.NodeName) -> None:
-        """Prepare a worker's folder. Raises `OSError`."""
+        """Prepare a worker's folder. Raises `OSError` on failure."""
         planned = {node.name: node for node in self._planned()}
         if (node := planned.get(name)) is not None:
             roles = [placed.name for placed in node.roles]

@@ -1,17 +1,17 @@
-"""Verifies, stores and accepts the signed objects and document bodies that a parent, or a child with newer ones,
-sends.
+"""Verifies, stores and accepts the signed objects and documents that a parent, or a child with newer ones, sends.
 
 A newer object is accepted, and an identical one is accepted again. An older object is rejected. An object with a
 known serial number but different bytes is rejected and reported. Clocks play no part in the order.
 
-Every object is verified first. A target is accepted only together with its record and its body, after the body's
-size, digest and content have been checked. Nothing takes effect before it is durable. Only one `Store` is in
-progress at a time, and objects that arrive during it wait for the next one.
+Every object is verified first. A target is accepted only together with its record and its document, after the
+document's size, digest and content have been checked. Nothing takes effect before it is durable. Only one `Store`
+is in progress at a time, and objects that arrive during it wait for the next one.
 
-Invariants: the accepted version never decreases (I3). A body that failed is not pulled twice in a row.
+Invariants: the accepted version never decreases (I3). A document that failed is not pulled twice in a row.
 
 Every child runs this code for every revision, so each rarely used part is skipped by testing a single attribute.
-The usual offer, which contains the whole next revision, takes a shortcut that has the same outputs as the general path.
+The usual offer, which contains the whole next revision, takes a shortcut that has the same outputs as the general
+path.
 """
 
 from collections.abc import Callable, Sequence
@@ -37,7 +37,9 @@ class Refused(msgspec.Struct, frozen=True):
 
 
 class Changed(msgspec.Struct, frozen=True):
-    """Output: newer objects or bodies have been stored durably, and are now in `content` and the body cache."""
+    """Tells the caller that newer objects or documents have been stored durably, and are now in `content` and the
+    document cache.
+    """
 
 
 _CHANGED = Changed()
@@ -45,7 +47,7 @@ _CHANGED = Changed()
 Output = events.Send | events.Store | events.Judge | events.Accepted | events.Note | Refused | Changed
 
 Check = Callable[[bytes], Refusal | None]
-"""The caller's validation of a body. It applies the same limits as an upload and has no side effects."""
+"""The caller's validation of a document. It applies the same limits as an upload and has no side effects."""
 
 _NO_FRAME = (names.Digest(""), "", b"")
 ROOM_BEATS = 3  # heartbeats until a full disk is tried again
@@ -73,12 +75,14 @@ class Intake:
     ) -> None:
         """Start from the stored `content`.
 
-        `floor` is a previously accepted version whose body was lost to disk damage; no older version is accepted.
-        `own` is the only server whose membership record is accepted, or None to accept the records of all
-        servers.
+        `floor` is a previously accepted version whose document was lost to disk damage; no older version is
+        accepted. `own` is the only server whose membership record is accepted, or None to accept the records of
+        all servers.
         """
         self.relays = False
-        """Whether this process forwards bodies to children. If so, it reuses the encoding in which they arrived."""
+        """Whether this process forwards documents to children. If so, it reuses the encoding in which they
+        arrived.
+        """
         self._floor = floor
         self._own = own
         self.content = content
@@ -92,11 +96,11 @@ class Intake:
         self._judging: tuple[names.Digest, bytes] | None = None
         self._storing_held: tuple[names.Digest, bytes] | None = None
         self._parent: names.LinkId | None = None
-        """The connection on which chunks of the prepared revision's body are requested."""
+        """The connection on which chunks of the prepared revision's document are requested."""
         self._staged: dict[str, tuple[mirror.AnySigned, ...]] = {}
         self._staged_body: tuple[names.Digest, bytes] | None = None
         self._frame = _NO_FRAME
-        """The zstd frame of the most recently received body, as returned by `Assembly.came`."""
+        """The zstd frame of the most recently received document, as returned by `Assembly.came`."""
         self._storing: tuple[mirror.AnySigned, ...] | None = None
         self._direct: tuple[mirror.SignedTarget, mirror.SignedRecord] | None = None
         """The batch that is being stored, if it has taken the shortcut."""
@@ -104,7 +108,7 @@ class Intake:
         self._wanted: next_target.Wanted | None = None
         self._refused: names.Serial | None = None
         self._storing_body: names.Digest | None = None
-        """Digest of the body that is being stored."""
+        """Digest of the document that is being stored."""
         self.patient = False
         """If true, a full disk causes new targets to be rejected until space is free. If false, a full disk is
         fatal.
@@ -117,10 +121,14 @@ class Intake:
         """
         self._runs: objects.Pointer | None = None
         self.in_use = names.Digest("")
-        """The digest of the body that the server runs. That body is kept even if no target names it any more."""
+        """The digest of the document that the server runs. That document is kept even if no target names it any
+        more.
+        """
 
     def hold(self, entitled: Callable[[], bool] = _always) -> None:
-        """Start prefetching the body of the prepared revision. Prefetching pauses while `entitled` returns False."""
+        """Start prefetching the document of the prepared revision. Prefetching pauses while `entitled` returns
+        False.
+        """
         self._holds, self._entitled = True, entitled
         self._prepare(self.content)
 
@@ -303,8 +311,8 @@ class Intake:
     def _store_directly(
         self, record: mirror.SignedRecord, signed: mirror.SignedTarget, chunk: messages.Chunk
     ) -> events.Store | None:
-        """Start storing the next revision if `chunk` is its whole, new and valid body. In every other case, return
-        None, which leaves the offer to the general path.
+        """Start storing the next revision if `chunk` is its whole, new and valid document. In every other case,
+        return None, which leaves the offer to the general path.
         """
         target, held, shelf = signed.content, self.content.target, self.shelf
         digest, size_bytes = record.content.digest, record.content.size_bytes
@@ -347,7 +355,7 @@ class Intake:
     # --- the target's body -----------------------------------------------------------------------------------------
 
     def _match(self, wanted: next_target.Wanted, records: Sequence[mirror.SignedRecord]) -> Sequence[Output]:
-        """Attach the matching revision record to the pending target. The record identifies the body to fetch."""
+        """Attach the matching revision record to the pending target. The record identifies the document to fetch."""
         if wanted.record is not None:
             return ()
         target, digest = wanted.target.content, wanted.target.content.active.digest
@@ -375,12 +383,12 @@ class Intake:
         return self._complete(wanted, record)
 
     def _complete(self, wanted: next_target.Wanted, record: mirror.SignedRecord) -> Sequence[Output]:
-        """Accept the pending target if every body that it needs is already cached."""
+        """Accept the pending target if every document that it needs is already cached."""
         body = self.shelf.get(wanted.digest)
         return () if body is None or wanted.previous is not None else self._take(wanted, record, body)
 
     def piece(self, link: names.LinkId, chunk: messages.Chunk) -> tuple[Output, ...]:
-        """Handle a chunk of a body. A chunk that was not requested is dropped."""
+        """Handle a chunk of a document. A chunk that was not requested is dropped."""
         judge = self._hold(chunk) if self.holding.stage is prepared_body.Stage.COMING else ()
         return (*judge, *self._piece(link, chunk), *self._onwards())
 
@@ -408,7 +416,9 @@ class Intake:
         return self._take(wanted, wanted.record, body)
 
     def _keep_previous(self, wanted: next_target.Wanted, body: bytes) -> Sequence[Output]:
-        """Stage the body of the rollback revision for storing. The target's own body is fetched afterwards."""
+        """Stage the document of the rollback revision for storing. The target's own document is fetched
+        afterwards.
+        """
         assert wanted.previous is not None
         refusal = self._check(body)
         if refusal is not None:
@@ -462,8 +472,8 @@ class Intake:
         return ()
 
     def judged(self, digest: names.Digest, refusal: Refusal | None) -> tuple[Output, ...]:
-        """Handle the result of validating a large body. The result is ignored if that body is no longer the
-        prepared one.
+        """Handle the result of validating a large document. The result is ignored if that document is no longer
+        the prepared one.
         """
         if self._judging is None or self._judging[0] != digest or digest != self.holding.digest:
             return ()
@@ -484,7 +494,7 @@ class Intake:
         return () if pull is None else (events.Send((self._parent,), pull),)
 
     def _prepare(self, content: mirror.Content) -> None:
-        """Start fetching the body of the target's prepared revision, if there is one."""
+        """Start fetching the document of the target's prepared revision, if there is one."""
         if content.target is None:
             return
         pointer = content.target.content.prepared
@@ -590,7 +600,9 @@ class Intake:
         return ()
 
     def _tidy(self, before: names.Digest, after: names.Digest) -> None:
-        """Evict the bodies that are no longer needed. The previous body stays in memory as the base for deltas."""
+        """Evict the documents that are no longer needed. The previous document stays in memory as the base for
+        deltas.
+        """
         previous = next_target.previous(self.content.target, self._newest_target())
         self.shelf.keep(frozenset((before, after, self.holding.digest, self.in_use, *previous)))
 
@@ -608,6 +620,6 @@ class Intake:
             self.holding.gone()
 
     def again(self) -> None:
-        """Retry a rejected target or prepared body, after a `retry` command or a change on this machine."""
+        """Retry a rejected target or prepared document, after a `retry` command or a change on this machine."""
         self._refused = None
         self.holding.again()

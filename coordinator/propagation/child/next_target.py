@@ -111,7 +111,7 @@ def record_of(target: objects.Target, records: Sequence[mirror.SignedRecord]) ->
 
 
 def is_plain_successor(new: objects.Target, record: objects.Record, held: objects.Target) -> bool:
-    """Return whether `new` activates a later revision than `held`, needs no other body, and matches `record`."""
+    """Return whether `new` activates a later revision than `held`, needs no other document, and matches `record`."""
     return (
         new.prepared is None
         and new.unconfirmed is None

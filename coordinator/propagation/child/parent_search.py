@@ -18,7 +18,9 @@ from coordinator.propagation.protocol import events, messages
 from coordinator.support import backoff
 
 DIALLING_S = limits.BACKOFF_BUSY_S + limits.DIAL_TIMEOUT_S + limits.HANDSHAKE_S + limits.SILENT_S
-"""The longest back-off plus the timeouts of a dial and a margin. An attempt that has no result by then is abandoned."""
+"""The longest back-off plus the timeouts of a connection attempt and a margin. An attempt that has no result by
+then is abandoned.
+"""
 _ROUNDS = 8  # after so many doublings the wait has reached its bound
 _ROUNDS_BEFORE_REFERRERS = 3  # a parent that only restarts is often back by then
 
@@ -39,7 +41,7 @@ class Attempt(msgspec.Struct):
     dial: int
     since: float
     link: names.LinkId = names.LinkId(0)
-    """The connection's id, or 0 while the dial is in progress."""
+    """The connection's id, or 0 while the connection attempt is in progress."""
     peer: names.ServerId = names.ServerId("")
     heard: float = 0.0
     receiving_at: float = -math.inf
@@ -63,13 +65,13 @@ class Search:
     """The list of parents and the attempts to connect to them."""
 
     def __init__(self, longest_s: float = limits.BACKOFF_CLAMP_MIN_S) -> None:
-        """Start without parents. `longest_s` is the maximum back-off before a dial."""
+        """Start without parents. `longest_s` is the maximum back-off before a connection attempt."""
         self._longest_s = longest_s
         self.parents: tuple[events.Parent, ...] = ()
         self.main: Attempt | None = None
         self.candidate: Attempt | None = None
         self.hurry = True
-        """Whether the next dial skips the back-off."""
+        """Whether the next connection attempt skips the back-off."""
         self._candidate_at = 0.0
         self._dials = 0
         self._tried = 0

@@ -43,34 +43,32 @@ _Attempt = parent_search.Attempt
 
 
 class Up(msgspec.Struct, frozen=True):
-    """An output which reports that the child is connected, and the parent knows its serial numbers and its last
-    ack.
-    """
+    """Tells the caller that the child is connected, and the parent knows its serial numbers and its last ack."""
 
     link: names.LinkId
     parent: events.Parent
 
 
 class Down(msgspec.Struct, frozen=True):
-    """An output which reports that the connection to the parent has closed."""
+    """Tells the caller that the connection to the parent has closed."""
 
     reason: str
 
 
 class RaiseBoot(msgspec.Struct, frozen=True):
-    """An output which reports that the parent knows a higher boot counter for this server. The caller must store
-    a counter above `known` and resend the ack.
+    """Tells the caller that the parent knows a higher boot counter for this server. The caller must store a
+    counter above `known` and resend the ack.
     """
 
     known: int
 
 
 class TellAgain(msgspec.Struct, frozen=True):
-    """An output which reports that the parent has missed an ack or a site report. The caller must send it again."""
+    """Tells the caller that the parent has missed an ack or a site report. The caller must send it again."""
 
 
 class Freshened(msgspec.Struct, frozen=True):
-    """An output which reports that a newer freshness object has arrived from the coordinator."""
+    """Tells the caller that a newer freshness object has arrived from the coordinator."""
 
     raw: bytes
 

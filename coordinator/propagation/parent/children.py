@@ -108,20 +108,20 @@ class ChildUp(msgspec.Struct, frozen=True):
 
 
 class ChildRemarked(msgspec.Struct, frozen=True):
-    """An output which reports that the warning about a connected child has changed."""
+    """Tells the caller that the warning about a connected child has changed."""
 
     link: names.LinkId
 
 
 class ChildDown(msgspec.Struct, frozen=True):
-    """An output which reports that a child has disconnected. `child` is its last known state."""
+    """Tells the caller that a child has disconnected. `child` is its last known state."""
 
     child: Child
     reason: str
 
 
 class ChildRefused(msgspec.Struct, frozen=True):
-    """An output which reports that a child's connection attempt was denied."""
+    """Tells the caller that a child's connection attempt was denied."""
 
     peer: names.ServerId
     kind: messages.ChildKind
@@ -129,7 +129,7 @@ class ChildRefused(msgspec.Struct, frozen=True):
 
 
 class ChildAck(msgspec.Struct, frozen=True):
-    """An output which reports that a child's own ack has changed."""
+    """Tells the caller that a child's own ack has changed."""
 
     link: names.LinkId
     state: messages.AckState
@@ -151,7 +151,7 @@ class ChildSign(msgspec.Struct, frozen=True):
 
 
 class UpwardOffer(msgspec.Struct, frozen=True):
-    """An output which reports that a child has newer signed objects than this parent, and offers them."""
+    """Tells the caller that a child has newer signed objects than this parent, and offers them."""
 
     link: names.LinkId
     offer: messages.Offer

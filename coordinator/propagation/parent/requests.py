@@ -91,8 +91,8 @@ class Owner(msgspec.Struct, frozen=True):
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """An output which reports that a complete request has arrived. The caller responds with `answer`, or forwards
-    the request with `ask` as `Owner(link, id)`.
+    """Tells the caller that a complete request has arrived. The caller responds with `answer`, or forwards the
+    request with `ask` as `Owner(link, id)`.
     """
 
     link: names.LinkId
@@ -103,7 +103,7 @@ class Asked(msgspec.Struct, frozen=True):
 
 
 class Answered(msgspec.Struct, frozen=True):
-    """An output which reports that a request from this process has finished. `code` is empty on success."""
+    """Tells the caller that a request from this process has finished. `code` is empty on success."""
 
     id: int
     code: str

@@ -187,7 +187,7 @@ class BodyCache:
         return body
 
     def unpack(self, chunk: messages.Chunk, digest: names.Digest, size_bytes: int) -> bytes | None:
-        """Return the body if this one chunk contains all of it and the digest matches. Otherwise return None."""
+        """Return the document if this one chunk contains all of it and the digest matches. Otherwise return None."""
         data = chunk.data
         if chunk.digest != digest or chunk.offset or chunk.total != len(data) or chunk.size != size_bytes:
             return None
