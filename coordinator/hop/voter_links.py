@@ -76,7 +76,9 @@ async def connect(contact: records.Contact, own: link.Own, local_address: str | 
     connection = Connection(reader, writer, own)
     if contact.server_id not in {"", connection.peer.server_id}:
         connection.close()
-        raise errors.IdentityError(f"another server than {contact.server} responds at {contact.address}")
+        raise errors.IdentityError(
+            f"expected {contact.server} at {contact.address}, but a different server responded"
+        )
     return connection
 
 

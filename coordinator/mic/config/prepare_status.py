@@ -26,7 +26,10 @@ _Whom = TypeVar("_Whom")
 
 
 async def ask(ctx: context.RequestContext, prepared: state_state.Prepared) -> None:
-    """Query every connected server that has not reported success, at most once per `LOOK_S`."""
+    """Ask the connected servers whether they have stored the prepared revision, at most once per `LOOK_S`.
+
+    Servers that have already confirmed it are not asked again.
+    """
     known, digest = ctx.component(prepare_answers.Looks), prepared.record.digest
     async with known.turn:
         known.of(digest)

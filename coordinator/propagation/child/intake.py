@@ -121,9 +121,7 @@ class Intake:
         """
         self._runs: objects.Pointer | None = None
         self.in_use = names.Digest("")
-        """The digest of the document that the server runs. That document is kept even if no target names it any
-        more.
-        """
+        """The digest of the running document, which is kept even if no target refers to it."""
 
     def hold(self, entitled: Callable[[], bool] = _always) -> None:
         """Start prefetching the document of the prepared revision. Prefetching pauses while `entitled` returns

@@ -257,7 +257,7 @@ class RaftStore:
     async def _done(self, command: commands.Command) -> port.TxnResult | int:
         if commands.level(command) > self._state.level:
             raise errors.RefusedError(
-                "some members of the store do not support this operation yet (the store is at level "
+                "some members of the store do not support this operation yet (the store's feature level is "
                 f"{self._state.level})",
                 hint="install the new version on all members, and make sure that all of them are online",
             )
