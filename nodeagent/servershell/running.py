@@ -88,8 +88,9 @@ class Running:
         return None if self._kept == before else self._kept
 
     def choose(self, own: objects.Admission | None, now: float) -> bool:
-        """Choose again after the accepted objects or the time have changed. Return whether the timer of an
-        unconfirmed revision starts now.
+        """Decide which revision this server runs, after the configuration has changed or time has passed.
+
+        Return whether the confirmation timer of an unconfirmed revision starts now.
         """
         accepted, self.refused = self._intake.content, None
         begins = accepted.target is not None and self.trial.follow(accepted.target.content, now)

@@ -34,8 +34,9 @@ class QuietRanges:
         self._open.setdefault(wanted, {})[watch] = quiet
 
     def end(self, wanted: Range, watch: object) -> None:
-        """Unregister a watch, and remember the period in which its range did not change. The period is forgotten
-        after watches on many other ranges have ended.
+        """Unregister a watch, and remember between which revisions its key range did not change.
+
+        Only the `REMEMBERED` most recent ranges are kept.
         """
         same = self._open.get(wanted, {})
         quiet = same.pop(watch, None)

@@ -46,9 +46,10 @@ def take_group(
     shared: messages.AckState,
     parts: Parts,
 ) -> tuple[Counted, Parts]:
-    """Record the split acks of servers that have accepted the document `digest`.
+    """Record a group of acks in one pass, if they report that healthy servers have accepted the document `digest`.
 
-    Return the accepted acks by server, and the remaining parts, which the caller must pass to `take`.
+    The acks have `shared` in common, and `parts` holds what differs for each server. Return the recorded acks by
+    server, and the parts that were not recorded, which the caller must pass to `take`.
     """
     usual = split_acks.is_healthy(shared) and shared.level >= _ACCEPTED and shared.digest == digest
     if not usual or ack_bounds.fitting(shared) is not shared:

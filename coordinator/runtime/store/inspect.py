@@ -130,7 +130,8 @@ class StoreAt(msgspec.Struct, frozen=True):
             raise errors.DamagedError(f"the snapshot cannot be used: {inspected.findings[0]}")
         if _has_published_keys(items):
             raise errors.RefusedError(
-                "this system has published keys, and its servers accept older keys only after a recovery",
+                "cannot restore the snapshot: this system publishes keys to its servers, "
+                "and the servers would reject the snapshot's older values",
                 hint=f"run `tiercast store recover --snapshot {shlex.quote(str(file))}` instead",
             )
         return loaded, items, inspected
