@@ -144,7 +144,7 @@ class Drill:
             "keys": {"publish": ["traefik/", "/kv//skydns/"]},
             "sites": {
                 "central": {"type": "master", "domains": ["acme"]},
-                "north": {"type": "communication", "domains": ["branch"]},
+                "north": {"type": "communication", "domains": ["branch"], "heartbeat": "30s"},
             },
             "servers": {name: {"interfaces": {"lan": place.address}} for name, place in PLACES.items()},
             "roles": roles,

@@ -35,13 +35,15 @@ class Connection(asyncio.Protocol):
     def __init__(self, on_message: Callable[[bytes], None]) -> None:
         self.on_message = on_message
         self.on_lost: Callable[[], None] = lambda: None
+        self.pause_s = 0
+        """The additional silence that the peer has announced."""
         self._heard_at = time.monotonic()
         self._buffer = bytearray()
 
     @property
-    def silent_s(self) -> float:
-        """Return the time since the last byte arrived."""
-        return time.monotonic() - self._heard_at
+    def patience_s(self) -> float:
+        """Return how much longer the peer may stay silent before the connection counts as lost."""
+        return self._heard_at + SERVICE.silent_s + self.pause_s - time.monotonic()
 
     def send(self, message: bytes) -> None:
         self.transport.write(framed(message))

@@ -20,7 +20,10 @@ from coordinator.support import backoff, redaction
 from coordinator.trust import signing
 
 RETRY_FIRST_S, RETRY_LIMIT_S = 0.1, 3.0
-RECONSIDER_S = 30.0  # how long a child stays with the coordinator, or with a relay that has no fresh keys
+RECONSIDER_S = 40.0
+"""How long a child stays with the coordinator, or with a relay that has no fresh keys. It exceeds the longest
+`heartbeat` of a site.
+"""
 
 _LOG = logs.Log("keys")
 _FAILURES = (errors.TiercastError, OSError, msgspec.DecodeError, UnicodeDecodeError)
@@ -139,8 +142,11 @@ class Follower:
 
         def take(message: bytes) -> None:
             try:
-                if not scope.cancel_called and (update := self._take(message, route)).wants_ack:
-                    questions.put_nowait(update)
+                if not scope.cancel_called:
+                    update = self._take(message, route)
+                    line.pause_s = update.pause_s
+                    if update.wants_ack:
+                        questions.put_nowait(update)
             except _FAILURES as error:
                 questions.put_nowait(error)
                 line.transport.abort()
@@ -200,7 +206,7 @@ async def _next_question(
     line: connection.Connection, questions: asyncio.Queue[messages.Update | Exception]
 ) -> messages.Update:
     """Return the next update that asks for an ack. Raises the error that ends the connection."""
-    while (left_s := connection.SERVICE.silent_s - line.silent_s) > 0 or not questions.empty():
+    while (left_s := line.patience_s) > 0 or not questions.empty():
         try:
             async with asyncio.timeout(left_s):
                 question = await questions.get()

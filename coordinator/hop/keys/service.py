@@ -46,6 +46,8 @@ class Source(msgspec.Struct, frozen=True):
     the relay on that server.
     """
     current: Callable[[names.SiteName], snapshot.Snapshot | None]
+    pause_s: Callable[[names.SiteName], int] = lambda _site: 0
+    """Returns how much longer than usual a site's connections may stay idle."""
 
 
 class _Child:
@@ -105,8 +107,8 @@ class Service:
                 self._send(child, current, now, must_ack=False)
                 continue
             if start not in frames:  # most children need the same update, so it is encoded only once
-                age_s = current.age_s(now)
-                frames[start] = _frame(known[start], age_s), _frame(known[start], age_s, wants_ack=True)
+                update = self._dated(known[start], site, current.age_s(now))
+                frames[start] = _frame(update), _frame(update, wants_ack=True)
             frame, frame_for_ack = frames[start]
             if child.window.add(len(frame), must_ack=False):
                 frame, child.due = frame_for_ack, _ack_deadline(now, frame)
@@ -251,12 +253,16 @@ class Service:
             else:
                 return
         age_s = 0.0 if child.target is None else child.target.age_s(now)
-        frame = _frame(update, age_s)
+        update = self._dated(update, child.member.site, age_s)
+        frame = _frame(update)
         # The ack of a part without a head triggers the next part.
         if child.window.add(len(frame), must_ack=must_ack or not update.head):
-            frame = _frame(update, age_s, wants_ack=True, wants_servers=child.is_asked and child.is_relay)
+            frame = _frame(update, wants_ack=True, wants_servers=child.is_asked and child.is_relay)
             child.is_asked, child.due = False, _ack_deadline(now, frame)
         child.line.transport.write(frame)
+
+    def _dated(self, update: messages.Update, site: names.SiteName, age_s: float) -> messages.Update:
+        return messages.Update(update.patches, update.head, age_s, pause_s=self._source.pause_s(site))
 
     def _take_ack(self, child: _Child, data: bytes) -> None:
         try:
@@ -274,7 +280,7 @@ class Service:
             for name in of_site & ack.servers.keys():
                 self.stored[name] = ack.servers[name]
         child.window.acknowledge()
-        child.due = self._clock.monotonic() + KEEPALIVE_S
+        child.due = self._clock.monotonic() + KEEPALIVE_S + self._source.pause_s(child.member.site)
         self._send_next(child)
 
     async def report(self, site: names.SiteName) -> dict[names.ServerName, messages.Stored]:
@@ -292,11 +298,9 @@ class Service:
         return {name: self.stored[name] for name in servers if name in self.stored}
 
 
-def _frame(
-    update: messages.Update, age_s: float, *, wants_ack: bool = False, wants_servers: bool = False
-) -> bytes:
+def _frame(update: messages.Update, *, wants_ack: bool = False, wants_servers: bool = False) -> bytes:
     return connection.framed(
-        _ENCODE(messages.Update(update.patches, update.head, age_s, wants_servers, "", wants_ack))
+        _ENCODE(msgspec.structs.replace(update, wants_ack=wants_ack, wants_servers=wants_servers))
     )
 
 

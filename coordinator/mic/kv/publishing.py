@@ -3,6 +3,7 @@ over the sites' connections.
 """
 
 import contextlib
+import itertools
 import sys
 from collections.abc import Iterator
 
@@ -11,12 +12,12 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import errors, limits, names
-from coordinator.config import core_params, model, published_keys
+from coordinator.config import core_params, model, published_keys, site_heartbeat
 from coordinator.hop import link
 from coordinator.hop.keys import service
 from coordinator.mic.request import context
 from coordinator.mic.state import keys
-from coordinator.propagation.keys import hash_tree, messages, origin, sender, snapshot
+from coordinator.propagation.keys import flow, hash_tree, messages, origin, sender, snapshot
 from coordinator.propagation.protocol import objects
 from coordinator.store import port
 
@@ -26,7 +27,7 @@ class Publisher:
 
     def __init__(self, ctx: context.RequestContext, own: link.Own) -> None:
         self._ctx = ctx
-        source = service.Source(lambda: ctx.state.content, self._accepts, self._current)
+        source = service.Source(lambda: ctx.state.content, self._accepts, self._current, self._heartbeat_s)
         self.service = service.Service(source, own, ctx.clock)
         self.origin: origin.Origin | None = None
         self._document: model.Document | None = None
@@ -112,12 +113,15 @@ class Publisher:
             self.sites()
 
     async def _confirm(self) -> None:
-        while True:
+        for turn in itertools.count(1):
             await anyio.sleep(limits.PUBLISHED_CONFIRM_S)
-            if self.origin is not None:
-                self.origin.confirm()
-                for site in self.origin.sites:
+            for site in self.sites():
+                if self.origin is not None and flow.is_confirmed(turn, self._heartbeat_s(site)):
+                    self.origin.confirm(site)
                     self.service.notify(site)
+
+    def _heartbeat_s(self, site: names.SiteName) -> int:
+        return site_heartbeat.interval_s(self._ctx.state.document, site)
 
     async def _follow_store(self, sites: origin.Sites) -> None:
         with contextlib.closing(self._ctx.store.watch(keys.KV)) as watch:

@@ -12,6 +12,13 @@ BURST_UPDATES = 5
 INTERVAL_S = 0.05
 
 
+def is_confirmed(turn: int, heartbeat_s: int) -> bool:
+    """Return whether a site takes part in this round of confirmations. A site with a longer `heartbeat` skips rounds
+    to save traffic.
+    """
+    return turn % max(1, int(heartbeat_s // limits.PUBLISHED_CONFIRM_S)) == 0
+
+
 class Window:
     """Counts what a parent has sent to one child since the child's last ack."""
 

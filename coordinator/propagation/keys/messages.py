@@ -63,6 +63,8 @@ class Update(msgspec.Struct, frozen=True, array_like=True):
     wants_servers: bool = False
     refusal: str = ""
     wants_ack: bool = True
+    pause_s: Annotated[int, msgspec.Meta(ge=0, le=600)] = 0
+    """How much longer than usual the parent may stay silent, because the site has a longer `heartbeat`."""
 
 
 class Ack(msgspec.Struct, frozen=True, array_like=True):

@@ -63,9 +63,9 @@ class Origin:
             site in self.revisions and min(revision, self.revisions[site]) <= stored <= self.revisions[site]
         )
 
-    def confirm(self) -> None:
-        """Have the next snapshots signed again, which tells the sites that their keys are still current."""
-        self._snapshots.clear()
+    def confirm(self, site: names.SiteName) -> None:
+        """Have a site's next snapshot signed again, which tells the site that its keys are still current."""
+        self._snapshots.pop(site, None)
 
     def snapshot(self, site: names.SiteName, signer: "Signer", now: float) -> snapshot.Snapshot | None:
         """Return the current snapshot of a site, or None if nothing is published to it."""

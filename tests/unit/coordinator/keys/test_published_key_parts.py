@@ -127,6 +127,11 @@ def test_frequent_changes_are_combined_and_few_updates_need_an_ack():
     assert window.add(limits.PUBLISHED_PART_BYTES, must_ack=False)
 
 
+@pytest.mark.parametrize(("heartbeat_s", "confirmations"), [(0, 12), (9, 12), (12, 6), (30, 2)])
+def test_a_site_with_a_longer_heartbeat_is_confirmed_less_often(heartbeat_s, confirmations):
+    assert sum(flow.is_confirmed(turn, heartbeat_s) for turn in range(12)) == confirmations
+
+
 def test_a_key_that_only_moves_to_another_prefix_is_not_a_change():
     a, b, c = (hash_tree.Entry(key, b"v", 1, 1, 1) for key in (b"a/1", b"a/2", b"b/1"))
     narrow, wide = {b"a/": hash_tree.build([a, b])}, {b"": hash_tree.build([a, c])}
