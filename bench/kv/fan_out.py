@@ -16,6 +16,7 @@ from bench.store import etcd
 from coordinator.hop import tls_transport
 
 PAUSE_S = 0.05  # between two changes, so that each is measured alone
+WARM_UP = 8  # changes, during which the servers that started before their relay move to it
 IDLE_S = 5.0  # one interval of the periodic confirmations
 _KEY = b"flag"
 
@@ -69,7 +70,9 @@ async def measure(
     The CPU time excludes what the processes use while idle, because a slow run would otherwise look more expensive.
     The group `watchers` is this process, which runs the simulated servers and the writer.
     """
-    await arrivals.time(put)
+    for _ in range(WARM_UP):
+        await arrivals.time(put)
+        await asyncio.sleep(PAUSE_S)
     used, times = load.Used(list({pid for group in pids.values() for pid in group})), []
     pids = {**pids, "watchers": [os.getpid()]}
 

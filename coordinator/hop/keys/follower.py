@@ -20,8 +20,11 @@ from coordinator.support import backoff, redaction
 from coordinator.trust import signing
 
 RETRY_FIRST_S, RETRY_LIMIT_S = 0.1, 3.0
+RETURN_FIRST_S = (
+    1.0  # the first stay with the coordinator is short, because the relay is usually just restarting
+)
 RECONSIDER_S = 40.0
-"""How long a child stays with the coordinator, or with a relay that has no fresh keys. It exceeds the longest
+"""The longest time that a child stays with the coordinator, or with a relay that has no fresh keys. It exceeds the longest
 `heartbeat` of a site.
 """
 
@@ -59,7 +62,7 @@ class Follower:
         self._is_configured = False
         self._scope = anyio.CancelScope()
         self._receiver = receiver.Receiver(None)
-        self._failures = 0
+        self._failures = self._fallbacks = 0
         self._problem = ""
         self.is_connected = False
 
@@ -159,7 +162,7 @@ class Follower:
         try:
             hello = self._receiver.hello(self._route.admission.raw, is_relay=self._servers is not None)
             line.send(msgspec.msgpack.encode(hello))
-            reconsider_at = clock.monotonic() + RECONSIDER_S
+            reconsider_at = clock.monotonic() + self._stay_s(is_fallback=address not in route.preferred)
             while True:
                 update = await _next_question(line, questions)
                 self.is_connected = True
@@ -193,6 +196,15 @@ class Follower:
                 await self._copy.store()
         servers = await self._servers() if update.wants_servers and self._servers else {}
         return messages.Ack((0, 0) if self._copy.current is None else self._copy.current.stored, servers)
+
+    def _stay_s(self, *, is_fallback: bool) -> float:
+        """Count a new connection, and return how long to keep it before trying a better parent."""
+        self._fallbacks = self._fallbacks + 1 if is_fallback else 0
+        return (
+            backoff.delay_s(self._fallbacks - 1, RETURN_FIRST_S, RECONSIDER_S)
+            if is_fallback
+            else RECONSIDER_S
+        )
 
     def _may_improve(self, address: Address, route: Route) -> bool:
         if address not in route.preferred:

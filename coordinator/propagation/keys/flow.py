@@ -43,7 +43,9 @@ class Window:
 
 
 class Pace:
-    """Limits the updates of one site to one per `INTERVAL_S`, after a burst of `BURST_UPDATES` without any delay."""
+    """Paces the updates of one site. A burst of `BURST_UPDATES`, and then one update per `INTERVAL_S`, is sent without
+    any delay. If changes come faster, they are combined into one update per two intervals.
+    """
 
     def __init__(self) -> None:
         self._rested_at = 0.0
@@ -52,4 +54,7 @@ class Pace:
     def reserve(self, now: float) -> float:
         """Reserve the next update, and return the number of seconds until it may be sent."""
         self._rested_at = max(self._rested_at, now) + INTERVAL_S
-        return max(0.0, self._rested_at - BURST_UPDATES * INTERVAL_S - now)
+        delay_s = max(0.0, round(self._rested_at - BURST_UPDATES * INTERVAL_S - now, 3))
+        if delay_s:
+            self._rested_at += INTERVAL_S
+        return delay_s

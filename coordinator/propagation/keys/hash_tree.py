@@ -5,6 +5,7 @@ comparison skips equal subtrees, so both cost about the same in a large tree as 
 """
 
 import hashlib
+import itertools
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
 
@@ -106,21 +107,22 @@ def _changed_leaf(node: Node, changes: Changes) -> Node:
     return Node(hashlib.sha256(b"".join(sorted(hashes.values()))).digest(), size_bytes, (), entries, hashes)
 
 
-def differing_leaves(
-    old: Node, new: Node, first: int = 0, width: int = BUCKETS
-) -> Iterator[tuple[int, Node, Node]]:
-    """Yield each bucket whose content differs, with its old and its new leaf."""
-    if old.digest == new.digest:
-        return
-    if width == 1:
-        yield first, old, new
-        return
-    width //= FAN_OUT
-    for index, pair in enumerate(
-        zip(old.children or _NO_CHILDREN, new.children or _NO_CHILDREN, strict=True)
-    ):
-        if pair[0] is not pair[1]:
-            yield from differing_leaves(*pair, first + index * width, width)
+def differing_leaves(old: Node, new: Node) -> list[tuple[int, Node, Node]]:
+    """Return each bucket whose content differs, in order, with its old and its new leaf."""
+    level, width = [(0, old, new)] if old.digest != new.digest else [], 1
+    while level and width < BUCKETS:
+        level = [
+            (number, before, after)
+            for parent, left, right in level
+            for number, before, after in zip(
+                itertools.count(parent * FAN_OUT),
+                left.children or _NO_CHILDREN,
+                right.children or _NO_CHILDREN,
+            )
+            if before is not after and before.digest != after.digest
+        ]
+        width *= FAN_OUT
+    return level
 
 
 def difference(old: Node, new: Node) -> Iterator[tuple[bytes, Entry | None]]:

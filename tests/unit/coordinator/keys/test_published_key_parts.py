@@ -120,7 +120,8 @@ def test_a_copy_from_writes_that_the_store_has_lost_does_not_count_as_delivered(
 
 def test_frequent_changes_are_combined_and_few_updates_need_an_ack():
     pace, window = flow.Pace(), flow.Window()
-    assert [pace.reserve(100.0) for _ in range(6)] == pytest.approx([0] * 5 + [flow.INTERVAL_S], abs=1e-9)
+    assert [pace.reserve(100.0) for _ in range(6)] == pytest.approx([0] * 5 + [flow.INTERVAL_S])
+    assert pace.reserve(100.0 + flow.INTERVAL_S) == pytest.approx(2 * flow.INTERVAL_S)
     assert pace.reserve(101.0) == 0
     assert [window.add(300, must_ack=False) for _ in range(8)] == [False] * 7 + [True]
     window.acknowledge()
