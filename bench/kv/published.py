@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import functools
 import itertools
+import os
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from typing import Any
@@ -159,6 +160,8 @@ class _Tree:
         )  # opens the connections
         self._on_value = lambda value: lags.append(time.monotonic() - float(value))
         pids, values = [*self._pids["head_office"], *self._pids["sites"]], {}
+        groups = {**self._pids, "watchers": [os.getpid()]}
+        cpu_before_s = {name: fan_out.cpu_s(group) for name, group in groups.items()}
         used, began, numbers = load.Used(pids), time.monotonic(), itertools.count()
 
         async def write(until: float) -> None:
@@ -171,7 +174,10 @@ class _Tree:
             values[f"{name}_half_max_lag_ms"] = max(lags, default=BURST_S / 2) * 1000
             values[f"{name}_half_rss_bytes"] = load.rss_bytes(pids)
             lags.clear()
-        values["changes_per_s"] = next(numbers) / (time.monotonic() - began)
+        took_s = time.monotonic() - began
+        values["changes_per_s"] = next(numbers) / took_s
+        for name, group in groups.items():
+            values[f"{name}_cpu_ms_per_s"] = (fan_out.cpu_s(group) - cpu_before_s[name]) * 1000 / took_s
         return fan_out.figures(f"tiercast, {BURST_PER_S} changes a second to {watchers}", values, used)
 
     async def burst(self) -> list[measures.Measure]:
