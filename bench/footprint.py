@@ -2,6 +2,7 @@
 
 The server runs the programs from its cached configuration and has no other roles. Memory is the proportional set
 size (PSS), which divides each page among the processes that share it. The programs themselves are not counted.
+Other Python processes on the machine take a share of the libraries' pages, which lowers the figures slightly.
 """
 
 import pathlib
@@ -13,6 +14,7 @@ import msgspec
 
 from bench import measures, showing
 from bench.demo import addresses, cleanup, cluster, observe
+from bench.propagation import cpu_load, running_system
 from coordinator import errors
 from coordinator.cli.output import printing
 from coordinator.config import model
@@ -52,7 +54,9 @@ def _measured(programs: int, *, one_node: bool) -> Iterator[measures.Measure]:
         bootstrap.initialise(layout, first, document, clock.SystemClock(), clock.SystemRandom())
         world.start(PLACE.name)
         workers = _ready_workers(layout)
+        load = cpu_load.Watch()
         time.sleep(SETTLED_S)
+        foreign = round(load.foreign(running_system.Stand()), 3)
         helpers = [one.pid for one in cleanup.belonging(layout.root) if cleanup.is_fork_server(one.pid)]
         agent = memory_bytes(world.shells[PLACE.name].pid)
         of_workers, of_helpers = sum(map(memory_bytes, workers)), sum(map(memory_bytes, helpers))
@@ -66,7 +70,7 @@ def _measured(programs: int, *, one_node: bool) -> Iterator[measures.Measure]:
         }
     case = f"{programs} idle programs, {'one worker process' if one_node else 'a worker process each'}"
     for name, value in figures.items():
-        yield measures.Measure(bench="footprint", case=case, figure=name, value=value)
+        yield measures.Measure(bench="footprint", case=case, figure=name, value=value, foreign=foreign)
 
 
 def _document(programs: int, *, one_node: bool) -> model.Document:

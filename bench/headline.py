@@ -101,10 +101,11 @@ def _agents(folder: Folder) -> str:
         row = folder.row(name, tls=tls)
         ratio = row.convergence_ms / folder.row(name, TREE).convergence_ms
         lines.append((title, _ms(row), f"{ratio:.1f}", *_cpu(row)))
-    for system, title in PEERS.items():
+    measured = {result.system for result in folder.read(PRODUCT).revisions}
+    for system in filter(measured.__contains__, PEERS):  # a peer that is not installed has no row
         row = folder.row(PRODUCT, system)
         ratio = row.convergence_ms / folder.row(PRODUCT, TREE).convergence_ms
-        lines.append((title, _ms(row), f"{ratio:.1f}", *_cpu(row)))
+        lines.append((PEERS[system], _ms(row), f"{ratio:.1f}", *_cpu(row)))
     task = _task(folder.row(PRODUCT, tls=True))
     head = (
         f"Delivering {task}",
@@ -113,7 +114,9 @@ def _agents(folder: Folder) -> str:
         "Server CPU per agent",
         "CPU of each agent",
     )
-    return markdown.table(head, lines)
+    machine = folder.read(PRODUCT).where
+    caption = "" if machine is None else f"\n\nThese figures were measured with Python {machine.python}."
+    return markdown.table(head, lines) + caption
 
 
 def _cpu(row: results.Row) -> tuple[str, str]:
