@@ -17,7 +17,15 @@ from coordinator.host import clock, metrics
 from tests.support import fake_mic
 
 CHROMIUM = shutil.which("chromium") or ""
-ARGUMENTS = ["--no-sandbox", "--disable-gpu"]  # without a graphics card, Chromium would emulate one
+DISABLED_FEATURES = (
+    "WebUIOmniboxPopup", "WebUIOmniboxAimPopup",  # each window would render two hidden pages for its address bar
+    # The option replaces Playwright's own, so the features that Playwright disables on Linux follow.
+    "AimEnabled", "AvoidCorsURLLoaderRestartOnRedirect", "AvoidUnnecessaryBeforeUnloadCheckSync",
+    "DestroyProfileOnBrowserClose", "HttpsFirstBalancedModeAutoEnable", "HttpsUpgrades", "LensOverlay", "MediaRouter",
+    "NetworkTimeServiceQuerying", "OptimizationHints", "PaintHolding", "PreconnectToSearch",
+    "SuppressFullscreenFromUnfocusedView", "ThirdPartyStoragePartitioning",
+)  # fmt: skip
+ARGUMENTS = ["--no-sandbox", f"--disable-features={','.join(DISABLED_FEATURES)}"]
 WITHIN_S = 30.0
 """The longest wait for what a page shows or sends, on a busy machine."""
 expect.set_options(timeout=1000 * WITHIN_S)
@@ -132,7 +140,7 @@ async def launched():
 
 @pytest.fixture(scope="module")
 async def shared(anyio_backend):
-    """One browser for all tests of a file, because starting it costs more than most of the tests."""
+    """One browser for all tests of a file saves a start for each test."""
     async with launched() as chromium:
         yield chromium
 
