@@ -60,8 +60,8 @@ async def roll_out_and_abort(person, text):
     changed = text.replace("access_log off;", "access_log on;").encode()
     await page.get_by_label("Files to upload").set_input_files({"name": "c.yaml", "mimeType": "", "buffer": changed})  # fmt: skip
     await page.get_by_role("button", name="Plan").click()
-    await expect(page.get_by_role("row").filter(has_text="reload in place")).to_contain_text("6 roles at 6")
-    await expect(page.locator(".sides .added")).to_contain_text("access_log on;")
+    await expect(page.get_by_role("row").filter(has_text="6 roles at 6")).to_contain_text("reload in place")
+    await expect(page.locator(".sides .added").first).to_contain_text("access_log on;")
     await page.get_by_role("button", name="Prepare").click()
     await page.get_by_role("button", name="Withdraw").click()
     await expect(page.get_by_role("button", name="Withdraw")).to_have_count(0)
