@@ -99,7 +99,9 @@ def _artifacts_exist(ctx: context.RequestContext, proposal: request.Proposal) ->
 
 def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
     record = proposal.running
-    if record is None or record.is_replaceable or proposal.request.options.replace:
+    if record is None or proposal.request.options.replace:
+        return
+    if record.is_replaceable and not proposal.request.prepare_only:
         return
     if proposal.merged is not None:
         if proposal.plan.refusals:
