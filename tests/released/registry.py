@@ -133,6 +133,7 @@ def _tagged(name: str, union: Any) -> Iterator[Format]:
 _MSGPACK: dict[str, Any] = {
     "fork request": effects.Command,
     "published keys head": key_messages.Head,
+    "published keys signed head": key_messages.SignedHead,
     "published keys hello": key_messages.Hello,
     "published keys update": key_messages.Update,
     "published keys ack": key_messages.Ack,

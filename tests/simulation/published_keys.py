@@ -7,7 +7,16 @@ against the store's history.
 import msgspec
 
 from coordinator import errors
-from coordinator.propagation.keys import hash_tree, messages, origin, receiver, records, sender, snapshot
+from coordinator.propagation.keys import (
+    batch_signature,
+    hash_tree,
+    messages,
+    origin,
+    receiver,
+    records,
+    sender,
+    snapshot,
+)
 from coordinator.trust import signing
 from tests.simulation import engine
 
@@ -217,7 +226,7 @@ class World:
         self._mischief.append(of_other_site)
 
     def _whole(self, update):
-        head = messages.HEAD.decode(signing.opened(update.head).payload)
+        head = batch_signature.unverified(update.head)
         every_key = list({key for state in self.history for key in state})
         patches = (
             messages.Patch(prefix, list(self.committed(head.position[1], prefix).values()), every_key, [])

@@ -115,9 +115,10 @@ class Publisher:
     async def _confirm(self) -> None:
         for turn in itertools.count(1):
             await anyio.sleep(limits.PUBLISHED_CONFIRM_S)
-            for site in self.sites():
-                if self.origin is not None and flow.is_confirmed(turn, self._heartbeat_s(site)):
-                    self.origin.confirm(site)
+            due = [site for site in self.sites() if flow.is_confirmed(turn, self._heartbeat_s(site))]
+            if self.origin is not None:
+                self.origin.confirm(due)
+                for site in due:
                     self.service.notify(site)
 
     def _heartbeat_s(self, site: names.SiteName) -> int:

@@ -36,6 +36,17 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
     """The digest of each prefix's tree."""
 
 
+class SignedHead(msgspec.Struct, frozen=True, array_like=True):
+    """An encoded `Head`, with the proof that the coordinator signed it. See `batch_signature`."""
+
+    head: bytes
+    path: Annotated[
+        list[Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]], msgspec.Meta(max_length=32)
+    ]
+    root: bytes
+    """The signed object whose payload is the hash that the path leads to."""
+
+
 class Patch(msgspec.Struct, frozen=True, array_like=True):
     """Changes to one prefix. The buckets in `cleared` are emptied first."""
 
@@ -54,7 +65,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Update(msgspec.Struct, frozen=True, array_like=True):
-    """One part of a change. The last part carries the signed `Head`. An empty update serves as a keepalive."""
+    """One part of a change. The last part carries a `SignedHead`. An empty update serves as a keepalive."""
 
     patches: tuple[Patch, ...] = ()
     head: bytes = b""
@@ -74,6 +85,7 @@ class Ack(msgspec.Struct, frozen=True, array_like=True):
 
 
 HEAD = msgspec.msgpack.Decoder(Head)
+SIGNED_HEAD = msgspec.msgpack.Decoder(SignedHead)
 HELLO = msgspec.msgpack.Decoder(Hello)
 UPDATE = msgspec.msgpack.Decoder(Update)
 ACK = msgspec.msgpack.Decoder(Ack)

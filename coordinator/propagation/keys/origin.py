@@ -1,16 +1,14 @@
 """Turns the store's changes into a signed snapshot for each site, on the active coordinator.
 
 Invariants: a snapshot has exactly the store's keys under its prefixes at its revision. Sites that share a prefix share
-its tree. A head is signed only when a connection needs it.
+its tree. Heads are signed only when a connection needs one, and then all outdated heads are signed together.
 """
 
 from collections.abc import Callable, Iterable, Mapping
 
-import msgspec
-
 from coordinator import names
 from coordinator.config import published_keys
-from coordinator.propagation.keys import hash_tree, messages, snapshot
+from coordinator.propagation.keys import batch_signature, hash_tree, messages, snapshot
 
 Sites = Mapping[names.SiteName, tuple[bytes, ...]]
 
@@ -63,19 +61,23 @@ class Origin:
             site in self.revisions and min(revision, self.revisions[site]) <= stored <= self.revisions[site]
         )
 
-    def confirm(self, site: names.SiteName) -> None:
-        """Have a site's next snapshot signed again, which tells the site that its keys are still current."""
-        self._snapshots.pop(site, None)
+    def confirm(self, sites: Iterable[names.SiteName]) -> None:
+        """Have the next snapshots of these sites signed again, which tells the sites that their keys are current."""
+        for site in sites:
+            self._snapshots.pop(site, None)
 
     def snapshot(self, site: names.SiteName, signer: "Signer", now: float) -> snapshot.Snapshot | None:
         """Return the current snapshot of a site, or None if nothing is published to it."""
         if site not in self._snapshots and site in self.sites:
-            trees = {prefix: self._trees[prefix] for prefix in self.sites[site]}
-            digests = {prefix: tree.digest for prefix, tree in trees.items()}
-            head = messages.Head(signer.next_position(self.revisions[site]), site, digests)
-            signed = signer.sign(messages.KIND, msgspec.msgpack.encode(head))
-            self._snapshots[site] = snapshot.Snapshot(head, signed, trees, now)
+            heads = [self._head(other, signer) for other in self.sites if other not in self._snapshots]
+            for head, signed in zip(heads, batch_signature.sign(heads, signer.sign), strict=True):
+                trees = {prefix: self._trees[prefix] for prefix in head.digests}
+                self._snapshots[head.site] = snapshot.Snapshot(head, signed, trees, now)
         return self._snapshots.get(site)
+
+    def _head(self, site: names.SiteName, signer: "Signer") -> messages.Head:
+        digests = {prefix: self._trees[prefix].digest for prefix in self.sites[site]}
+        return messages.Head(signer.next_position(self.revisions[site]), site, digests)
 
 
 class Signer:

@@ -4,10 +4,8 @@ Invariants: a snapshot is returned only if the coordinator signed exactly its ke
 newer than the current one. The draft outlasts a connection, so an interrupted transfer continues where it stopped.
 """
 
-import msgspec
-
 from coordinator import errors, limits, names
-from coordinator.propagation.keys import messages, snapshot
+from coordinator.propagation.keys import batch_signature, messages, snapshot
 from coordinator.trust import signing
 
 DRAFT_BYTES = 2 * limits.KV_QUOTA_BYTES  # old and new keys together
@@ -42,10 +40,7 @@ class Receiver:
             raise errors.ProtocolError("the parent sent more keys than the store can hold")
         if not update.head:
             return None
-        try:
-            head = messages.HEAD.decode(keyring.verify(update.head, messages.KIND))
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise errors.ProtocolError("the signed description of the keys cannot be read") from error
+        head = batch_signature.verify(update.head, keyring)
         if head.site != site:
             raise errors.ProtocolError(f"the parent sent the keys of site {head.site} (expected {site})")
         if head.position <= self.position:

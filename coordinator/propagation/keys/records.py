@@ -12,8 +12,7 @@ import zlib
 import msgspec
 
 from coordinator import errors
-from coordinator.propagation.keys import hash_tree, history, messages, snapshot
-from coordinator.trust import signing
+from coordinator.propagation.keys import batch_signature, hash_tree, history, messages, snapshot
 
 _SIZE_AND_CHECKSUM = struct.Struct(">II")
 HEADER_BYTES = _SIZE_AND_CHECKSUM.size + 4  # followed by a checksum of its own
@@ -55,8 +54,8 @@ def decode(
     while (body := _body(data, start)) is not None:
         try:
             record = _RECORD.decode(body)
-            head = messages.HEAD.decode(signing.opened(record.head).payload)
-        except (msgspec.DecodeError, UnicodeDecodeError, errors.SignatureError) as error:
+            head = batch_signature.unverified(record.head)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise _damaged(start) from error
         trees = snapshot.matching(snapshot.patched({} if last is None else last.trees, record.patches), head)
         if trees is None:

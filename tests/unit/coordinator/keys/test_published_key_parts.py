@@ -15,7 +15,16 @@ from coordinator.config import model, published_keys
 from coordinator.hop.keys import journal, replica
 from coordinator.host import clock
 from coordinator.mic.keyspace import site_quota
-from coordinator.propagation.keys import flow, hash_tree, origin, receiver, sender, snapshot
+from coordinator.propagation.keys import (
+    batch_signature,
+    flow,
+    hash_tree,
+    messages,
+    origin,
+    receiver,
+    sender,
+    snapshot,
+)
 from nodeagent.servershell import local_keys
 from tests.simulation.published_keys import KEYRING, SIGNER, content
 
@@ -131,6 +140,25 @@ def test_frequent_changes_are_combined_and_few_updates_need_an_ack():
 @pytest.mark.parametrize(("heartbeat_s", "confirmations"), [(0, 12), (9, 12), (12, 6), (30, 2)])
 def test_a_site_with_a_longer_heartbeat_is_confirmed_less_often(heartbeat_s, confirmations):
     assert sum(flow.is_confirmed(turn, heartbeat_s) for turn in range(12)) == confirmations
+
+
+@pytest.mark.parametrize("sites", [1, 2, 3, 11])
+def test_one_signature_covers_the_head_of_each_site_and_no_other_head(sites):
+    heads = [messages.Head((1, 5, 1, number), f"s{number}", {}) for number in range(sites)]
+    signed = batch_signature.sign(heads, SIGNER.sign)
+    assert [batch_signature.verify(raw, KEYRING) for raw in signed] == heads
+    proofs = [messages.SIGNED_HEAD.decode(raw) for raw in signed]
+    assert len({proof.root for proof in proofs}) == 1
+    newer = msgspec.msgpack.encode(messages.Head((1, 6, 1, 0), "s0", {}))
+    for change in (
+        {"head": newer},
+        {"path": [*proofs[0].path, bytes(32)]},
+        {"root": SIGNER.sign("keys", bytes(32))},
+    ):
+        with pytest.raises(errors.SignatureError):
+            batch_signature.verify(
+                msgspec.msgpack.encode(msgspec.structs.replace(proofs[0], **change)), KEYRING
+            )
 
 
 def test_a_key_that_only_moves_to_another_prefix_is_not_a_change():
