@@ -14,7 +14,7 @@ from collections.abc import Iterable
 import msgspec
 
 from coordinator import errors, limits, names, program
-from coordinator.config import expansion
+from coordinator.config import expansion, site_heartbeat
 from coordinator.propagation import mirror
 from coordinator.propagation.child import intake, prepared_body, subscriber
 from coordinator.propagation.parent import authorization, publisher, requests
@@ -347,6 +347,8 @@ class Shell:
         self.crew.plan(placement.nodes(own, expanded))
         outputs += self._through(self.peers.publish(self.content), now)
         outputs += self._through(self.peers.refer(placement.referrals(own, expanded)), now)
+        if own is not None and expanded is not None:
+            self.subscriber.freshness.interval_s = site_heartbeat.interval_s(expanded.document, own.site)
         parents = placement.parents(own, expanded, self._joined)
         return outputs + self._through(self.subscriber.follow(parents, now, unplaced=not self.placed), now)
 

@@ -303,7 +303,9 @@ class Heartbeat(Frame, frozen=True, tag=8):
     numbers: objects.Numbers
     """From a parent, the serial numbers that the child should have. From a child, the numbers that it has."""
     told: int
-    """From a child, the `epoch.seq` of its last ack or the `seq` of its last roll-up. From a parent, 0."""
+    """From a child, the `epoch.seq` of its last ack or the `seq` of its last roll-up. From a parent, the
+    seconds until its next heartbeat if the child belongs to a metered site, and otherwise 0.
+    """
 
 
 class Ask(Frame, frozen=True, tag=9):
