@@ -53,7 +53,11 @@ class Redis:
             "--dir", str(order.directory), "--loglevel", "warning", "--maxclients", str(order.agents + 64),
             "--client-output-buffer-limit", "pubsub 0 0 0", "--tcp-backlog", "1024", "--logfile", "redis-server.log",  # where its stderr goes
         )  # fmt: skip
-        made.servers.append(made.add(SERVER, await programs.start("redis-server", argv, order.directory)))
+        # Clients behind a line have no loopback address. The lines exist only in a private network namespace.
+        more = ("--protected-mode", "no") if order.has_lines else ()
+        made.servers.append(
+            made.add(SERVER, await programs.start("redis-server", (*argv, *more), order.directory))
+        )
         await _flat("redis_clients", port, order, made, str(order.agents))
 
 
