@@ -40,6 +40,7 @@ WRITE_HIGH_BYTES = (
 BULK = (messages.Ask, messages.Answer)
 BULK_BYTES = 2 * limits.ASK_BYTES  # the largest request and its answer at once; above it the peer is too slow
 SMALL_BULK_BYTES = limits.WRITE_BUFFER_BYTES  # over a link without documents
+PACKED_BYTES = 16 * 1024  # a larger offer mostly consists of a body that is already compressed
 UNPACKED_BYTES = 2048  # for the rate limit, so many decompressed bytes count as one more frame
 FRAME_OVERHEAD_BYTES = 64  # Python's overhead per queued frame, which would otherwise make small ones free
 
@@ -218,7 +219,7 @@ class Link(asyncio.Protocol):
         """The batch in which this connection's acks are collected, if any."""
         self._transport: asyncio.Transport
         self.write: Callable[[bytes], None]
-        """The transport's own `write` method, which bypasses all checks."""
+        """Writes an encoded frame without any checks. Unless frames are packed, this is the transport's own method."""
 
     def __repr__(self) -> str:
         return f"Link({self.id})"
@@ -375,6 +376,7 @@ class Link(asyncio.Protocol):
             self._reason = f"lost: {redaction.reason(exc)}" if exc is not None else "closed by the peer"
         self._buffer.clear()
         self._bulk.clear()
+        self.write = self._transport.write  # a cycle would keep the compression streams in memory
         self._drained.set()
         if not self._known.done():
             self._known.set_result(None)
@@ -409,9 +411,7 @@ class Link(asyncio.Protocol):
     def _take_frame(self, payload: bytes | memoryview) -> None:
         self.counters.frames_in += 1
         if payload and payload[0] == packing.MARK:
-            self._unpacker = self._unpacker or packing.Unpacker()
-            payload = self._unpacker.unpack(bytes(payload), self._limit_bytes)
-            self._taken += len(payload) // UNPACKED_BYTES
+            payload = self._unpack(bytes(payload))
         try:
             frame = wire.decode(payload)
         except wire.UnknownFrameError as unknown:
@@ -421,6 +421,20 @@ class Link(asyncio.Protocol):
         self._taken += 1
         if self._taken > self._free:
             self._pace()
+
+    def _unpack(self, payload: bytes) -> bytes:
+        """Decompress a payload. A peer that starts to pack its frames is sent packed frames in return."""
+        if self._unpacker is None:
+            self._unpacker = packing.Unpacker()
+            if self._packer is None:
+                self._packer, self.write = packing.Packer(packing.SMALL_WINDOW_BITS), self._write_packed
+        payload = self._unpacker.unpack(payload, self._limit_bytes)
+        self._taken += len(payload) // UNPACKED_BYTES
+        return payload
+
+    def _write_packed(self, data: bytes) -> None:
+        assert self._packer is not None
+        self._transport.write(self._packer.pack(data) if len(data) <= PACKED_BYTES else data)
 
     def _skip(self, unknown: wire.UnknownFrameError) -> None:
         self.counters.frames_skipped += 1

@@ -105,7 +105,8 @@ def test_frames_go_both_ways_between_peers_who_know_each_other(run: Run, ours: a
 def test_packed_frames_and_a_frame_that_arrives_in_parts(run: Run, ours: authority.Authority) -> None:
     async def main() -> None:
         async with listening(ours) as (server, parent):
-            up = await dial.dial(ADDRESS, server.port, of(ours, "child"), linkends.Recorder())
+            child = linkends.Recorder()
+            up = await dial.dial(ADDRESS, server.port, of(ours, "child"), child)
             encoded = wire.encode(large(1000))
             up.send_packed(encoded)
             up.send(BEAT)
@@ -113,6 +114,10 @@ def test_packed_frames_and_a_frame_that_arrives_in_parts(run: Run, ours: authori
             await parent.until(lambda: len(parent.frames) == 3)
             assert parent.frames == [large(1000), BEAT, large(1000)]
             down = parent.links[0]
+            link.send_to_all([down, down], encoded)
+            await child.until(lambda: len(child.frames) == 2)
+            assert child.frames == [large(1000)] * 2
+            assert up.counters.bytes_in < 200
             assert not down.is_receiving()
             up.write(encoded[:500])
             await linkends.eventually(down.is_receiving)

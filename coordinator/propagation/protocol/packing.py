@@ -1,7 +1,7 @@
-"""Compresses the roll-ups that a site relay sends over one connection. This module does no I/O.
+"""Compresses the frames between a site relay and a remote coordinator. This module does no I/O.
 
-Most of a roll-up is the IDs of the site's servers, which are the same for every revision. All packed frames of a
-connection therefore form one deflate stream, in which a roll-up can refer to the earlier ones. The payload of a packed
+Most of a roll-up is the IDs of the site's servers, and offers and heartbeats also repeat much of the previous
+ones. The packed frames in one direction of a connection therefore form one deflate stream. The payload of a packed
 frame is `MARK`, followed by the stream up to a flush. Only peers with protocol 4 or newer are sent such frames.
 """
 
@@ -12,14 +12,15 @@ from coordinator.propagation.protocol import wire
 
 MARK = 0xC1
 """The first byte of a packed payload. No msgpack value starts with this byte."""
-_RAW_DEFLATE = -zlib.MAX_WBITS
+SMALL_WINDOW_BITS = 12
+"""A window of 4 KiB, which holds a few offers. It needs 32 KiB of memory, and the coordinator has one for each relay."""
 
 
 class Packer:
     """The sending end of one connection's stream."""
 
-    def __init__(self) -> None:
-        self._stream = zlib.compressobj(wbits=_RAW_DEFLATE)
+    def __init__(self, window_bits: int = zlib.MAX_WBITS) -> None:
+        self._stream = zlib.compressobj(wbits=-window_bits, memLevel=window_bits - 7)
 
     def pack(self, encoded: bytes) -> bytes:
         """Return the packed form of a result of `wire.encode`. Every result must be sent, in order."""
@@ -31,7 +32,7 @@ class Unpacker:
     """The receiving end of one connection's stream."""
 
     def __init__(self) -> None:
-        self._stream = zlib.decompressobj(wbits=_RAW_DEFLATE)
+        self._stream = zlib.decompressobj(wbits=-zlib.MAX_WBITS)
 
     def unpack(self, payload: bytes, limit_bytes: int) -> bytes:
         """Return the original of a packed payload. Raises `ProtocolError`."""
