@@ -17,6 +17,7 @@ from coordinator.support import syscalls
 from coordinator.trust import authority, certificates, peers
 
 NO_CHECK_TIME = ssl.VerifyFlags(0x200000)  # X509_V_FLAG_NO_CHECK_TIME; Python has no name for it
+_PAD_CLIENT_HELLO = 0x10  # SSL_OP_TLSEXT_PADDING, a workaround for old load balancers that terminate TLS
 
 
 def server_context(identity: authority.Identity, roots: Iterable[bytes] = ()) -> ssl.SSLContext:
@@ -32,6 +33,7 @@ def client_context(identity: authority.Identity, roots: Iterable[bytes] = ()) ->
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
+    context.options &= ~_PAD_CLIENT_HELLO  # saves 240 bytes of every connection on a slow line
     return _hop_context(context, identity, roots)
 
 
