@@ -166,7 +166,10 @@ async def _measure(
 
 
 async def _idle(settings: Settings) -> list[measures.Measure]:
-    """Count the bytes of an ordinary site and of a site with the longest heartbeat interval at the same time."""
+    """Count the bytes of an ordinary site and of a site with the longest heartbeat interval at the same time.
+
+    The count covers one long interval. It starts between two heartbeats, so that it includes exactly one.
+    """
     longest_s = site_heartbeat.LONGEST_S
     small = msgspec.structs.replace(settings, sites=2, servers=2)
     line = model.Line(settings.lines[0].round_trip_s)
@@ -175,7 +178,7 @@ async def _idle(settings: Settings) -> list[measures.Measure]:
     ) as running:
         await asyncio.sleep(metered_sites.ACTIVE_S + 3 * limits.HEARTBEAT_S)
         before = await running.emulator.ask({})
-        await asyncio.sleep(2 * longest_s)
+        await asyncio.sleep(longest_s)
         after = await running.emulator.ask({})
     return [
         measures.Measure(
@@ -184,7 +187,7 @@ async def _idle(settings: Settings) -> list[measures.Measure]:
             figure="bytes_per_site_and_day",
             value=sum(after[way][site] - before[way][site] for way in ("down", "up"))
             * DAY_S
-            / (2 * longest_s),
+            / longest_s,
         )
         for site, interval_s in enumerate((limits.HEARTBEAT_S, longest_s))
     ]
