@@ -185,9 +185,7 @@ async def _idle(settings: Settings) -> list[measures.Measure]:
             bench="lines",
             case=f"tiercast, idle, heartbeat every {interval_s:g} s; {line}",
             figure="bytes_per_site_and_day",
-            value=sum(after[way][site] - before[way][site] for way in ("down", "up"))
-            * DAY_S
-            / longest_s,
+            value=sum(after[way][site] - before[way][site] for way in ("down", "up")) * DAY_S / longest_s,
         )
         for site, interval_s in enumerate((limits.HEARTBEAT_S, longest_s))
     ]
