@@ -34,8 +34,8 @@ _SEEN = 'trap \'cp "$0/word" "$1/seen"\' HUP; cp "$0/word" "$1/seen"; while :; d
 @click.option("--one-node", is_flag=True, help="Run all programs in one worker process.")
 @printing.output("table", "json")
 def roles(form: str, count: int, *, one_node: bool) -> int:
-    """Measure memory and CPU of a server with idle programs, and the time from `apply` to the program that runs a new
-    parameter.
+    """Measure the memory and CPU time of a server with idle programs, and the time from `apply` until a program
+    runs with a new parameter.
     """
     shown = showing.Showing(form, None, wanted=6)
     return showing.drain(shown, _measured(count, one_node=one_node))
@@ -116,7 +116,7 @@ def _apply(world: cluster.World, count: int, word: str, *, one_node: bool, varia
 
 
 def _change(world: cluster.World, count: int, word: str, *, hot: bool, one_node: bool) -> float:
-    """Milliseconds from the revision to the program that has read it, by the clock of the file system."""
+    """Return the milliseconds from the revision until the program has read it, by the clock of the file system."""
     _apply(world, count, word, one_node=one_node, variable="" if hot else word)
     seen = world.directory(PLACE.name) / "state" / "watched" / "seen"
     until = time.monotonic() + ANSWERS_S

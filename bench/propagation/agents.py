@@ -25,7 +25,7 @@ _READY, _OK = messages.Level.READY, messages.Outcome.OK
 
 
 class Believing(signing.Keyring):
-    """Accepts every signature; checks kind and cluster only."""
+    """A keyring that accepts every signature, and checks only the kind and the cluster of an object."""
 
     def proved(self, envelope: signing.Envelope, kind: str, cluster: names.ClusterId | None = None) -> bytes:
         self._check_place(envelope, kind, cluster)
@@ -70,7 +70,7 @@ class Agent:
         return ()
 
     def perform(self, output: object) -> None:
-        """Handle the outputs that do not concern links."""
+        """Handle the outputs that do not concern connections."""
         match output:
             case subscriber.Up():
                 self._received.linked += 1

@@ -20,7 +20,7 @@ _SIZE = re.compile(r"(\d+)\s*([A-Za-z]*)")
 
 
 class Size(click.ParamType[int]):
-    """A size: `64KiB`, `1MiB`, `1024`."""
+    """Parses a size such as `64KiB`, `1MiB` or `1024`."""
 
     name = "size"
 
@@ -135,7 +135,7 @@ def propagation(
 
 
 def check_sites(servers: int, sites: int) -> None:
-    """Raises `UsageError`."""
+    """Raise `UsageError` if the numbers of servers and sites do not fit together."""
     if servers < sites:
         raise errors.UsageError(
             f"every site needs a server, but there are {servers} servers for {sites} sites",
@@ -144,7 +144,7 @@ def check_sites(servers: int, sites: int) -> None:
 
 
 def check(wish: run.ChangeRequest, chosen: Sequence[running_system.System]) -> None:
-    """Check everything before the run. Raises `UsageError`."""
+    """Check all parameters and resources before the run. Raises `UsageError` if the run is not possible."""
     flat = any(system.flat and not system.missing() for system in chosen)
     descriptors = 4 if wish.mode == roster.FULL else 1  # an agent's cache keeps three open
     checks.check(

@@ -74,7 +74,7 @@ class Home(msgspec.Struct, frozen=True):
         return subscriber.Me(self.identity.cluster, kind, context.role, self.identity.server_id)
 
     def ground(self, context: role.Context) -> driver.DriverEnv:
-        """Return the driver's environment. Servers that share one machine each dial from their own loopback
+        """Return the driver's environment. Servers that share one machine each connect from their own loopback
         address.
         """
         address = context.address

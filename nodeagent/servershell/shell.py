@@ -85,7 +85,9 @@ class Place(msgspec.Struct, frozen=True):
 
 
 def open_book(layout: settings.Layout) -> ledger.Ledger:
-    """Open the server's local configuration cache (the ledger). Raises `DamagedError` or `OSError`."""
+    """Open the server's local configuration cache (the ledger). Raises `DamagedError` if the cache is corrupt,
+    and `OSError` if it cannot be read.
+    """
     return ledger.Ledger(disk.DirectoryDisk(layout.ledger, ledger.OFTEN))
 
 

@@ -21,8 +21,8 @@ COMMAND = "fork-server"
 FORKED, PROCEED = b"f", b"p"
 MESSAGE_BYTES = 32 * 1024  # a command contains four paths
 RESERVE = "_" * 512
-"""A placeholder in the fork server's command line and environment. It reserves the memory in which a worker process
-later writes its own, which contain a node name of at most 255 bytes.
+"""A placeholder in the fork server's command line and environment. It reserves memory for a worker process to
+write its own command line and environment, which contain a worker name of at most 255 bytes.
 """
 
 

@@ -190,7 +190,9 @@ class Follower:
         return update
 
     async def _ack(self, update: messages.Update) -> messages.Ack:
-        """Return what is on disk. If a client may be waiting for the response, store the newest snapshot first."""
+        """Return an ack that says which snapshot is on disk. If a client may be waiting for that ack, store the
+        newest snapshot first.
+        """
         if (self._servers is None or update.wants_servers) and not self._copy.problem:
             with contextlib.suppress(OSError):  # the ack then reports the older revision
                 await self._copy.store()

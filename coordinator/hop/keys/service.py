@@ -74,7 +74,7 @@ class _Child:
 
 
 class Service:
-    """The connections of all children."""
+    """Serves the published keys to all connected children."""
 
     def __init__(self, source: Source, own: link.Own, clock: effects.Clock) -> None:
         self._source, self._own, self._clock = source, own, clock

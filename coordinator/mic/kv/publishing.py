@@ -23,7 +23,7 @@ from coordinator.store import port
 
 
 class Publisher:
-    """The published keys of one leadership term."""
+    """Sends the published keys to the sites during one leadership term."""
 
     def __init__(self, ctx: context.RequestContext, own: link.Own) -> None:
         self._ctx = ctx
@@ -92,7 +92,7 @@ class Publisher:
         return self.origin.snapshot(site, self._signer, ctx.clock.monotonic())
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Send updates of the published keys to the sites until the task is cancelled."""
         try:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._follow_document)

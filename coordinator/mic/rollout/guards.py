@@ -30,7 +30,7 @@ _NEXT_COMMAND = {
 
 
 class Guard(msgspec.Struct, frozen=True):
-    """One check."""
+    """A check that can reject a change before it is committed."""
 
     check: Callable[[context.RequestContext, request.Proposal], None]
     in_plan: str | None = None

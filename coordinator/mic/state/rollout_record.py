@@ -70,7 +70,9 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True):
-    """Releases one revision to a set of servers. The last step makes the revision active everywhere."""
+    """One step of a rollout, which releases a revision to a set of servers. The last step makes the revision
+    active everywhere.
+    """
 
     version: names.Version
     digest: names.Digest
@@ -90,7 +92,7 @@ class Confirmation(msgspec.Struct, frozen=True, array_like=True):
     """The operator's confirmation that `--confirm` asks for."""
 
     state: str = "waiting"
-    """`waiting`, `confirmed` or `reverted`."""
+    """The state of the confirmation: `waiting`, `confirmed` or `reverted`."""
     until: float = 0.0
     """The deadline in wall-clock seconds, or 0 until the first server receives the change."""
     by: str = ""
@@ -108,17 +110,17 @@ class Migration(msgspec.Struct, frozen=True, array_like=True):
     stranded: tuple[names.ServerName, ...] = ()
     """Offline servers that no step waits for."""
     back: bool = False
-    """The migration was aborted and is returning to the document that it started from."""
+    """Whether the migration was aborted and is returning to the document that it started from."""
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
-    """One rollout."""
+    """The stored record of one rollout, with its steps, its progress and its outcome."""
 
     id: str
     author: str
     message: str
     started: float
-    """Wall-clock seconds."""
+    """When the rollout started, as Unix time."""
     base: names.Version
     """The revision that was active before the rollout. An abort restores its document."""
     policy: Policy = Policy()
@@ -134,7 +136,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     previous: names.Version = names.NO_VERSION
     """The revision that was active before the revision of `steps`."""
     activated: bool = False
-    """The revision of `steps` has become the active one."""
+    """Whether the revision that `steps` rolls out has become the active one."""
     rollout: names.RolloutId = names.RolloutId("")
     """The id under which the history lists that revision's rollout."""
     restarts: Mapping[names.ServerId, tuple[str, ...]] = {}
@@ -148,7 +150,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     they disconnected.
     """
     retried: bool = False
-    """An operator retried the current step, so failed servers get time to recover."""
+    """Whether an operator has retried the current step. If so, failed servers get time to recover."""
     confirmation: Confirmation | None = None
     migration: Migration | None = None
     last_revision: int = 0
@@ -167,7 +169,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def version(self) -> names.Version:
-        """The revision of the steps, or the base if a migration has not issued one yet."""
+        """Return the version that the steps roll out, or `base` if a migration has not issued a revision yet."""
         return self.steps[0].version if self.steps else self.base
 
     @property
