@@ -29,7 +29,7 @@ Refusal = prepared_body.Refusal
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """An output which reports that this version was rejected. The server's ack must report the rejection too."""
+    """Tells the caller that this version was rejected. The server's ack must report the rejection too."""
 
     version: names.Version
     digest: names.Digest

@@ -46,7 +46,7 @@ NO_PROOF = Proof()
 
 
 class Opened(msgspec.Struct, frozen=True):
-    """The dial with the number `dial` succeeded, and TLS authenticated the parent as `peer`."""
+    """The connection attempt with the number `dial` succeeded, and TLS authenticated the parent as `peer`."""
 
     dial: int
     link: names.LinkId
@@ -55,7 +55,7 @@ class Opened(msgspec.Struct, frozen=True):
 
 
 class DialFailed(msgspec.Struct, frozen=True):
-    """The dial numbered `dial` failed."""
+    """The connection attempt numbered `dial` failed."""
 
     dial: int
     reason: str
@@ -175,7 +175,7 @@ class Judge(msgspec.Struct, frozen=True):
 
 
 class Accepted(msgspec.Struct, frozen=True):
-    """An output which reports that this version is stored durably and is active, so the caller must run it."""
+    """Tells the caller that this version is stored durably and is active, so the caller must run it."""
 
     version: names.Version
     digest: names.Digest

@@ -202,7 +202,7 @@ class Hello(Frame, frozen=True, tag=1):
     boot: int
     numbers: objects.Numbers
     base: str
-    """The digest of a body that the child can use as the base of a delta, or an empty string."""
+    """The digest of a document that the child can use as the base of a delta, or an empty string."""
     admission: bytes
     """The child's signed membership record. It is empty if the child is a worker."""
     ack: AckState | None
@@ -234,8 +234,8 @@ class Welcome(Frame, frozen=True, tag=2):
 
 
 class Chunk(Frame, frozen=True, tag=3):
-    """A chunk of a zstd-encoded body. If `base` is set, the encoding is a delta against the body with that
-    digest.
+    """A chunk of a zstd-encoded document. If `base` is set, the encoding is a delta against the document with
+    that digest.
     """
 
     digest: names.Digest
@@ -243,12 +243,14 @@ class Chunk(Frame, frozen=True, tag=3):
     offset: int
     total: int
     size: int
-    """The size of the decoded body in bytes. It is checked against the signed record before memory is allocated."""
+    """The size of the decoded document in bytes. It is checked against the signed record before memory is
+    allocated.
+    """
     data: bytes
 
 
 class Offer(Frame, frozen=True, tag=4):
-    """Signed objects that are newer than the peer's serial numbers. A small body may be included."""
+    """Signed objects that are newer than the peer's serial numbers. A small document may be included."""
 
     objects: tuple[bytes, ...]
     body: Chunk | None
@@ -263,8 +265,8 @@ class Offer(Frame, frozen=True, tag=4):
 
 
 class Pull(Frame, frozen=True, tag=5):
-    """Requests the chunk of the body `digest` at `offset`, as a delta against `base` if the parent can provide
-    one.
+    """Requests the chunk of the document `digest` at `offset`, as a delta against `base` if the parent can
+    provide one.
     """
 
     digest: names.Digest
