@@ -176,7 +176,7 @@ def _txn(state: State, txn: commands.Txn) -> tuple[State, Result]:
     known = _known(state, txn.request)
     if known is not None:
         return state, known
-    succeeded = all(holds(state.keys.get(compare.key), compare) for compare in txn.compare)
+    succeeded = not _overruled(state, txn.compare)
     operations = txn.success if succeeded else txn.failure
     refusal = _refusal(state, operations)
     if refusal is not None:
@@ -295,7 +295,10 @@ OVERRULED: Final = Rejected("overruled", "the conditions of this command no long
 
 
 def _overruled(state: State, guard: Iterable[commands.Compare]) -> bool:
-    return not all(holds(state.keys.get(compare.key), compare) for compare in guard)
+    for compare in guard:  # noqa: SIM110 a generator would cost as much as the condition itself
+        if not holds(state.keys.get(compare.key), compare):
+            return True
+    return False
 
 
 def _grant(state: State, command: commands.LeaseGrant) -> tuple[State, Result]:

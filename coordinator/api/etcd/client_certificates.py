@@ -27,6 +27,8 @@ class ClientCertificates:
         self.required = required
         self._at = ctx
         self._parsed: dict[bytes, peers.PeerIdentity | peers.ProgramIdentity] = {}
+        self._accepted: tuple[object, object] = None, None
+        """The last server that was accepted, and the immutable membership records that it was checked against."""
 
     async def token_id(self, context: Any) -> str:
         """Return the id of the token that the certificate represents, or an empty string for a server's
@@ -67,6 +69,8 @@ class ClientCertificates:
 
     def _check_server(self, shown: peers.PeerIdentity) -> None:
         content, server = self._at.state.content, shown.server_id
+        if self._accepted[0] is shown and self._accepted[1] is content:
+            return
         own = content.admissions.get(server)
         known = own is not None and own.content.state is not objects.AdmissionState.EXPELLED
         if own is None or not known or server in content.trust.content.revoked:
@@ -76,6 +80,7 @@ class ClientCertificates:
                 f"the certificate's key does not match the membership record of server {server}"
             )
         self._check_issuer(shown.issuer, f"server {server}")
+        self._accepted = shown, content
 
     def _check_issuer(self, issuer: str, owner: str) -> None:
         check_issuer(issuer, self._at.state.content.trust.content.roots, owner)

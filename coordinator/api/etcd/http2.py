@@ -175,7 +175,7 @@ class Connection:
             self._events.progressed(stream)
 
     def _send_all_waiting(self) -> None:
-        while self._send_window > 0:
+        while self._blocked and self._send_window > 0:
             stream = next((one for one in self._blocked.values() if one.send_window > 0), None)
             if stream is None:
                 return

@@ -25,6 +25,7 @@ from coordinator.support import rate_limit
 T = TypeVar("T")
 
 TRIES = 8  # of a transaction whose keys are changed by others meanwhile
+LOCAL_WRITES = 256  # at a time without request ids; a change of the configuration may have to wait for them
 MARKER_TTL_S = 900.0  # a request may be repeated for two thirds of this time
 MARKER_RENEWED_S = 300.0
 YIELD_S = 1.0  # longest wait for a change of the configuration; then both go on
@@ -78,7 +79,10 @@ class Keyspace:
         self.acks_updated = -math.inf
         """The monotonic time of the last update of `acks`."""
         self._lock = write_lock.WriteLock()
-        self._slots = anyio.Semaphore(limits.KV_WRITES_UNDER_WAY, fast_acquire=True)
+        self._can_lose_results = self.replica is None or not held.is_alone
+        """Whether a result can be lost on the network, so that each transaction needs a request id for its retries."""
+        slots = limits.KV_WRITES_UNDER_WAY if self._can_lose_results else LOCAL_WRITES
+        self._slots = anyio.Semaphore(slots, fast_acquire=True)
         self._session = 0
         self._number = 0
         self._under_way: set[int] = set()
@@ -226,6 +230,12 @@ class Keyspace:
         failure: Sequence[commands.Operation],
     ) -> port.TxnResult:
         """Commit a transaction, retrying with the same request id until the outcome is known."""
+        if not self._can_lose_results:
+            if not self._office.left_s:
+                raise self._lost(doubtful=False)
+            return await self.store.commit(
+                commands.Txn((self._office.guard, *compare), tuple(success), tuple(failure))
+            )
         if not self._session:
             self._session = await self.store.open_session()
         self._number += 1

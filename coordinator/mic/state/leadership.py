@@ -95,7 +95,8 @@ class Office:
         self._turn = anyio.Lock()
         self._lease = 0
         self._until = 0.0
-        self._alone = True
+        self.is_alone = True
+        """Whether the store has a single member, which no other process can open."""
         self._waiting = anyio.CancelScope()
         """The cancel scope of the current wait for the store."""
 
@@ -126,7 +127,7 @@ class Office:
     async def _hold(self, lease: int, begun: float) -> None:
         self._lease, self._until = lease, begun + ACTS_S
         status = await self._store.status()
-        self._alone = len(status.members) == 1 and not status.shared
+        self.is_alone = len(status.members) == 1 and not status.shared
 
     @functools.cached_property
     def guard(self) -> commands.Compare:
@@ -151,7 +152,7 @@ class Office:
         """Return the seconds for which the lease may be used without another renewal."""
         if self.over:
             return 0.0
-        return math.inf if self._alone else max(0.0, self._until - self._clock.monotonic())
+        return math.inf if self.is_alone else max(0.0, self._until - self._clock.monotonic())
 
     async def renew(self) -> None:
         """Renew the lease. Raises `DeposedError` if it has expired, or any error of the store."""
@@ -166,7 +167,7 @@ class Office:
         """Reacquire a lease that expired while this process was suspended. With a single member, nobody else can
         have held it.
         """
-        if not self._alone:
+        if not self.is_alone:
             self.over = True
             raise DeposedError("the leadership lease of this coordinator has expired")
         lease = await self._store.grant(limits.LEASE_TTL_S)

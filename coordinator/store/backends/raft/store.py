@@ -89,7 +89,7 @@ class RaftStore:
 
     @property
     def _state(self) -> mvcc.State:
-        return self._member.state
+        return self._member.machine.replica.state
 
     async def get(self, key: bytes) -> port.KeyValue | None:
         await self._calls.barrier()
