@@ -8,6 +8,7 @@ data in order, and exactly one `connection_lost`.
 """
 
 import asyncio
+import math
 import socket
 import ssl
 import time
@@ -36,16 +37,19 @@ async def start(
     *,
     server_side: bool,
     response_s: float | None = None,
+    may_reject: bool = True,
 ) -> None:
     """Take over a TCP connection, and return after its handshake. The caller limits the total time.
 
     `response_s` limits each wait for the peer. It excludes the time for which the handshake waits in this process.
+    `may_reject` lets an overloaded server reject a handshake that has waited for longer than Tiercast's own clients do.
     Raises `OSError`, such as `ssl.SSLError`, `BusyError` or `TimeoutError`.
     """
     loop = asyncio.get_running_loop()
     # asyncio leaves this out for a socket that was created without the number of its protocol
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     made = _Transport(tls_session.Session(context, server_side=server_side), protocol, connected, response_s)
+    made.may_reject = may_reject
     try:
         await loop.connect_accepted_socket(lambda: made, connected)
     except BaseException:
@@ -96,7 +100,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
 
     __slots__ = (
         "_above", "_below", "_closing", "_has_sent", "_made", "_problem", "_queued", "_response_s", "_session", "_socket",
-        "_timer", "_turns", "handshake",
+        "_timer", "_turns", "handshake", "may_reject",
     )  # fmt: skip
 
     def __init__(
@@ -114,6 +118,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         self._queued: bytes | None = None
         """The received bytes that wait for this handshake's turn, or None if the handshake is not in the queue."""
         self._has_sent = False
+        self.may_reject = True
         self._above = above
         self._below: asyncio.Transport
         self._made = self._closing = False
@@ -207,7 +212,8 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
             queue.add_started(self)
         elif self._session.tls.server_side:
             source = connection_limit.of_one(self._socket.getpeername()[0])
-            queue.add_new(self, source, time.monotonic() - tcp.waited_s(self._socket))
+            since = time.monotonic() - tcp.waited_s(self._socket) if self.may_reject else math.inf
+            queue.add_new(self, source, since)
         else:
             queue.add_new(self, "")
 

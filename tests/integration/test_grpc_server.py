@@ -13,6 +13,8 @@ from aetcd.rpc import rpc_pb2, rpc_pb2_grpc
 from coordinator import limits
 from coordinator.api.etcd import grpc_server
 from coordinator.domains import accounts
+from coordinator.hop import handshake_queue
+from coordinator.support import tcp
 from tests.security import test_etcd_strangers as strangers
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
@@ -94,3 +96,12 @@ async def test_a_request_reads_its_token_once(tmp_path, monkeypatch):
         for _ in range(3):
             await rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"a"), metadata=token)
     assert len(reads) == 3
+
+
+async def test_a_handshake_that_has_waited_in_an_overloaded_coordinator_is_not_rejected(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(handshake_queue, "OVERLOAD", 1)
+    monkeypatch.setattr(tcp, "waited_s", lambda _connected: 5.0)
+    async with strangers.serving(tmp_path) as served:
+        assert await served.by_grpc() == 0

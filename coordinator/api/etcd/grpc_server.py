@@ -70,11 +70,12 @@ class Server:
         """Serve a client until its connection closes. Raises `OSError` if the TLS handshake fails.
 
         The handshakes are computed in short slices, so that thousands of clients that reconnect after a takeover
-        do not keep this coordinator's store member from sending its heartbeats.
+        do not keep this coordinator's store member from sending its heartbeats. No handshake is rejected for having
+        waited, because gRPC clients wait for 20 s and would fail their requests after a rejection.
         """
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         connection = Connection(self, guest)
-        await tls_transport.start(connected, context, connection, server_side=True)
+        await tls_transport.start(connected, context, connection, server_side=True, may_reject=False)
         try:
             await connection.lost.wait()
         finally:
