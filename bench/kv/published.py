@@ -205,6 +205,9 @@ class _Tree:
                 await client.txn(success=batch)
 
         await asyncio.gather(*(write() for _ in range(4)))
+        await client.wait_published(
+            puts[-1].key, 0
+        )  # storing these keys must not count as a cost of the changes
         async with _watching([functools.partial(self._program, 0, f"{site}/0")]):
             return await self._measure(f"one of {count} keys", f"{site}/0", 1, changes)
 
