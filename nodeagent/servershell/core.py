@@ -56,7 +56,9 @@ UNIX_PEER = "process "
 
 
 class Shell:
-    """The state machine. `boot` is the durable counter of this start."""
+    """The state machine of the server agent. `boot` is the durable counter that increases with each start of the
+    agent.
+    """
 
     def __init__(
         self,
@@ -67,8 +69,8 @@ class Shell:
         joined: tuple[hop.Parent, ...],
         floor: names.Version = names.NO_VERSION,
     ) -> None:
-        """`joined` holds the addresses from the server's identity, which are tried last and by unassigned
-        servers. `floor` is the previously accepted version, in case its document was lost.
+        """Create the state machine. `joined` holds the addresses from the server's identity, which are tried last
+        and by unassigned servers. `floor` is the previously accepted version, in case its document was lost.
         """
         self.me = me
         self.crew = node_set.Crew()

@@ -127,8 +127,8 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     artifacts: tuple[str, ...] = ()
     """The exact artifact versions in the parameters with which the role is actually running."""
     secrets: tuple[str, ...] = ()
-    """The version and digest (pin) of each secret with which the role is actually running. They are reported only
-    if `health` is empty; see `ack_bounds.PINS`.
+    """The version and digest of each secret with which the role is actually running. They are reported only if
+    `health` is empty; see `ack_bounds.PINS`.
     """
 
 
@@ -186,7 +186,7 @@ class Group(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True):
-    """Base of all frames."""
+    """The base class of all frames."""
 
 
 class Hello(Frame, frozen=True, tag=1):
@@ -196,8 +196,8 @@ class Hello(Frame, frozen=True, tag=1):
     cluster: names.ClusterId
     kind: ChildKind
     name: str
-    """The name of a worker, or the role name of an IC, WS or DC. A server agent sends none, because its
-    membership record has the name.
+    """The name of a worker, or the role name of a site relay, web role or domain centre. A server agent sends
+    none, because its membership record has the name.
     """
     boot: int
     numbers: objects.Numbers
@@ -286,13 +286,13 @@ class Rollup(Frame, frozen=True, tag=7):
     """
 
     seq: int
-    """Increases by one with every roll-up on a connection. After a gap, the parent requests the whole table with
-    `Newest`.
+    """A sequence number that increases by one with every such report on a connection. After a gap, the parent
+    requests the whole table with `Newest`.
     """
     full: bool
     rows: tuple[Row, ...]
     groups: tuple[Group, ...] = ()
-    """Further rows in a compact form, available from protocol 3."""
+    """The states of further servers in a compact form, which is available from protocol 3."""
 
 
 class Heartbeat(Frame, frozen=True, tag=8):
@@ -333,7 +333,7 @@ class Answer(Frame, frozen=True, tag=10):
 
 class Newest(Frame, frozen=True, tag=11):
     """Requests a resynchronisation. A parent responds by offering everything newer than `numbers`. A child
-    responds with its ack or a full roll-up.
+    responds with its ack or a full `Rollup` frame.
     """
 
     numbers: objects.Numbers

@@ -35,7 +35,7 @@ class Unpacker:
         self._stream = zlib.decompressobj(wbits=-zlib.MAX_WBITS)
 
     def unpack(self, payload: bytes, limit_bytes: int) -> bytes:
-        """Return the original of a packed payload. Raises `ProtocolError`."""
+        """Decompress a payload. Raises `ProtocolError` if the payload is invalid."""
         try:
             original = self._stream.decompress(payload[1:], limit_bytes + 1)
         except zlib.error:
