@@ -6,9 +6,10 @@ coordinator and the server agents both use it.
 """
 
 from collections import Counter
+from collections.abc import Collection
 
 from coordinator import names
-from coordinator.config import expansion
+from coordinator.config import expansion, standby
 
 SYSTEM, SITE = "system", "site"
 _PROCESS = "process"
@@ -40,8 +41,15 @@ def to_keep(key: Key, keep: int, keep_per: str) -> int:
     return min(keep, 1) if key[1] and not keep_per else keep
 
 
-def turns(expanded: expansion.Expanded, keep: int, keep_per: str) -> dict[names.ServerName, int]:
-    """Number the servers from 0 so that all servers with the same number can restart together."""
+def turns(
+    expanded: expansion.Expanded, keep: int, keep_per: str, promoted: Collection[names.ServerName] = ()
+) -> dict[names.ServerName, int]:
+    """Number the servers from 0 so that all servers with the same number can restart together.
+
+    The server of an active instance follows the servers of its standbys, unless those run active instances too. The
+    first instance by `order` counts as active, unless another instance is on one of the `promoted` servers.
+    """
+    standbys = _standbys(expanded, frozenset(promoted)) if keep else {}
     on_server = {
         server: Counter(
             key
@@ -49,13 +57,17 @@ def turns(expanded: expansion.Expanded, keep: int, keep_per: str) -> dict[names.
             if role.running
             for key in keys(name_of(expanded, role), role.site or "", keep_per)
         )
-        for server, roles in sorted(expanded.by_server.items())
+        for server, roles in sorted(
+            expanded.by_server.items(), key=lambda item: (item[0] in standbys, item[0])
+        )
     }
     totals = Counter(key for counts in on_server.values() for key in counts.elements())
-    restarting, first_free, result = Counter[tuple[Key, int]](), Counter[Key](), {}
+    restarting, first_free = Counter[tuple[Key, int]](), Counter[Key]()
+    result: dict[names.ServerName, int] = {}
     for server, counts in on_server.items():
         room = {key: totals[key] - to_keep(key, keep, keep_per) for key in counts}
-        turn = max((first_free[key] for key in counts), default=0)
+        after_standbys = (result[other] + 1 for other in standbys.get(server, ()) if other in result)
+        turn = max((0, *after_standbys, *(first_free[key] for key in counts)))
         while any(0 < restarting[key, turn] > room[key] - count for key, count in counts.items()):
             turn += 1
         result[server] = turn
@@ -64,3 +76,15 @@ def turns(expanded: expansion.Expanded, keep: int, keep_per: str) -> dict[names.
             while restarting[key, first_free[key]] >= max(1, room[key]):
                 first_free[key] += 1
     return result
+
+
+def _standbys(
+    expanded: expansion.Expanded, promoted: Collection[names.ServerName]
+) -> dict[names.ServerName, set[names.ServerName]]:
+    """Return, for each server with an active instance, the servers that run the standbys of that instance."""
+    by_active: dict[names.ServerName, set[names.ServerName]] = {}
+    for contest in standby.contests(expanded).values():
+        servers = [instance.server for instance in contest.instances]
+        active = next((server for server in servers[1:] if server in promoted), servers[0])
+        by_active.setdefault(active, set()).update(server for server in servers if server != active)
+    return by_active

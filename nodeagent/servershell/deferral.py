@@ -48,7 +48,7 @@ def schedule(
         revision,
         window.period,
         rollout_settings.zone_name(document, names.SiteName(own.site)),
-        replica_sets.turns(wanted, window.keep, window.keep_per).get(own.name, 0),
+        replica_sets.turns(wanted, window.keep, window.keep_per, window.promoted).get(own.name, 0),
         window.hold.everyone or own.server_id in window.hold.servers,
     )
 

@@ -56,6 +56,16 @@ def document(version="v1", hosts=None, rollout=None, change=lambda _plain: None)
     return builders.bent(build)
 
 
+def with_standby(plain):
+    """Make the two shops of site a a failover group, in which the shop on a1 is preferred."""
+    for order in (1, 2):
+        plain["roles"][f"shopa{order}"] |= {
+            "group": "shops",
+            "order": order,
+            "params": {"standby": ["/bin/shop", "follow"], "synced": ["/bin/true"]},
+        }
+
+
 class Agent:
     """One simulated server."""
 

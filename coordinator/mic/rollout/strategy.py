@@ -89,6 +89,7 @@ def with_steps(
         record,
         steps=(*steps, msgspec.structs.replace(last, servers=(*last.servers, *unlisted))),
         released_offline=(),
+        promoted=windows.promoted(ctx) if policy.window else (),
         restarts=left_over | (replicas.restarts(ctx, difference) if is_gradual else {}),
         already_failing=replicas.already_failing(ctx, difference),
     )

@@ -5,14 +5,15 @@ Each server agent decides when its window is open. `decide` chooses the servers 
 
 from collections.abc import Iterator
 
-from coordinator import errors, names
-from coordinator.config import core_params, expansion, replica_sets, rollout_settings
+from coordinator import errors, limits, names
+from coordinator.config import core_params, expansion, replica_sets, rollout_settings, standby
 from coordinator.config.changes import change_summary, diff
 from coordinator.mic.config import plan
 from coordinator.mic.request import context
 from coordinator.mic.rollout import request
+from coordinator.mic.state import failover
 from coordinator.mic.state.rollout_record import Record
-from coordinator.propagation.protocol import effective, objects
+from coordinator.propagation.protocol import activity, effective, objects
 from coordinator.support import wording
 
 
@@ -25,7 +26,19 @@ def instruction(record: Record, hold: objects.Hold | None = None) -> objects.Win
         "" if record.ignores_window else policy.window,
         0 if record.restarts_together else policy.keep,
     )
-    return objects.Window(period, keep, policy.keep_per, hold or objects.Hold())
+    return objects.Window(period, keep, policy.keep_per, hold or objects.Hold(), record.promoted)
+
+
+def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
+    """Return the servers that run an active instance other than the first instance of its standby set."""
+    states = ctx.component(failover.Board).instances
+    servers = {
+        instance.server
+        for contest in standby.contests(ctx.state.expanded).values()
+        for instance in contest.instances[1:]
+        if states.get((instance.server, instance.role)) == activity.ACTIVE
+    }
+    return tuple(sorted(servers)[: limits.EARLY_SERVERS])
 
 
 def left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ...]]:
@@ -42,7 +55,8 @@ async def turns(ctx: context.RequestContext, record: Record) -> dict[names.Serve
     if window is None or document is None:
         return {}
     return await plan.beside(
-        ctx.state, lambda: replica_sets.turns(expansion.expand(document), window.keep, window.keep_per)
+        ctx.state,
+        lambda: replica_sets.turns(expansion.expand(document), window.keep, window.keep_per, window.promoted),
     )
 
 

@@ -158,6 +158,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     reverted_automatically: bool = False
     ignores_window: bool = False
     """An operator has allowed the remaining servers to restart at any time of day."""
+    promoted: tuple[names.ServerName, ...] = ()
+    """The value of `objects.Window.promoted`. It is fixed when the steps are chosen, so that the turns stay stable."""
 
     @property
     def in_progress(self) -> bool:

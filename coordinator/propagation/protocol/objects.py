@@ -78,6 +78,8 @@ class Window(msgspec.Struct, frozen=True, array_like=True):
     """How many replicas stay up. `config.replica_sets.turns` derives the order of the restarts from it."""
     keep_per: str = ""
     hold: Hold = Hold()
+    promoted: tuple[names.ServerName, ...] = ()
+    """The servers on which a standby has become the active instance. They restart after the other instances."""
 
 
 class Target(msgspec.Struct, frozen=True, array_like=True):

@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from coordinator.apitypes import base, holds, stages
-from coordinator.config import document_keys
+from coordinator.config import document_keys, expansion
 from coordinator.mic.rollout import decide
-from coordinator.mic.state import keys, records, rollout_summaries
+from coordinator.mic.state import failover, keys, records, rollout_summaries
 from coordinator.propagation.protocol import messages
 from coordinator.store import commands
 from tests.support import branches, mic_world
@@ -181,6 +181,16 @@ async def test_waiting_servers_are_held_back(chain, cause):
     await chain.steer("abort")
     await chain.run(10)
     assert (chain.versions(), chain.target.window) == (OLD, None)
+
+
+@pytest.mark.parametrize(("active", "promoted"), [("a1", ()), ("a2", ("a2",))])
+async def test_a_window_names_the_servers_on_which_a_standby_has_taken_over(chain, active, promoted):
+    # The role types of the test world accept no standby commands, so the group bypasses the validation.
+    expanded = expansion.expand(document(change=branches.with_standby))
+    chain.ctx.state = msgspec.structs.replace(chain.ctx.state, expanded=expanded)
+    chain.ctx.component(failover.Board).instances = {(active, f"shop{active}"): "active"}
+    await started(chain, document("v2"), 10, window="22:00-05:00")
+    assert chain.target.window.promoted == promoted
 
 
 async def test_a_window_is_rejected_if_an_affected_server_would_ignore_it(chain):

@@ -80,3 +80,13 @@ def test_the_turns_keep_replicas_up(keep, keep_per, turns):
 
     found = replica_sets.turns(expansion.expand(branches.document(change=without_relays)), keep, keep_per)
     assert "".join(str(found[name]) for name in branches.SERVERS) == turns
+
+
+@pytest.mark.parametrize(
+    ("keep", "keep_per", "promoted", "turns"),
+    [(1, "", (), (1, 0)), (1, "system", (), (1, 0)), (1, "", ("a2",), (0, 1)), (0, "", (), (0, 0))],
+)
+def test_a_standby_takes_its_turn_before_the_active_instance(keep, keep_per, promoted, turns):
+    expanded = expansion.expand(branches.document(change=branches.with_standby))
+    found = replica_sets.turns(expanded, keep, keep_per, promoted)
+    assert (found["a1"], found["a2"]) == turns
