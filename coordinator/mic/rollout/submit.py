@@ -22,7 +22,7 @@ from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import merging, plan_pages
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import engine, guards, request, strategy, transaction
+from coordinator.mic.rollout import engine, guards, request, strategy, transaction, windows
 from coordinator.mic.state import membership, migrations, rollout_record
 from coordinator.support import trace_context, wording
 
@@ -229,6 +229,9 @@ async def _propose(
     # This is not a resolver: it applies to rollbacks too, and a rotation must not be committed after it.
     requested = await secret_pins.pinned(ctx, requested, change.rotation)
     document, merged, policy = requested, None, request.policy_of(change, requested)
+    if change.rotation is not None and not (policy.window or change.options.at_once):
+        # A rotation shows no plan, so it must not end the wait for an earlier change without being asked to.
+        policy = msgspec.structs.replace(policy, window=windows.awaited(ctx))
     record = ctx.state.latest_rollout.in_progress
     if record is not None and _may_merge(record, change, requested):
         try:

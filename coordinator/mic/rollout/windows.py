@@ -48,6 +48,13 @@ def left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ..
     return {server: restarts.get(server, ()) for server in view.asked if view.defers(server)}
 
 
+def awaited(ctx: context.RequestContext) -> str:
+    """Return the daily window for which servers are waiting, or an empty string if no server is waiting for one."""
+    target = ctx.state.content.target
+    window = None if target is None else target.content.window
+    return window.period if window is not None and left_over(ctx) else ""
+
+
 async def turns(ctx: context.RequestContext, record: Record) -> dict[names.ServerName, int]:
     """Return the order in which the servers restart during the maintenance window, as they compute it themselves."""
     window = instruction(record)

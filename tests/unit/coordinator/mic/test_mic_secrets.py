@@ -10,7 +10,7 @@ from coordinator import errors, limits, names
 from coordinator.apitypes import base, holds, people, secrets, servers, views
 from coordinator.config import secret_references
 from coordinator.mic.request import context
-from coordinator.mic.rollout import controller
+from coordinator.mic.rollout import controller, windows
 from coordinator.mic.secrets import records, upkeep
 from coordinator.mic.servers import rotate_keys
 from coordinator.mic.state import chunks, secret_index
@@ -135,6 +135,18 @@ async def test_an_aborted_rotation_is_never_rolled_out_by_a_later_change():
         await system.use()
         assert await system.fetch("n1") == b"one"
         assert (await system.put(b"two"))[1]["version"] == 2
+
+
+@pytest.mark.parametrize(("at_once", "period"), [(False, "22:00-05:00"), (True, None)])
+async def test_a_rotation_does_not_end_the_wait_for_a_maintenance_window(monkeypatch, at_once, period):
+    async with secret_world.running(b"one") as system:
+        ctx = system.at.ctx
+        assert (await system.put(b"two", window="22:00-05:00"))[0] == ""
+        monkeypatch.setattr(windows, "left_over", lambda _ctx: {system.ids["n1"]: ()})
+        await mic_world.until(lambda: ctx.state.latest_rollout.record.activated)
+        assert (await system.put(b"three", at_once=at_once))[0] == ""
+        record = ctx.state.latest_rollout.in_progress
+        assert (record and record.policy.window) == period
 
 
 async def test_a_secret_that_is_used_again_has_its_last_rolled_out_value():
