@@ -62,7 +62,9 @@ class Stage(msgspec.Struct, frozen=True):
     """The state of the stage: `waiting`, `done`, or the state of the rollout if this is the current stage."""
     servers: int
     running: int
-    """The number of the stage's servers that have been told to run the new revision."""
+    """The number of the stage's servers that run the new revision or are starting it. A server that is offline
+    counts only if it has reported the revision.
+    """
     ready: int
     absent: int
     """The number of the stage's servers that are offline or in maintenance."""

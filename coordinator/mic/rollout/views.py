@@ -150,7 +150,7 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
     released = [
         server
         for server in servers
-        if runs and observation.is_released(ctx, record, server) and not known.defers(server)
+        if runs and observation.is_released(ctx, record, server) and _is_updated(known, record, server)
     ]
     online = sum(bool(known.facts[server].links) and server not in known.excused for server in servers)
     return stages.Stage(
@@ -162,6 +162,13 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
         len(step.servers) - online,
         tuple(known.asked[server].name for server in servers[:STAGE_NAMES]),
     )
+
+
+def _is_updated(known: convergence.Convergence, record: Record, server: names.ServerId) -> bool:
+    """Return whether a released server is starting the revision, or has reported that it runs the revision."""
+    facts = known.facts[server]
+    has_started = facts.ack is not None and facts.ack.version >= record.version
+    return has_started or (bool(facts.links) and not known.defers(server))
 
 
 async def look_at_migration(

@@ -138,6 +138,7 @@ async def test_each_site_restarts_in_its_own_night(chain):
     await started(chain, document("v2", rollout={"window": "22:00-05:00"}), 30)
     view = await chain.view()
     assert (chain.versions(), view["waiting_for"], "--now" in view["hint"]) == (OLD, "window", True)
+    assert [(stage["running"], stage["absent"]) for stage in view["stages"]] == [(0, 2)]
     await at_utc(chain, 13)
     assert chain.versions() == "v1 v1 v1 v1 v2 v2"
     await at_utc(chain, 22)
