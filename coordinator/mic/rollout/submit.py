@@ -150,6 +150,8 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         proposal.migration_steps
     )
     lines = strategy.describe(ctx, _record(ctx, proposal), document.document) if is_possible else ""
+    if _opens_window(ctx, proposal):
+        lines = windows.describe_opening(ctx)
     content = await planning.beside(
         document, functools.partial(excerpt.plan, change_plan, full=arguments.full)
     )
@@ -166,6 +168,14 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     if way is not None and proposal.migration_steps:
         planned = await plan_pages.with_steps(ctx, planned, way, full=arguments.full)
     return msgspec.structs.replace(planned, text=_joined(planned.text, lines))
+
+
+def _opens_window(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
+    """Return whether the request repeats the active document with `--now`, which ends the wait for the window."""
+    running = ctx.state.latest_rollout.in_progress
+    return (
+        proposal.is_unchanged and proposal.request.options.at_once and (running is None or running.activated)
+    )
 
 
 def _depends_on_returning(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
@@ -321,7 +331,8 @@ async def _start(txn: transaction.Transaction, proposal: request.Proposal) -> ba
     elif proposal.is_unchanged:
         if running is not None and change.options.replace:
             engine.supersede(txn, running, None)
-        if change.options.at_once and (running is None or running.activated):
+        if _opens_window(ctx, proposal):
+            lines = windows.describe_opening(ctx)
             engine.open_window(txn)
         response = base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True)
     else:

@@ -55,6 +55,14 @@ def awaited(ctx: context.RequestContext) -> str:
     return window.period if window is not None and left_over(ctx) else ""
 
 
+def describe_opening(ctx: context.RequestContext) -> str:
+    """Return the line of a plan that names the servers whose wait `--now` ends, or an empty string if there are none."""
+    if not awaited(ctx):
+        return ""
+    listed = wording.listing(sorted(ctx.master.convergence.asked[server].name for server in left_over(ctx)))
+    return f"with --now, the servers that wait for the maintenance window restart now, in turn: {listed}"
+
+
 async def turns(ctx: context.RequestContext, record: Record) -> dict[names.ServerName, int]:
     """Return the order in which the servers restart during the maintenance window, as they compute it themselves."""
     window = instruction(record)

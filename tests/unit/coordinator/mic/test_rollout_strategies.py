@@ -228,6 +228,8 @@ async def test_now_overrides_the_window(chain, is_repeated):
     await at_utc(chain, 11)
     nightly = document("v2", rollout={"window": "22:00-05:00"})
     await started(chain, nightly, 10)
+    rehearsal = await started(chain, nightly, 4, at_once=True, dry_run=True)
+    assert ("restart now, in turn: a1, a2" in rehearsal["plan_text"], chain.versions()) == (True, OLD)
     await (chain.apply(nightly, at_once=True) if is_repeated else chain.steer("resume", now=True))
     await chain.run(20)
     assert chain.versions() == "v2 v1 v2 v1 v1 v2"
