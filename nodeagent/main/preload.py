@@ -8,10 +8,16 @@ import sys
 import time
 from collections.abc import Iterable
 
+import anyio
+import msgspec
 from cryptography.hazmat.primitives.asymmetric import ed25519
 
+from coordinator import effects
 from coordinator.host import clock, event_loop, procfs
+from nodeagent.basedrole import events
 from nodeagent.main import node
+from nodeagent.roles import process_params
+from nodeagent.supervision import exits, ready_marks, spec
 
 MODULES = (
     "anyio._backends._asyncio",
@@ -22,6 +28,16 @@ MODULES = (
     "nodeagent.roles.process_type",
 )
 """The modules that a worker process would import only after its start."""
+DECODED_TYPES = (
+    effects.Command,
+    effects.ProcessId,
+    events.WantedRole,
+    exits.History,
+    process_params.ProcessParams,
+    ready_marks.Progress,
+    spec.Spec,
+)
+"""The types that a worker process decodes. msgspec analyzes a type on first use, and stores the result in the class."""
 
 
 class LoadedCode:
@@ -55,6 +71,9 @@ def load() -> LoadedCode:
     """Import the modules, and perform the initialization that each worker process would otherwise repeat."""
     for name in MODULES:
         importlib.import_module(name)
+    for decoded in DECODED_TYPES:
+        msgspec.json.Decoder(decoded)
+    _ = anyio.open_signal_receiver  # AnyIO imports its module on first use
     event_loop.factory()
     node.role_entry_points()
     procfs.boot_id()
@@ -65,6 +84,8 @@ def load() -> LoadedCode:
     code = LoadedCode([sys.executable, *files], sys.path, _start_time())
     gc.collect()
     gc.freeze()  # a collection in a worker process would otherwise write to every object, and so copy it
+    if sys.version_info < (3, 12):  # later versions do not count the references to attribute names
+        sys._clear_type_cache()  # noqa: SLF001 replacing an entry would write to the name that it held
     return code
 
 
