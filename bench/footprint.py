@@ -22,11 +22,14 @@ from coordinator.host import clock, settings
 from coordinator.runtime.server_commands import bootstrap
 from nodeagent.main import control_client
 from nodeagent.servershell import status
+from nodeagent.supervision import fork_client
 
 PLACE = addresses.Place("n1", "branch", "127.0.35.1")
 READY_S = 120.0
 SETTLED_S = 11.0
-"""The wait before the measurement, in which every periodic task of a worker process runs at least once."""
+"""The wait before the first measurement, in which every periodic task of a worker process runs at least once."""
+EXITED_S = fork_client.IDLE_S + 2.0
+"""The wait before the second measurement, in which the server agent stops its idle fork server."""
 
 
 @click.command()
@@ -56,21 +59,28 @@ def _measured(programs: int, *, one_node: bool) -> Iterator[measures.Measure]:
         workers = _ready_workers(layout)
         load = cpu_load.Watch()
         time.sleep(SETTLED_S)
+        early = sum(map(memory_bytes, workers)) + _fork_server_bytes(layout)
+        time.sleep(EXITED_S - SETTLED_S)
         foreign = round(load.foreign(running_system.Stand()), 3)
-        helpers = [one.pid for one in cleanup.belonging(layout.root) if cleanup.is_fork_server(one.pid)]
         agent = memory_bytes(world.shells[PLACE.name].pid)
-        of_workers, of_helpers = sum(map(memory_bytes, workers)), sum(map(memory_bytes, helpers))
+        of_workers, of_helpers = sum(map(memory_bytes, workers)), _fork_server_bytes(layout)
         figures = {
             "agent_bytes": agent,
-            "fork_server_bytes": of_helpers,
             "worker_bytes": of_workers // len(workers),
             "worker_private_bytes": memory_bytes(workers[0], "Private_Dirty"),
             "program_bytes": (of_workers + of_helpers) // programs,
+            "early_program_bytes": early // programs,
             "total_bytes": agent + of_workers + of_helpers,
         }
     case = f"{programs} idle programs, {'one worker process' if one_node else 'a worker process each'}"
     for name, value in figures.items():
         yield measures.Measure(bench="footprint", case=case, figure=name, value=value, foreign=foreign)
+
+
+def _fork_server_bytes(layout: settings.Layout) -> int:
+    """Return the memory of the fork server, or 0 if none is running."""
+    pids = (process.pid for process in cleanup.belonging(layout.root))
+    return sum(map(memory_bytes, filter(cleanup.is_fork_server, pids)))
 
 
 def _document(programs: int, *, one_node: bool) -> model.Document:

@@ -29,10 +29,10 @@ PEERS = {
 }
 MEMORY = {
     "agent_bytes": "The server agent",
-    "fork_server_bytes": "The fork server",
     "worker_bytes": "Each worker process",
     "worker_private_bytes": "The part of a worker process that is not shared",
-    "program_bytes": "Each program, with its share of the fork server",
+    "program_bytes": "Each program",
+    "early_program_bytes": "Each program, with its share of a fork server that is still running",
     "total_bytes": "The whole server",
 }
 

@@ -130,10 +130,10 @@ def _change(world: cluster.World, count: int, word: str, *, hot: bool, one_node:
 
 
 def _idle(world: cluster.World) -> dict[str, float]:
-    """Figures of the server agent, and of its worker processes and their fork server together."""
+    """Figures of the server agent, and of its worker processes together."""
     shell = world.shells[PLACE.name].pid
-    present = (process.pid for process in cleanup.belonging(world.directory(PLACE.name)))
-    nodes = [pid for pid in present if pid != shell and (_is_node(pid) or cleanup.is_fork_server(pid))]
+    present = cleanup.lasting_pids(world.directory(PLACE.name))
+    nodes = [pid for pid in present if pid != shell and _is_node(pid)]
     before = {pid: _cpu_s(pid) for pid in (shell, *nodes)}
     time.sleep(WATCHED_S)
     used = {pid: (_cpu_s(pid) - before[pid]) / WATCHED_S * 1000 for pid in before}

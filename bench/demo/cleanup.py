@@ -33,6 +33,11 @@ def is_fork_server(pid: int) -> bool:
     return False
 
 
+def lasting_pids(directory: pathlib.Path) -> list[int]:
+    """Return the pids that belong to the directory, except those of fork servers, which exit when they are idle."""
+    return [process.pid for process in belonging(directory) if not is_fork_server(process.pid)]
+
+
 def sweep(directory: pathlib.Path) -> int:
     """Kill all processes that belong to the directory until none is left, and return their number. Raises
     `UnseenError` if the expected result is not observed.

@@ -79,7 +79,7 @@ class Coordinators:
         }
 
     def pids(self, member: str) -> list[int]:
-        return [process.pid for process in cleanup.belonging(self._world.directory(member))]
+        return cleanup.lasting_pids(self._world.directory(member))
 
     async def restart(self, member: str) -> None:
         await asyncio.to_thread(self._world.cut_power, [member])

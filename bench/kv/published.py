@@ -92,9 +92,7 @@ class _Tree:
         self._pids = {
             "coordinator": [observe.holder((systems.C1.address, limits.PORT_MIC)).pid],
             "head_office": http.pids(),
-            "sites": [
-                process.pid for relay in relays for process in cleanup.belonging(world.directory(relay.name))
-            ],
+            "sites": [pid for relay in relays for pid in cleanup.lasting_pids(world.directory(relay.name))],
         }
 
     async def _server(self, number: int, verifies: bool, connected: asyncio.Event) -> None:

@@ -71,7 +71,7 @@ class System(Protocol):
 
 
 def _pids(running: cluster.World) -> list[int]:
-    return [process.pid for process in cleanup.belonging(running.directory("c1"))]
+    return cleanup.lasting_pids(running.directory("c1"))
 
 
 @contextlib.asynccontextmanager

@@ -207,6 +207,8 @@ class ServerShell:
                 tasks.start_soon(self._watch_driver)
                 tasks.start_soon(self._failover.run)
                 tasks.start_soon(reaping.run)
+                if self._place.forks is not None:
+                    tasks.start_soon(self._place.forks.close_when_idle)
                 ready()
                 await self._stopped.wait()
                 tasks.cancel_scope.cancel()

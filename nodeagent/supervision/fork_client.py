@@ -22,6 +22,8 @@ from coordinator.support import redaction
 from nodeagent.supervision import fork_protocol, launcher, output
 
 _LOG = logs.Log("servershell")
+IDLE_S = 30.0
+"""The time without a new worker process after which the start of a server is considered complete."""
 
 
 class ForkClient:
@@ -35,9 +37,11 @@ class ForkClient:
         self._directory = directory
         self._server: tuple[subprocess.Popen[bytes], socket.socket] | None = None
         self._one_at_a_time = anyio.Lock()
+        self._requested = anyio.Event()
 
     async def spawn(self, command: effects.Command) -> effects.ProcessId:
         """Start a worker process. Raises `OSError` on failure."""
+        self._requested.set()
         async with self._one_at_a_time:
             with output.appended(command) as log:
                 try:
@@ -52,6 +56,22 @@ class ForkClient:
                         reason=redaction.reason(problem),
                     )
             return self._processes.spawn(command)
+
+    async def close_when_idle(self, idle_s: float = IDLE_S) -> None:
+        """Wait until no worker process has been requested for `idle_s`, and then stop the fork server to free its
+        memory.
+
+        This happens only once. A fork server that is needed later keeps running, because worker processes that are
+        added one by one would otherwise share nothing.
+        """
+        while True:
+            self._requested = anyio.Event()
+            with anyio.move_on_after(idle_s):
+                await self._requested.wait()
+            async with self._one_at_a_time:
+                if not self._requested.is_set():
+                    self.close()
+                    return
 
     def close(self) -> None:
         """Stop the fork server. The worker processes keep running."""

@@ -89,6 +89,22 @@ def test_a_forked_worker_has_its_own_identity_and_outlives_the_fork_server(forks
     anyio.run(story)
 
 
+def test_an_idle_fork_server_is_stopped_and_a_later_worker_gets_a_new_one(forks, processes, tmp_path):
+    async def story():
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(forks.close_when_idle, 0.01)  # the time runs out while the worker is starting
+            first = await forks.spawn(command(tmp_path, "first"))
+        assert fork_servers(tmp_path) == []
+        assert processes.alive(first)
+        second = await forks.spawn(command(tmp_path, "second"))
+        assert len(fork_servers(tmp_path)) == 1
+        for worker in (first, second):
+            processes.kill(worker, signal.SIGKILL, group=True)
+            assert (await processes.wait(worker)).status == -signal.SIGKILL
+
+    anyio.run(story)
+
+
 def test_a_worker_is_started_directly_if_the_fork_server_fails(forks, processes, tmp_path, monkeypatch):
     monkeypatch.setattr(forks, "_start_server", lambda: socket.socket(fileno=1_000_000))
     direct = effects.Command(("sh", "-c", "exit 3"), {}, str(tmp_path), str(tmp_path / "direct.log"))
