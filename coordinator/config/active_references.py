@@ -50,7 +50,9 @@ def following(
 
 
 def _to_sets(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Iterator[tuple[str, str]]:
-    """Yield the references to roles of other standby sets, each with the name of the set."""
+    """Yield each reference from the role `placed` to a role in a standby set, together with the name of that set.
+    References within the role's own standby set are skipped.
+    """
     own = standby.name_of(placed) if placed.lease else ""
     for reference in placed.references:
         meant = expanded.roles[references.role_of(reference)]

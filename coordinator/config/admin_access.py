@@ -46,8 +46,8 @@ class Lost(msgspec.Struct, frozen=True):
 
 
 def ways(expanded: expansion.Expanded) -> tuple[Way, ...]:
-    """Return the endpoints in role order: every web server on the master site, and the others that have `admin:
-    true`.
+    """Return the endpoints of the administration API, sorted by the `order` of their roles. Every web server on
+    the master site is such an endpoint. A web server on another site is one only if it has `admin: true`.
     """
     master = document_pair.master_site(expanded)
     result = []

@@ -103,6 +103,8 @@ _SINCE: Mapping[int, Mapping[names.RoleTypeName, tuple[str, ...]]] = {
 
 
 def newer(kind: names.RoleTypeName, params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Return the names in `params` that a server with this protocol version rejects for a core role (rule D13)."""
+    """Return the names of a core role's parameters that are too new for a server with this protocol version (rule
+    D13).
+    """
     unknown = (name for since, table in _SINCE.items() if since > protocol for name in table.get(kind, ()))
     return tuple(name for name in unknown if name in params)

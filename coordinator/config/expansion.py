@@ -49,7 +49,7 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
     lease: str = ""
     """For a role with standbys, how long the active instance may run without contact with the coordinator."""
     second: bool = False
-    """Whether this is the instance on the server that `standby_on` names."""
+    """Whether this is the role's second instance, which runs on the server given in `standby_on`."""
     contest: str = ""
     """For a role with a `lease`, the name of its standby set, in which one instance is active; see `standby`."""
 

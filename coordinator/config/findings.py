@@ -56,7 +56,9 @@ class SharedPath(tuple[str | int, ...]):  # noqa: SLOT001 a tuple cannot have sl
 
 
 Locator = Callable[[Path], tuple[Path, Subject | None]]
-"""Returns the path at which a value is written, and the subject that the given path belongs to."""
+"""A function that takes the path of a value. It returns the path at which the value is written, and the site,
+server or role that the value belongs to.
+"""
 
 
 class _Entry(msgspec.Struct):
@@ -95,8 +97,8 @@ class Findings:
         self.add(Finding(rule, "warning", path, message, hint))
 
     def add(self, finding: Finding, subject: Subject | None = None) -> None:
-        """Add a finding. If the same finding exists for another role or site, count this role or site in the
-        existing finding instead.
+        """Add a validation error or warning. If the same one has already been added for another role or site, no
+        second entry is created; this role or site is added to the existing entry.
         """
         path, located = self._locate(finding.path)
         subject = subject or located
@@ -118,7 +120,9 @@ class Findings:
             entry.subjects.add(subject)
 
     def without_hint(self, path: Path) -> None:
-        """Remove the hints for a path. If the value has a second error, the hints would be misleading."""
+        """Remove the hints from the errors at this path. A hint would be misleading if the value has a second
+        error.
+        """
         for entry in self._errors:
             if entry.finding.path == path:
                 entry.finding = msgspec.structs.replace(entry.finding, hint="")
@@ -126,8 +130,8 @@ class Findings:
     def near(
         self, name: str, known: Collection[str] | Callable[[], Collection[str]], otherwise: str = ""
     ) -> str:
-        """Return a hint like the function `near`, but skip the slow search if the finding is a duplicate or will
-        be dropped.
+        """Return a hint that suggests the most similar known name, as the function `near` does. The slow search
+        is skipped if the error is a duplicate or will be dropped because there are too many.
         """
         self._searches += 1
         if name in self._suggestions and self._searches > 2:

@@ -15,7 +15,7 @@ def absolute(name: str) -> bytes:
 
 
 def outermost(prefixes: Iterable[bytes]) -> tuple[bytes, ...]:
-    """Return the prefixes in order, without those that lie inside another one."""
+    """Return the prefixes in sorted order, omitting each prefix that starts with another one."""
     kept: list[bytes] = []
     for prefix in sorted(prefixes):
         if not kept or not prefix.startswith(kept[-1]):

@@ -36,8 +36,9 @@ _CORE_PORTS = {
 _OF_PROGRAMS = re.compile(
     r"[a-zA-Z]|addr|address|any|hostname|host|int|integer|num|number|port|str|string|text|undefined|unknown"
 )
-"""Words that programs commonly put in such braces: `{port:d}` is a Python format and `{port:number}` is a type. They cause no
-warning if there is no role of that name."""
+"""Matches the words that often follow `{port:` or `{address:` in a program's own syntax. For example, `{port:d}`
+is a Python format and `{port:number}` is a type. Such a word causes no warning if there is no role of that name.
+"""
 _encode = msgspec.json.Encoder().encode
 
 Path = tuple[str | int, ...]

@@ -15,7 +15,9 @@ SYSTEM, SITE = "system", "site"
 _PROCESS = "process"
 
 Key = tuple[str, str]
-"""The name of a replica set, and the site that it is counted in, which is empty for the whole system."""
+"""The name of a replica set, and the site within which its replicas are counted. An empty site means that they
+are counted across the whole system.
+"""
 
 
 def name_of(expanded: expansion.Expanded, role: expansion.PlacedRole) -> str:

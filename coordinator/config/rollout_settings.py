@@ -35,8 +35,8 @@ def check_stage_time(seconds: float) -> None:
 
 
 def check_stages(stages: Sequence[str], *, lenient: bool = False) -> None:
-    """Raise `UsageError` if the stages are invalid regardless of the system. `lenient` allows a stage whose
-    number adds no server.
+    """Raise `UsageError` if the rollout stages would be invalid for any system. With `lenient`, a numeric stage
+    is allowed even if it adds no server to the earlier stages.
     """
     if len(stages) > limits.ROLLOUT_STAGES:
         raise errors.UsageError(

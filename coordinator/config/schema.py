@@ -54,7 +54,9 @@ def json_schema(catalogue: role.Catalogue) -> dict[str, Any]:
 
 
 def _source_components(components: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the parts for `tiercast/2`, in which a parameter may be a variable and a file may be a template."""
+    """Return the schema definitions for `tiercast/2`, in which a parameter may be a variable and a file may be a
+    template.
+    """
     added: dict[str, Any] = {}
     rules = {
         name: [_with_variables(rule, components, added) for rule in components[name]["allOf"]]
@@ -75,7 +77,9 @@ def _source_components(components: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _with_variables(schema: Any, components: Mapping[str, Any], added: dict[str, Any]) -> Any:  # noqa: ANN401 any part of a schema
-    """Copy a schema of parameters so that it accepts `{var:name}` for any value. Referenced parts go to `added`."""
+    """Return a copy of a parameter schema that also accepts `{var:name}` in place of any value. The definitions
+    that the schema refers to are converted too, and are stored in `added`.
+    """
     if not isinstance(schema, dict):
         return schema
     result = {
@@ -101,8 +105,8 @@ def _with_variables(schema: Any, components: Mapping[str, Any], added: dict[str,
 
 
 def _is_described(known: role.RoleType) -> bool:
-    """Return whether msgspec can generate a schema for these parameters. It can decode some types for which it
-    cannot generate one.
+    """Return whether msgspec can generate a JSON Schema for the parameters of this role type. msgspec supports
+    some types only for decoding.
     """
     if pydantic_params.is_model(known.params):
         return False

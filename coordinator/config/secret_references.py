@@ -36,7 +36,9 @@ def may_be_in(body: bytes) -> bool:
 
 
 def are_taken(catalogue: role.Catalogue, type_name: names.RoleTypeName) -> bool:
-    """Return whether roles of this type use secrets. Another type may have its own parameter of the same name."""
+    """Return whether roles of this type use Tiercast's secrets. A type that does not use them may still have an
+    unrelated parameter called `secrets`.
+    """
     return type_name in catalogue and catalogue[type_name].takes_secrets
 
 
@@ -127,7 +129,9 @@ def pinned(
 
 
 def _with_pins(params: Mapping[str, Any], pins: Mapping[str, str]) -> Mapping[str, Any]:
-    """Return one layer of parameters in which only the secrets in `pins` have a pin (version and digest)."""
+    """Return the parameters of one role or template with the pins (version and digest) of its secrets set from
+    `pins`. A secret that is not in `pins` loses its pin.
+    """
     declared = params.get(PARAMETER)
     if not isinstance(declared, dict):
         return params

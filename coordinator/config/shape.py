@@ -82,7 +82,9 @@ def faults(value: Any, kind: Any, path: findings.Path = ()) -> Iterator[Fault]: 
 
 
 def _plain(kind: Any) -> Any:  # noqa: ANN401
-    """Return the type without its names and descriptions, but with its constraints."""
+    """Return the type without `NewType` wrappers and without annotations that only describe it. Constraints are
+    kept.
+    """
     while isinstance(kind, typing.NewType) or _only_described(kind):
         kind = kind.__supertype__ if isinstance(kind, typing.NewType) else typing.get_args(kind)[0]
     return kind
@@ -116,8 +118,8 @@ def _bounded(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # 
 
 
 def _fitting(fault: Fault, kind: Any) -> Fault:  # noqa: ANN401
-    """Replace a hint whose suggestion would violate the constraint. For example, quotes do not make `10` a
-    duration.
+    """Return the error with another hint if the value that its hint suggests would be invalid too. For example,
+    quoting `10` makes it a string, but not a valid duration.
     """
     try:
         msgspec.convert(fault.meant, kind)
@@ -130,7 +132,9 @@ def _fitting(fault: Fault, kind: Any) -> Fault:  # noqa: ANN401
 
 
 def _by_example(fault: Fault, kind: Any, value: object) -> Fault:  # noqa: ANN401
-    """Explain a violated pattern in words, from the examples of the type."""
+    """Reword an error about a value that does not match a regular expression. The new message describes the
+    expected form in words, or shows examples of the type.
+    """
     if not fault.message.startswith(_OF_A_FORM):
         return fault
     metas = [meta for meta in typing.get_args(kind)[1:] if isinstance(meta, msgspec.Meta)]

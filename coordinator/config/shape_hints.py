@@ -39,7 +39,9 @@ _INSTEAD = {
     "site": ("like", "place the role on a server in the `structure` section"),
     "servers": ("domains", "list the servers of a site in the `structure` section"),
 }
-"""For each unknown key, a known key that identifies the kind of map, and the hint for that kind of map."""
+"""Hints for keys that users often write but Tiercast does not know. Each entry has a valid key and the hint. The
+hint applies only to a map in which that valid key is allowed.
+"""
 _MISSING = {
     "schema": "write schema: tiercast/2",
     "general": "write general: {master_domain: NAME}, with a name from `domains`",

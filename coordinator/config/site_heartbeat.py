@@ -28,7 +28,7 @@ def interval_s(document: model.Document, site: names.SiteName) -> int:
 
 
 def intervals_s(expanded: expansion.Expanded) -> Mapping[names.SiteName, int]:
-    """Return the interval of each site that has longer intervals than the default."""
+    """Return the heartbeat interval in seconds of each site whose interval is longer than the default."""
     document = expanded.document
     wanted = {site: seconds for site in document.sites if (seconds := interval_s(document, site))}
     excluded = with_standbys(expanded) if wanted else {}
@@ -36,10 +36,10 @@ def intervals_s(expanded: expansion.Expanded) -> Mapping[names.SiteName, int]:
 
 
 def with_standbys(expanded: expansion.Expanded) -> Mapping[names.SiteName, names.RoleName]:
-    """Return the sites that run an instance of a standby set, each with one such role.
+    """Return the sites that run an instance of a standby set, each with the name of one such role.
 
-    These sites must keep the default. Their relay has to notice the loss of a coordinator quickly, because a lease
-    may depend on reaching the next coordinator.
+    These sites must keep the default heartbeat interval. Their relay has to notice the loss of a coordinator
+    quickly, because a lease may depend on reaching the next coordinator.
     """
     roles = (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds)
     return {placed.site: placed.name for placed in roles if placed.lease and placed.site is not None}

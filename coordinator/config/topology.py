@@ -30,7 +30,7 @@ class Node(msgspec.Struct, frozen=True):
 
 
 class Place(msgspec.Struct, frozen=True):
-    """The site and server of a server in the document."""
+    """A server's name, its site, and the address on which its server agent listens."""
 
     server: names.ServerName
     site: names.SiteName

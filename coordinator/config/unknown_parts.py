@@ -24,7 +24,7 @@ class Doubt(msgspec.Struct, frozen=True):
     sites: frozenset[str]
     """Sites whose roles are not all known."""
     misnamed: frozenset[str]
-    """The sections that lack a name which `structure` refers to."""
+    """The sections, such as `roles`, in which a name that `structure` refers to is not defined."""
     misspelt: Mapping[names.RoleTypeName, Sequence[expansion.PlacedRole]]
     """For each core role type, the roles whose unknown type is probably a misspelling of that core type."""
 

@@ -49,7 +49,7 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class Spot(msgspec.Struct, frozen=True):
-    """The place at which a role runs."""
+    """The site, server and worker process in which a role runs."""
 
     site: names.SiteName
     server: names.ServerName
@@ -143,7 +143,7 @@ def difference(old: model.Document, new: model.Document, catalogue: role.Catalog
 
 
 def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> Difference:
-    """Compare like `difference`, given the expanded documents."""
+    """Return the differences from `old` to `new`, as `difference` does, for documents that are already expanded."""
     old_spots, new_spots = _spots(old), _spots(new)
     before, after = running(old), running(new)
     changes = tuple(

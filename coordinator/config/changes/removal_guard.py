@@ -70,7 +70,9 @@ def _stays(
     new: model.Document,
     staying: set[names.ServerName],
 ) -> bool:
-    """Return whether the site keeps its name, or whether one of its servers remains under another site name."""
+    """Return whether a site still exists in the new document. A site still exists if its name is still there, or
+    if one of its servers now belongs to a site with another name.
+    """
     return site in new.structure or any(server in staying for server in servers)
 
 

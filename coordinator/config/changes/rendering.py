@@ -114,7 +114,9 @@ _Item = TypeVar("_Item")
 
 
 class _Page:
-    """Prints the first lines of each kind within the available bytes, and counts the rest."""
+    """Formats the lists of a plan within a size limit in bytes. Each list shows its first items and says how many
+    more there are.
+    """
 
     def __init__(self, room: int, *, full: bool) -> None:
         self._most = None if full else ROLES
@@ -134,8 +136,8 @@ class _Page:
         things: str,
         size: Callable[[_Item], int] = lambda _: 1,
     ) -> list[str]:
-        """Return one line for each item that fits, and a count of the rest. `size` returns the number of objects
-        that an item represents.
+        """Return one line for each item that fits, followed by a line that says how many were omitted. An item
+        may stand for several objects, such as a group of roles; `size` returns how many.
         """
         lines: list[str] = []
         for item in items[: self._most]:

@@ -144,8 +144,8 @@ def difference(old: object, new: object) -> tuple[str, ...]:
 
 
 def _aligned(value: object, other: object) -> object:
-    """Wrap a file's text in a map if the other version has a mode or owner, so that both versions have the same
-    structure.
+    """Return `value` in the same form as `other`, so that the two versions of a file can be compared. If `other`
+    is a map with a text and a mode or owner, a plain text is wrapped in such a map too.
     """
     if isinstance(value, str) and isinstance(other, Mapping) and isinstance(other.get("text"), str):
         return {"text": value}

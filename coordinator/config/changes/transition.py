@@ -242,7 +242,9 @@ def _override_fault(rule: str, override: model.Override | None, today: dt.date |
 
 
 def _fates(world: _World) -> tuple[AbsentServer, ...]:
-    """Return the outcome for each offline server that is in the target or active document or holds an older one."""
+    """Return what the change means for each offline server. A server is included if it is in the target or the
+    active document, or if it still has an older document.
+    """
     request = set(topology.places(world.target.document))
     request.update(*(topology.places(expanded.document) for _, expanded in world.live[:1]))
     request.update(*(live.servers for live, _ in world.live))

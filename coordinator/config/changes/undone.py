@@ -44,9 +44,10 @@ def places(before: bytes, after: bytes, active: bytes, target: bytes) -> Found:
 
 
 def holding(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place]) -> frozenset[Place]:
-    """Return the paths in `wanted` at which `target` has the same value as `older`.
+    """Return the paths in `wanted` at which the document `target` has the same value as the earlier document
+    `older`.
 
-    If a text has been edited again since then, it is compared line by line.
+    If other lines of a text have been edited since `older`, the text is compared line by line.
     """
     bodies = tuple(_SECTIONS.decode(body) for body in (older, active, target))
     found = set[Place]()
@@ -77,7 +78,7 @@ _Bodies = tuple[Mapping[str, Any], ...]
 
 
 def _names(bodies: _Bodies) -> list[str]:
-    """Return the keys that the change touched and in which the target differs from the active document."""
+    """Return the keys whose values were modified both by the earlier change and by the new document."""
     before, after, active, target = bodies
     keys = before.keys() | after.keys()
     return sorted(
@@ -86,7 +87,11 @@ def _names(bodies: _Bodies) -> list[str]:
 
 
 def _in_section(name: str, bodies: _Bodies) -> Iterator[tuple[Place, bool]]:
-    """Compare a section entry by entry, because most entries of a large map have the same bytes on both sides."""
+    """Yield each path in one section at which the new document reverts (True) or overwrites (False) the earlier
+    change.
+
+    A map is compared entry by entry, because most entries of a large map are unchanged and need not be decoded.
+    """
     raws = [body.get(name) for body in bodies]
     if all(raw is None or bytes(raw).startswith(b"{") for raw in raws):
         entries = tuple({} if raw is None else _SECTIONS.decode(raw) for raw in raws)
@@ -101,7 +106,9 @@ def _plain(raw: msgspec.Raw | None) -> object:
 
 
 def _taken_back(place: Place, values: list[Any]) -> Iterator[tuple[Place, bool]]:
-    """Yield each affected path, and whether it is reverted."""
+    """Yield each path at or below `place` at which the new document reverts (True) or overwrites (False) the
+    earlier change.
+    """
     before, after, active, target = values
     if before == after or active == target:
         return
@@ -116,7 +123,9 @@ def _taken_back(place: Place, values: list[Any]) -> Iterator[tuple[Place, bool]]
 
 
 def _lines_taken_back(values: list[Any]) -> bool:
-    """Return whether the change's lines are reverted in a text or list whose other lines have since been edited."""
+    """Return whether the new document reverts the lines that the earlier change added to or removed from a text
+    or list. Other lines may have been edited since that change.
+    """
     if not (all(isinstance(one, str) for one in values) or all(isinstance(one, list) for one in values)):
         return False
     before, after, active, target = (_lines(value) for value in values)

@@ -70,7 +70,7 @@ class _Shape(msgspec.Struct, eq=False):
 
 
 class _Filled(msgspec.Struct, gc=False):
-    """One role with the filled-in values of its role-specific parameters."""
+    """A generated role, with the parameter values in which its placeholders have been filled in."""
 
     role: layout.Role
     shape: _Shape
@@ -214,9 +214,11 @@ class _Flattener:
         return context.full_names(leaf.keys[0], value) if shape.kind in parameters.PROGRAM_TYPES else value
 
     def _group(self, context: values.Context, shape: _Shape) -> str | None:
-        """Return the role's group name if it differs from the name in the source.
+        """Return the name of the role's group in the flat document, or None if the name in the source stays as it
+        is.
 
-        Standby group names are global, so a group of a site's roles needs a separate name on each site.
+        The names of standby groups are global. A standby group that a site defines therefore needs a different
+        name on each site.
         """
         role, group = context.role, shape.group
         if group is not None and "{" in group:
@@ -241,7 +243,9 @@ class _Flattener:
         }
 
     def _flat_templates(self, filled: list[_Filled]) -> dict[str, model.Template]:
-        """Put into each template the values that more than half of its roles have."""
+        """Return the role templates of the flat document. If more than half of a template's roles have the same
+        value for a parameter, the template gets that value.
+        """
         votes: dict[tuple[str | None, parameters.Keys], list[Any]] = collections.defaultdict(list)
         for item in filled:
             for leaf, value in zip(item.shape.leaves, item.values, strict=True):

@@ -96,7 +96,7 @@ class Server(msgspec.Struct, eq=False):
     site: Site | None = None
     roles: "list[Role]" = []
     selected: "dict[str, Role]" = {}
-    """The copies of roles with `run_on`, by the name under which they are written."""
+    """The roles that a `run_on` selector places on this server, keyed by their name in the source document."""
 
 
 class Role(msgspec.Struct, eq=False):
@@ -162,7 +162,9 @@ def _check_count(things: str, number: int, limit: int, path: Path) -> None:
 
 
 def _copied_bytes(layer: source.SiteTemplate) -> int:
-    """Return the size of the settings that each site copies from a layer, apart from its roles."""
+    """Return the size in bytes of the settings that each site copies from this site template. The roles are not
+    included.
+    """
     servers = [
         server if isinstance(server, str) else msgspec.structs.replace(server, variables={})
         for server in layer.servers.values()
@@ -426,8 +428,8 @@ class _Builder:
                         server.roles.append(role)
 
     def _select(self, definitions: Iterable[Definition], servers: Iterable[Server], *, of_site: bool) -> None:
-        """Generate the copies of the roles with `run_on`. A site's own role replaces a top-level role of the same
-        name.
+        """For each role definition with `run_on`, generate one role on every server that `run_on` selects. If a
+        site and the top level define a role with the same name, the site's definition is used.
         """
         selecting = sorted((d for d in definitions if d.field("run_on") is not None), key=lambda d: d.key)
         if not selecting:

@@ -60,8 +60,9 @@ class Origins:
         return (*server.paths[0], *below)
 
     def _of_site(self, site: layout.Site, below: Path) -> Path:
-        """Return the source path of a value of a site. An error about the whole site concerns its roles, so it
-        points to the most specific layer that has roles.
+        """Return the source path at which one of a site's values is written. If `below` is empty, the error is
+        about the whole site and therefore about its roles. The result is then the most specific layer that
+        defines roles.
         """
         layers = site.blueprint.layers
         if not below:
@@ -81,7 +82,8 @@ class Origins:
         return generated[int(path[3]) - len(listed)].placed_at if len(path) > 3 else server.paths[0]
 
     def _deepest(self, layers: Iterable[Path], below: Path) -> Path:
-        """Return the source path in the layer that contains the longest prefix of `below`. In a tie, the most
+        """Return the source path of a value that any of several layers may define. `below` is the value's path
+        within a layer. The layer that contains the longest prefix of that path is chosen; in a tie, the most
         specific layer wins.
         """
         return (*max(layers, key=lambda layer: self._depth((*layer, *below)) - len(layer)), *below)
@@ -102,7 +104,7 @@ class Origins:
 
 
 def _step(value: object, step: str | int) -> object:
-    """Return a part of a value, or None if the source does not have it."""
+    """Return the field, key or list item `step` of a value in the source document, or None if it is missing."""
     if isinstance(value, msgspec.Struct):
         part = getattr(value, str(step), None)
         return None if part == {} else part

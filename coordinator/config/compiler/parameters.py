@@ -14,7 +14,9 @@ from coordinator.config.compiler import placeholders
 PROGRAM_TYPES = frozenset(references.PROGRAMS)
 """The role types whose commands, environment and files the server fills in."""
 ROLE_NAMES, SERVER_NAME = "start_after", "standby_on"
-"""Parameters of a program that contain short names."""
+"""The parameters of a program that may refer to roles or a server by short name. The compiler replaces each short
+name with the full name.
+"""
 
 Params = Mapping[str, Any]
 Keys = tuple[str, ...]
@@ -77,7 +79,7 @@ def walk(params: Params, keys: Keys = ()) -> Iterator[tuple[Keys, Any]]:
 
 
 def contains(value: object, path: findings.Path) -> int:
-    """Return how many steps of a path exist in plain data."""
+    """Return how many leading components of `path` exist in the nested maps of `value`."""
     for depth, step in enumerate(path):
         if not isinstance(value, dict) or step not in value:
             return depth
@@ -99,8 +101,8 @@ def assigned(params: Params, keys: Keys, value: object) -> dict[str, Any]:
 
 
 def fillers(kind: str, params: Params) -> Iterator[tuple[Keys, Any, placeholders.Filler]]:
-    """Yield each merged parameter value that may contain placeholders, with the component that fills in `{site}`,
-    `{server}` and `{role}`.
+    """Yield the path and the value of each parameter that may contain placeholders. The third item says whether
+    the server or the compiler fills in `{site}`, `{server}` and `{role}` in that value.
     """
     program = kind in PROGRAM_TYPES
     on_server = (

@@ -57,7 +57,9 @@ class Text(msgspec.Struct, frozen=True, eq=False, gc=False):
 
 
 def parse(text: str, filler: Filler) -> Text:
-    """Split a text. Placeholders that are left to the server without a check count as plain text."""
+    """Split a text into plain text and placeholders. A placeholder that the compiler neither fills in nor checks
+    is treated as plain text.
+    """
     pieces: list[str | int] = []
     indexes: dict[Slot, int] = {}
     end = 0

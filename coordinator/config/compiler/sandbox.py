@@ -188,7 +188,9 @@ def _range(*args: int) -> list[int]:
 
 
 class _Metering(visitor.NodeTransformer):
-    """Routes every loop and every value that a template builds, compares or prints through the meter."""
+    """Rewrites a template's syntax tree so that its work is charged to the `Meter`. Every loop is charged, and so
+    is every value that the template builds, compares or prints.
+    """
 
     def generic_visit(self, node: nodes.Node, *args: object, **kwargs: object) -> nodes.Node:
         if isinstance(node, nodes.Extends | nodes.Include | nodes.Import | nodes.FromImport | nodes.Block):

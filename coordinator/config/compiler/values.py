@@ -52,8 +52,8 @@ class Shared:
         return result
 
     def count(self, values: int, path: Callable[[], Path]) -> None:
-        """Count values against the limit before they are filled in or copied. Raises `LimitError` above the
-        limit.
+        """Add `values` to the number of values that the compiler fills in or copies. Call this before doing that
+        work. Raises `LimitError` if the total exceeds the limit.
         """
         self._values += values
         if self._values > VALUES:
@@ -327,7 +327,9 @@ class Context:
 
 
 def subject_of(role: layout.Role) -> findings.Subject:
-    """Return the names that are used to merge this role's errors with the same errors of similar roles."""
+    """Return the site, server and name of a role. With these names, the same error in several similar roles can
+    be merged into one.
+    """
     return findings.Subject(
         role.site.name if role.site else "", role.server.name if role.server else "", role.name
     )

@@ -65,8 +65,9 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def _is_in_use(active: model.Server, goal: model.Server, old: Iterable[tuple[str, str]]) -> bool:
-    """Return whether the active document still uses one of the old addresses. An address that the goal also has
-    counts only if it is the active control address.
+    """Return whether a server still uses one of the addresses in `old`, according to the active document. If the
+    server also has an address in the goal, that address is in use only if the server agent currently listens on
+    it.
     """
     used = {*active.interfaces.values()} - {*goal.interfaces.values()} | {expansion.control_address(active)}
     return any(address in used for _, address in old)
@@ -95,7 +96,9 @@ def _first(changing: Sequence[names.ServerName], total: int, turn: kinds.Turn) -
 
 
 def _old(active: model.Server, goal: model.Server) -> Iterator[tuple[str, str]]:
-    """Yield each address of the active document that the goal lacks, with the interface that replaces it."""
+    """Yield each address that a server has in the active document but gives up in the goal. Each address is
+    paired with the interface whose address replaces it.
+    """
     stays = set(goal.interfaces.values())
     control = expansion.control_interface(goal)
     before = expansion.control_address(active)
@@ -115,7 +118,9 @@ def _old(active: model.Server, goal: model.Server) -> Iterator[tuple[str, str]]:
 def _held(
     turn: kinds.Turn, name: names.ServerName, old: Iterable[tuple[str, str]]
 ) -> Iterator[tuple[str, str]]:
-    """Yield the old addresses that are still current in a document that some server has."""
+    """Yield the items of `old` whose address other servers may still use to reach the server `name`, for example
+    because they still have an older document.
+    """
     known = {
         address
         for live in turn.observed.live
@@ -127,7 +132,9 @@ def _held(
 
 
 def _known(before: model.Server, active: model.Server) -> Iterator[str]:
-    """Yield the addresses that other servers use to connect to this server if they still have the older document."""
+    """Yield the addresses at which a server is contacted by servers that still have an older document. `before`
+    is the server's definition in that older document.
+    """
     yield expansion.control_address(before)
     yield from {*before.interfaces.values()} - {*active.interfaces.values()}
 

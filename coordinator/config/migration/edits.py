@@ -41,7 +41,9 @@ def role_at(
     spot: tuple[names.SiteName, names.ServerName],
     source: model.Document,
 ) -> model.Document:
-    """Place a role on this server only. Missing definitions of the role and the server are taken from `source`."""
+    """Place a role on the site and server given by `spot`, and remove it from every other server. If the document
+    does not define the role or the server, the definition is copied from the document `source`.
+    """
     site, server = spot
     structure = dict(document.structure)
     for other, servers in document.structure.items():
@@ -75,7 +77,9 @@ def placed(
 
 
 def with_site(document: model.Document, site: names.SiteName, active: expansion.Expanded) -> model.Document:
-    """Add an active site and its relays to the document, unless the document already has the site."""
+    """Copy a site and its relays from the active document into `document`, unless `document` already has that
+    site.
+    """
     if site in document.sites:
         return document
     served = {domain for other in document.sites.values() for domain in other.domains}

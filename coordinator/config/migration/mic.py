@@ -80,7 +80,9 @@ def _has(observed: kinds.Observed, wanted: Places) -> bool:
 
 
 def _kept(turn: kinds.Turn, draft: model.Document) -> model.Document:
-    """Return the draft with the coordinator, and everything tied to it, as in the active document."""
+    """Return the draft with the coordinator placed as in the active document. If the goal has another master
+    site, the current master site and its `dc` and `ws` roles are kept too.
+    """
     active, goal = turn.active, turn.goal
     sites, before = topology.places(draft), topology.places(active.document)
     renamed = document_pair.renamed_sites(active, goal, before, topology.places(goal.document))
@@ -117,7 +119,9 @@ def _is_spare(placed: expansion.PlacedRole, active: expansion.Expanded, sites: P
 
 
 def _in_order(draft: model.Document, active: expansion.Expanded) -> model.Document:
-    """Renumber new roles so that they follow the remaining roles that have the same `order` on their site."""
+    """Give a new `dc` or `ws` role a higher `order` if an existing role on its site and in its group has the same
+    `order`.
+    """
     expanded = expansion.expand(draft)
     for kind in (core_params.DC, core_params.WS):
         placed = topology.instances(expanded, kind)

@@ -40,7 +40,9 @@ class _Named(msgspec.Struct):
 
 
 class Reduction(msgspec.Struct, frozen=True):
-    """The parts that were removed from several documents."""
+    """The unaffected roles and servers that were removed from the documents of a migration to make planning
+    faster.
+    """
 
     roles: Mapping[names.RoleName, model.Role] = {}
     lists: Mapping[names.ServerName, tuple[names.RoleName, ...]] = {}
@@ -106,8 +108,8 @@ def _lists(
 
 
 def of(documents: Sequence[model.Document], *, servers_too: bool = False) -> Reduction:
-    """Find the parts that no change between these documents affects. The shared parts are taken from the first
-    document.
+    """Find the roles and servers that are the same in all these documents and can be left out during planning.
+    Their definitions are taken from the first document.
 
     If `servers_too` is set, servers without a core role are removed entirely. Set it only if no server is
     offline, because an offline server may try to reconnect through any other server.
@@ -167,7 +169,9 @@ def _is_same(
 def _spare(
     document: model.Document, placed: Sequence[names.RoleName], needed: frozenset[str], named: _Named
 ) -> Iterator[tuple[names.RoleName, model.Role]]:
-    """Yield the roles that no document-wide rule reads."""
+    """Yield the roles in `placed` that can be left out during planning, because no rule about the whole document
+    depends on them.
+    """
     for name in placed:
         role = document.roles.get(name)
         template = None if role is None else document.templates.get(role.like or "")

@@ -39,7 +39,7 @@ def _led(draft: model.Document) -> frozenset[names.SiteName]:
 
 
 def _with_old_ics(turn: kinds.Turn, draft: model.Document) -> model.Document:
-    """Keep the active relays of each site that would otherwise have none."""
+    """Return the draft with the current relays put back on each site that would otherwise have no relay."""
     led = _led(draft)
     for placed in topology.instances(turn.active, core_params.IC):
         assert placed.server is not None

@@ -36,7 +36,7 @@ def failure(contest: str) -> str:
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Propose the next of the three steps that move each role that has a standby."""
+    """Propose the next step for each moving role that has a `standby` command. Such a move takes three steps."""
     notes: list[str] = []
     gates: list[kinds.Gate] = []
     for name in sorted(turn.active.roles.keys() & turn.goal.roles.keys()):

@@ -67,18 +67,18 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """The outcome that the next step must wait, because some of its preconditions are not met yet."""
+    """A result of `next_step`: the next step must wait, because some of its preconditions are not met yet."""
 
     gates: tuple[kinds.Gate, ...]
     """The preconditions that are not met."""
 
 
 class Done(msgspec.Struct, frozen=True):
-    """The outcome that the migration is complete, because its goal is the active document."""
+    """A result of `next_step`: the migration is complete, because its goal is the active document."""
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """The outcome that the migration cannot continue, because no further step is possible."""
+    """A result of `next_step`: the migration cannot continue, because no further step is possible."""
 
     refusals: tuple[transition.Refusal, ...]
 
@@ -125,7 +125,9 @@ def way(
 def _reduced(
     active: model.Document, goal: model.Document, observed: kinds.Observed
 ) -> tuple[reduction.Reduction, kinds.Observed]:
-    """Return the parts that no live document changes, and the observed state without those parts."""
+    """Return the roles and servers that are the same in all documents of the migration, and the observed state
+    with those roles and servers removed from its documents.
+    """
     held = (observed.live, observed.abandoned)
     documents = (active, goal, *(live.document for some in held for live in some))
     left_out = reduction.of(documents, servers_too=not observed.absent)
@@ -137,8 +139,9 @@ def _reduced(
 
 
 def standing(way: Way, refusals: tuple[transition.Refusal, ...]) -> tuple[transition.Refusal, ...]:
-    """Return why a change is impossible: the rejections that a migration cannot resolve, and the migration's own
-    obstacles.
+    """Return the reasons why a change is impossible even as a migration. They are the rule violations in
+    `refusals` that a migration cannot resolve, followed by the obstacles that were found while the migration was
+    planned.
     """
     rules, (solved,) = {refusal.rule for refusal in way.refusals}, change_rules.IN_STEPS
     unsolved = [one for one in refusals if one.rule in rules and solved not in one.steps]
@@ -284,7 +287,9 @@ def _findings(
 
 
 def _shared(draft: model.Document, goal: model.Document) -> Iterator[transition.Refusal]:
-    """Reject an address that a new server would share with a server that stays until its roles have moved."""
+    """Yield a rejection if a server would take the address of a server that is being removed. The removed server
+    needs its address until its roles have moved.
+    """
     private = networks.private_servers(draft)
     leaving = {
         (private.get(name), address): name

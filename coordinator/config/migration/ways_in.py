@@ -33,8 +33,8 @@ def fact(place: tuple[str, int]) -> str:
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Keep a working admin endpoint until another endpoint has been used. Keep a former address until clients can
-    no longer be using it.
+    """Keep a working admin endpoint in the draft until an administrator has used another endpoint. Also keep
+    listening on a former address for as long as clients may still be using that address.
     """
     made = _kept_open(turn, draft)
     url = turn.observed.facts.get(FOLLOWED)
@@ -45,8 +45,8 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def is_waited_for(gates: Iterable[kinds.Gate]) -> bool:
-    """Return whether the next response to a client that watches the migration would satisfy one of the
-    preconditions.
+    """Return whether one of the preconditions is that the clients watching the migration have learned the new API
+    address. The next response to such a client satisfies that precondition.
     """
     return any(gate.text.startswith(_KNOWN) for gate in gates)
 
@@ -74,7 +74,9 @@ def _kept_open(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def _leaving(turn: kinds.Turn, draft: model.Document, staying: Ways, going: Ways) -> kinds.Proposal:
-    """Propose the draft, on the condition that one of the remaining endpoints has been used."""
+    """Propose the step that removes the admin endpoints in `going`. The step waits until an administrator has
+    used one of the endpoints in `staying`.
+    """
     notes = tuple(f"{way.role} stops listening on {way.url}" for way in going)
     there = (way for way in staying if way.server not in turn.observed.absent)
     if any(turn.observed.facts.get(fact(way.place)) == ANSWERED for way in there):
@@ -111,7 +113,9 @@ def _beside(turn: kinds.Turn, after: expansion.Expanded, old: Ways, new: Ways) -
 def _kept(
     turn: kinds.Turn, draft: model.Document, after: expansion.Expanded, old: expansion.PlacedRole
 ) -> model.Document:
-    """Put this role back into the draft as it currently runs, with the admin API. `after` is the original draft."""
+    """Put the web role `old` back into the draft as it currently runs, and make sure that it serves the admin
+    API. `after` is the expanded draft before this edit.
+    """
     assert old.server is not None
     assert old.site is not None
     active = turn.active.document

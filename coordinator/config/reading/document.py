@@ -218,7 +218,9 @@ def _compiled(
 
 
 def _part_with(parts: Sequence[merge.Part], path: findings.Path) -> merge.Part:
-    """Return the first part that contains the longest prefix of a path."""
+    """Return the parsed text that contains a path. If none contains the whole path, return the first text that
+    contains the longest prefix of it.
+    """
     return max(parts, key=lambda part: part.depth(path))
 
 

@@ -44,7 +44,9 @@ def _filled(value: Any, kind: Any) -> Any:  # noqa: ANN401 any data, any type
 
 
 def _without_notes(kind: Any, value: object) -> Any:  # noqa: ANN401
-    """Return the type without descriptions and names, or None if the type allows null or any value."""
+    """Return the type without its `Annotated` and `NewType` wrappers, or None if the type allows null or any
+    value.
+    """
     while True:
         origin = typing.get_origin(kind)
         if origin is Annotated:

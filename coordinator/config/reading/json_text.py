@@ -48,7 +48,9 @@ def start(text: str) -> int:
 
 
 def has_quoted_keys(text: str, begin: int) -> bool:
-    """Return whether the text is meant as JSON. For example, `{a: 1}` is YAML."""
+    """Return whether the text starts with a quoted key and is therefore meant as JSON. In contrast, `{a: 1}` is
+    YAML.
+    """
     return _QUOTED.match(text, begin) is not None
 
 

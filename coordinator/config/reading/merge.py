@@ -65,7 +65,7 @@ class Part:
         return start
 
     def depth(self, path: findings.Path) -> int:
-        """Return how many steps of a path this text contains."""
+        """Return how many leading components of `path` exist in this text."""
         value: Any = self.value
         for depth, part in enumerate(path):
             inside = (
@@ -112,7 +112,9 @@ def _marked(text: document_stream.Text) -> positions.Mark:
 
 
 def _json_or_yaml(text: document_stream.Text, begin: int) -> Part | None:
-    """Read faulty JSON, or YAML in braces such as JSON with comments. If it is neither, report the JSON error."""
+    """Parse a text that starts with a brace but is not strict JSON. The text may be JSON with errors, or YAML in
+    braces such as JSON with comments. If both parsers fail on a text with quoted keys, report the JSON error.
+    """
     of_json, of_yaml = text.again(), text.again()
     try:
         value, mark = json_text.marked(of_json, begin)
@@ -176,7 +178,9 @@ def _tell_of(
     collector: findings.Findings,
     lost: document_stream.Lost,
 ) -> None:
-    """Report names that a part defines again, up to the limit of findings."""
+    """Report each name that `part` defines although another text has already defined it. Reporting stops at the
+    maximum number of errors.
+    """
     for path in twice[: max(0, limits.FINDINGS - len(lost.parts))]:
         first = next(item for item in parts if item.depth(path) == len(path)).place(path, key=True)
         here = part.place(path, key=True)

@@ -116,7 +116,9 @@ def explained(error: yaml.YAMLError, text: str, lines_before: int) -> Told:
 
 
 def _without_colon(lines: Sequence[str], line: int) -> Told | None:
-    """Detect `key:value` or `key value` on the previous line, which YAML joins with the next key into one text."""
+    """Return an error if the previous line is `key:value` or `key value` instead of `key: value`. YAML would join
+    such a line and the next key into one string.
+    """
     above = next((number for number in range(line - 1, -1, -1) if lines[number].strip()), None)
     found = None if above is None else _NO_COLON.fullmatch(lines[above].rstrip())
     below = lines[line]
@@ -129,7 +131,9 @@ def _without_colon(lines: Sequence[str], line: int) -> Told | None:
 
 
 def _foreign(begun: re.Match[str]) -> Told:
-    """Describe a first line that belongs to another language."""
+    """Return the error for a text that starts with a Markdown code fence or with another language's comment
+    syntax.
+    """
     line = begun.string.count("\n", 0, begun.end()) + 1
     if begun["fence"]:
         return Told(
@@ -145,8 +149,8 @@ def _place(mark: Any) -> tuple[int, int]:  # noqa: ANN401 PyYAML's, which counts
 
 
 def _opened_before(text: str, line: int) -> Any:  # noqa: ANN401 a mark of PyYAML's
-    """Return the start of the last quoted string before an error, if the string starts on an earlier line and
-    ends on `line`.
+    """Return the position of a quote that was probably left unclosed, or None. It is the start of the last quoted
+    string before the error, provided that the string spans several lines and ends on `line`.
     """
     last: Any = None
     try:

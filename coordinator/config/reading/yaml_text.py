@@ -98,7 +98,9 @@ def _refuse(error: yaml.YAMLError, text: str, source: Text) -> None:
 
 
 def _as_written(text: str, style: str) -> str:
-    """Restore the characters that were hidden from libyaml, which would have dropped a tab where it folds lines."""
+    """Restore the characters of a scalar that were replaced before parsing to hide them from libyaml. A hidden
+    tab is dropped instead if libyaml would have dropped it while folding lines.
+    """
     return (text if style in {"|", ">"} else _FOLDED_AWAY.sub("", text)).translate(_SHOWN)
 
 

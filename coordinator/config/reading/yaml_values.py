@@ -73,7 +73,9 @@ class _Values:
         return values
 
     def _name(self, event: _Event) -> str:
-        """Check a key when it first appears."""
+        """Return the text of a key that has not been seen before. Raises `_OddError` if the key is not a string
+        or is the merge key `<<`.
+        """
         if event.style:
             return str(event.value)
         name = scalars.resolve(event.value)

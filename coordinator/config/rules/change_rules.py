@@ -38,7 +38,9 @@ IN_STEPS: Steps = (
 
 
 class Obstacle(msgspec.Struct, frozen=True):
-    """A change that cannot be made in one step, with the steps that resolve it. tests/soak/refusals.py runs them."""
+    """A reason why a change cannot be made in one step, together with the manual steps that resolve it.
+    tests/soak/refusals.py runs those steps.
+    """
 
     rule: Rule
     subject: str
@@ -355,7 +357,9 @@ def unreadable(
 def _relays_too_old_for_secrets(
     target: expansion.Expanded, older: Mapping[names.ServerName, int]
 ) -> list[names.ServerName]:
-    """Return the older servers whose site relay would have to forward requests for secrets."""
+    """Return the servers whose site relay is too old to forward requests for secrets, although a role on its site
+    uses a secret.
+    """
     relays = [
         (placed.site, placed.server)
         for placed in target.by_type.get(core_params.IC, ())

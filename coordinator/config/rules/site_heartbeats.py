@@ -7,7 +7,9 @@ from coordinator.support import units
 
 
 def valid(scope: rule_input.Scope, collector: findings.Findings) -> None:
-    """S19: the `heartbeat` of each site is within the limits, and a site with standbys keeps the default."""
+    """Check that the `heartbeat` interval of each site is within the limits, and that a site with standbys keeps
+    the default interval (rule S19).
+    """
     sites = scope.document.sites
     texts = {
         name: site.labels[site_heartbeat.LABEL]
