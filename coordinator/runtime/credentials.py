@@ -48,7 +48,9 @@ class Papers(msgspec.Struct, frozen=True):
 
 
 def _nobody(_held: Papers) -> None:
-    """Ignore the change. Most roles receive a new trust bundle on their own connection."""
+    """Do nothing. This is the default callback for changed credentials, because most roles receive a new trust
+    bundle over their own connection.
+    """
 
 
 async def follow(
@@ -143,8 +145,8 @@ async def newest(
 
 
 async def pin(here: server_state.Home, store: port.Store) -> None:
-    """Keep updating the public key that each store member must present, from the membership record of the
-    member's server. Runs until cancelled.
+    """Keep the expected public key of each store member up to date, until cancelled. The key comes from the
+    membership record of the member's server.
     """
     while True:
         with contextlib.suppress(errors.TiercastError):  # no quorum, or no admission yet: tried again

@@ -15,7 +15,9 @@ from coordinator import effects, limits
 NAME = "office-seen"
 NOTED_S = 5.0  # how often the file is touched; it is not made durable
 HELD_S = 2 * limits.LEASE_TTL_S
-"""A lease that is observed for this long must have been renewed, because a dead leader's lease expires sooner."""
+"""How long the leader lease must be seen as held before this machine knows that the leader was alive. The lease
+of a dead leader would have expired sooner.
+"""
 
 
 class OfficeSeen:

@@ -35,8 +35,9 @@ class Untouched:
         self._below = below
 
     def read(self, name: str) -> bytes | None:
-        """Read the file until two reads agree. The owner reuses the previous version of a frequently replaced
-        file, so a reader that is delayed for two writes can get a mixture of two versions.
+        """Read a file. A frequently replaced file is read repeatedly until two reads give the same content. The
+        writing process overwrites such a file's previous version in place, so a read that lasts for two writes
+        can return a mixture of two versions.
         """
         data = self._below.read(name)
         while name in ledger.OFTEN and (again := self._below.read(name)) != data:
@@ -154,7 +155,9 @@ def shelf_of(digest: names.Digest, body: bytes | None) -> encoding.BodyCache:
 
 
 def farewell(below: publisher.Publisher, reason: str) -> tuple[publisher.Output, ...]:
-    """Return the outputs that disconnect all children with a `Bye`. Outputs about acks are dropped."""
+    """Return the actions that send a `Bye` to every connected child and close its connection. The publisher's
+    other actions, which concern acks, are dropped.
+    """
     return tuple(
         close
         for close in below.say_bye(reason, RETRY_AFTER_S)

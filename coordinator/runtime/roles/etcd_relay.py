@@ -85,7 +85,9 @@ class Relay:
         self._scope = anyio.CancelScope()
         self._over = anyio.Event()
         self._successor: endpoints.Endpoint | None = None
-        """This proxy's own address, from the moment at which the proxy leaves it to this server's coordinator."""
+        """The proxy's own address. It is set when the proxy closes, because the coordinator on this server then
+        takes over the address.
+        """
         self._room = anyio.CapacityLimiter(descriptors.available(2 * limits.KV_ETCD_CONNECTIONS) // 2)
         self._forwarded: dict[anyio.CancelScope, endpoints.Endpoint] = {}
 
@@ -122,7 +124,9 @@ class Relay:
             await self._over.wait()
 
     async def _follow_leader(self) -> None:
-        """End the forwarding to a coordinator that is no longer the leader."""
+        """Keep checking which coordinator is the leader, and close the connections that are forwarded to any
+        other one.
+        """
         while True:
             await self._wait(LEADER_CHECK_S)
             if not (forwarded := dict(self._forwarded)):
@@ -150,8 +154,9 @@ class Relay:
                 self._room.release_on_behalf_of(client)
 
     async def _passed_on(self, client: "_Client") -> None:
-        """Forward a connection, and try again during a takeover for as long as no leader has responded. A gRPC
-        client whose connection attempt fails would wait a second or more before its next attempt.
+        """Forward a client's connection to the leader. During a takeover, keep retrying until a leader responds
+        or `TAKEOVER_S` has passed. Retrying here is faster than leaving it to a gRPC client, which would wait a
+        second or more after a failed connection attempt.
         """
         deadline = anyio.current_time() + TAKEOVER_S
         while True:

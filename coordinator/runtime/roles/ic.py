@@ -333,8 +333,8 @@ def _mirror(here: server_state.Home, book: ledger.Ledger) -> tuple[mirror.Conten
 def _newer(
     here: server_state.Home, content: mirror.Content, stored: ledger.Contents
 ) -> tuple[mirror.AnySigned, ...]:
-    """Return the objects that are newer on the local server than in the mirror: trust bundle, own membership
-    record and configuration.
+    """Return the signed objects of which the local server has a newer version than the relay's mirror. The
+    candidates are the trust bundle, this server's membership record and the configuration.
 
     A configuration older than `stored.accepted` is never used, even if that version's document has been lost. An
     unconfirmed revision is used only if the mirror has the previous document, because servers may request it.

@@ -136,8 +136,8 @@ class MicRole:
         await anyio.to_thread.run_sync(self._move.opened, self._store)
 
     async def _tend(self) -> None:
-        """Run the open store's background tasks, on leader and standby alike. They restart when the store is
-        reopened.
+        """Run the store's background tasks, such as snapshots, on both the leader and the standbys. The tasks
+        restart when the store is reopened.
         """
         while True:
             assert self._store is not None
@@ -241,8 +241,9 @@ class MicRole:
             self._etcd = self._relayed(store)
 
     async def _looked(self, store: engine.MicStore) -> role.Report | None:
-        """Return the result of `_occupied`. During a store move, use a short timeout and keep the standby
-        listener open, so that the new members can copy the store.
+        """Return why this instance cannot become the leader now, or None if it can (see `_occupied`). During a
+        store move, the check has a short timeout and the standby listener stays open, so that the new members can
+        copy the store.
         """
         if not self._move.waits and self._passing is None:
             return await self._occupied(store)

@@ -19,7 +19,9 @@ STORE_AFTER_S = 1.0  # without an etcd port, nothing reads the stored copy befor
 
 
 class RelayKeys:
-    """The published keys of one site relay."""
+    """A site relay's replica of the published keys of the key-value store, and the service that passes them on to
+    the site's servers.
+    """
 
     def __init__(
         self,

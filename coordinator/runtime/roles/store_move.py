@@ -83,8 +83,8 @@ class StoreMove:
 
     @property
     def is_late(self) -> bool:
-        """Return whether the open member missed the end of its Raft group, and its replacement in the new group
-        is ready on disk.
+        """Return whether the running store member must be replaced because it missed the move to a new Raft
+        group. The result is True only once the replacement member is ready on disk.
         """
         return self._store is not None and next_group.is_late(self._layout, self._store.member)
 

@@ -102,7 +102,7 @@ class Gives(Protocol):
 
 
 class Copies:
-    """The copies that one coordinator serves. Use `beside` to share its port with the join endpoint."""
+    """Serves copies of the store from one coordinator. Use `beside` to share the port with the join endpoint."""
 
     def __init__(
         self,
@@ -249,11 +249,11 @@ class Copies:
 
 
 async def _nothing(_key: bytes) -> None:
-    """Return None. The function is the default reader while no store is open."""
+    """Return None for every key. It is the default for `Copies.reads` while no store is open."""
 
 
 def _in_time(_server: names.ServerId) -> None:
-    """Return None. The function is the default until a store move has created a new Raft group."""
+    """Return None for every server. It is the default for `Copies.late`, and means that no member joins late."""
 
 
 class _Both:

@@ -36,7 +36,9 @@ class Told(msgspec.Struct, frozen=True):
 
 
 class Place(msgspec.Struct, frozen=True):
-    """The address of a server agent. If the name is empty, the response reveals which server it is."""
+    """The name and address of a server to query. The name may be empty, in which case it is taken from the
+    server's response.
+    """
 
     server: names.ServerName
     address: str

@@ -147,8 +147,8 @@ def place(layout: settings.Layout, server: names.ServerId, ended: mvcc.State) ->
 
 
 def late(layout: settings.Layout) -> pathlib.Path:
-    """Return the directory in which a late-joining member waits while the local coordinator has the old member
-    open.
+    """Return the directory for a store member that joins the new Raft group late. The member's files stay there
+    for as long as the local coordinator has the old member open.
     """
     return layout.root / "store.late"
 

@@ -146,7 +146,9 @@ def _best(sources: Sequence[Source]) -> Source | None:
 
 
 def _admitted(here: server_state.Home, sources: list[Source]) -> server_state.Home:
-    """Return this server's state with its newest known membership record, which the other servers check."""
+    """Return this server's state, updated with the newest version of its membership record that the sources
+    contain. The other servers check that record when this server connects to them.
+    """
     me = here.identity.server_id
     result = _newest([admission for source in sources for admission in source.content.admissions.values()])
     trust = max(
@@ -246,8 +248,8 @@ def _of_seed(here: server_state.Home) -> tuple[Source, ...]:
 
 
 def _of_ledgers(ground: handover.StoreEnv, here: server_state.Home) -> Iterator[Source]:
-    """Yield the configurations in the caches of this server's site relays, which also have all membership
-    records.
+    """Yield the configurations that the site relays on this server have cached. A relay's cache also contains all
+    membership records.
     """
     keyring = signing.Keyring.trusting(here.first_trust, here.identity.cluster)
     for head in sorted(ground.layout.state.glob(f"*/{ledger.HEAD}")):
