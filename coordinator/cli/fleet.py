@@ -94,8 +94,8 @@ def is_pattern(word: str) -> bool:
 def targets(
     client: api_client.Client, words: Sequence[str], selector: selection.Selector, role_type: str = ""
 ) -> list[Target]:
-    """Return the selected roles that the words name or match, in the order of the words and then by site and
-    server.
+    """Return the roles that match both the selector and one of the names or patterns in `words`. The roles are in
+    the order of `words`, and then sorted by site and server.
 
     A pattern never matches Tiercast's own roles, or roles whose type is not `role_type`. Raises `NotFoundError`
     with a suggestion if nothing matches.

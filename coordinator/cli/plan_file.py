@@ -120,7 +120,9 @@ def read(words: Sequence[str]) -> Saved | None:
 
 
 class NewerPlanError(errors.NewerError):
-    """A plan file was written by a newer version. Like every unusable plan, this is a usage error for scripts."""
+    """A plan file was written by a newer version. The exit code is that of a usage error, as for every other plan
+    file that cannot be used.
+    """
 
     code = errors.UsageError.code
 

@@ -56,7 +56,9 @@ class Waiter:
         self._body = b"null"
 
     def wait(self, level: Level, timeout_s: float) -> Waited:
-        """Wait until the rollout reaches the level. Raises `TiercastError` for errors that are not temporary."""
+        """Wait until the servers that `level` selects run the revision, or until the timeout. Raises
+        `TiercastError` for errors that are not temporary.
+        """
         try:
             self._until(level, timeout_s)
         except KeyboardInterrupt:

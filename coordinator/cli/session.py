@@ -158,7 +158,9 @@ class Session:
         return f"\x1b[{code}m{word}\x1b[0m" if code and self.colour else word
 
     def say_coloured(self, lines: list[str]) -> None:
-        """Print lines that contain `coloured` words and no text from outside."""
+        """Print lines without removing their colour codes, which come from `coloured`. The lines must not contain
+        untrusted text.
+        """
         self._clear()
         text = "".join(f"{line.rstrip()}\n" for line in lines)
         self._out.write(text if _draws(self._out) else text.translate(_BRANCHES))

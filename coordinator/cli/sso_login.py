@@ -1,7 +1,8 @@
-"""Logs the command line in through the identity provider.
+"""Implements the command line's login through the identity provider.
 
 The provider redirects the user's browser to a port on the loopback interface (RFC 8252). If the browser runs on
-another machine, the redirect fails there, and the user pastes its address instead. The command waits for both.
+another machine, the redirect fails there, and the user pastes the redirect's URL into the terminal instead. The
+command accepts whichever of the two arrives first.
 """
 
 import contextlib

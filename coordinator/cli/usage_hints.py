@@ -80,7 +80,9 @@ _OPTION_OF = {
     "token create": "--server",
     "domains export": "-o",
 }
-"""For commands without arguments, the option that an unexpected argument was probably meant for."""
+"""Maps each command that takes no arguments to the option that the user probably meant when passing an argument
+anyway.
+"""
 _ON_THIS_MACHINE = frozenset({"server", "store", "watch"})
 _OF_A_SERVER = re.compile(
     r"((?:tiercast |`)(?:server (?:init|join|run|stop|status|retry|clean|refresh|leave)|store status))\b(?! --)"

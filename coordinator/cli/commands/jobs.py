@@ -59,7 +59,9 @@ def jobs(names: Sequence[str], selector: selection.Selector, form: str, *, faile
 
 
 def select(client: api_client.Client, words: Sequence[str], selector: selection.Selector) -> list[api.JobRow]:
-    """Return the selected jobs that the words name or match. Raises `NotFoundError` for a word that matches none."""
+    """Return the jobs that match both the selector and one of the names or patterns in `words`. Raises
+    `NotFoundError` if a name or pattern matches no job.
+    """
     rows = msgspec.convert(fleet.pages(client, "jobs", selector)["jobs"], list[api.JobRow])
     for word in words:
         if not any(fnmatch.fnmatchcase(row.role, word) for row in rows):

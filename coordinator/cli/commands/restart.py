@@ -128,7 +128,9 @@ class Rolling:
         return code or (exits.Exit.INTERRUPTED if self._interrupted else exits.Exit.OK)
 
     def _start_batch(self, remaining: list[fleet.Target], size: int) -> tuple[list[fleet.Target], exits.Exit]:
-        """Take targets from `remaining` until `size` of them are restarting or a request fails."""
+        """Restart roles from the front of `remaining`, and remove them from that list. Stop when `size` roles are
+        restarting or a request fails. Return the restarting roles and an exit code.
+        """
         batch: list[fleet.Target] = []
         while remaining and len(batch) < size:
             target = remaining.pop(0)
@@ -148,8 +150,8 @@ class Rolling:
     def _start(self, target: fleet.Target) -> bool:
         """Request the restart of a role. Returns False if its server cannot be reached.
 
-        The server is checked first. A connection that has just failed still counts as open, and a restart request
-        that is sent over it would have an unknown outcome.
+        The server is queried first, because the coordinator may not have noticed yet that its connection to the
+        server has failed. A restart request that is sent over such a connection would have an unknown outcome.
         """
         view = fleet.describe_role(self._client, target.role)
         if view.server != target.server:

@@ -115,7 +115,9 @@ class Runs:
         """The runs that the command is waiting for, each with the time at which its server last responded."""
 
     def perform(self, reachable: Sequence[fleet.Target], at_once: int, timeout_s: float | None) -> None:
-        """Run the reachable jobs, at most `at_once` at a time, and queue or skip the others."""
+        """Run the jobs whose servers are reachable, at most `at_once` at a time. The jobs on offline servers are
+        queued or skipped.
+        """
         remaining = [target.role for target in reachable]
         absent = sorted(self.views.keys() - set(remaining))
         for role in absent:

@@ -27,8 +27,8 @@ LINE_BYTES = 4 * 1024 * 1024  # of an event stream: the state of the largest sys
 
 
 _failed_proxies: dict[tuple[str, str], str] = {}
-"""The reason why a proxy failed, by proxy and target, for targets that responded to a direct connection. Later
-requests do not wait for that proxy again.
+"""Records why a proxy failed to reach a server that then responded to a direct connection. The key is the proxy
+and the server. Later requests to that server skip the proxy.
 """
 
 

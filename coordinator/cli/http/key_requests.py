@@ -38,8 +38,8 @@ def pages(
 
 
 def _following(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:
-    """Return the query for the page after `last`. The query uses base64 from the first key that is not UTF-8
-    onwards.
+    """Return the query for the page that follows the item `last`. Once a page ends with a key that is not UTF-8,
+    all further queries use base64.
     """
     if wanted.get("encoding"):
         return {**wanted, "after": last.key}

@@ -108,7 +108,9 @@ def _flow(value: Any) -> str:  # noqa: ANN401 a scalar, or a list or map that fi
 
 
 def _word(text: str) -> str:
-    """Format a text as a YAML scalar, with quotes unless every YAML reader takes it for text."""
+    """Format a string as a YAML scalar. Quote it unless every YAML parser would read it as a string without
+    quotes.
+    """
     if _PLAIN.fullmatch(text) and text.lower() not in _MEANS_MORE:
         return text
     return f'"{_ESCAPED.sub(_as_number, text)}"'

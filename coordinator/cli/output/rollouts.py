@@ -15,7 +15,9 @@ def progress(view: base.RolloutView, elapsed_s: float) -> str:
 
 
 def glance(view: base.RolloutView, elapsed_s: float) -> str:
-    """Return a short progress line for a terminal, which names the blocking server before the line is cut off."""
+    """Return a short progress line for a terminal. The server that delays the rollout comes early in the line, so
+    that it stays visible if the terminal cuts the line off.
+    """
     line = f"{durations.written(elapsed_s)}  {view.ready}/{view.asked} ready"
     if view.blocking:
         first, others = view.blocking[0], wording.and_more(view.reachable - view.ready - 1)
@@ -29,7 +31,8 @@ def glance(view: base.RolloutView, elapsed_s: float) -> str:
 def closing(view: base.RolloutView, took_s: float | None = None) -> str:
     """Return a line such as `converged: revision 42, 2 sites, 6 servers, 11 roles, 840 ms (6/6 servers ready)`.
 
-    The view only times the last step of a rollout, so `took_s` gives the duration of a rollout with several steps.
+    For a rollout with several steps, pass its total duration as `took_s`, because `view` has only the duration of
+    the last step.
     """
     took_ms = _took_ms(view) if took_s is None else took_s * 1000
     line = (
@@ -52,7 +55,9 @@ def waits_for_windows(view: base.RolloutView) -> bool:
 
 
 def ways_on(view: base.RolloutView, undo: str = "tiercast rollback") -> str:
-    """Return the commands to run after a failure or to override a window, and otherwise an empty string."""
+    """Return a hint on what to run next if the rollout has failed or is waiting for a maintenance window.
+    Otherwise return an empty string.
+    """
     if waits_for_windows(view):
         return "to restart the waiting servers now, run `tiercast rollout resume --now`"
     if view.state != "failed" or not view.blocking:

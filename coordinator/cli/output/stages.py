@@ -40,7 +40,9 @@ def progress(view: stages.StagesView) -> str:
 
 
 def _reason(view: stages.StagesView) -> str:
-    """Return the reason, unless it names servers that have become ready since the coordinator's last decision."""
+    """Return why the rollout is waiting or has stopped. Return an empty string if that reason is outdated,
+    because the servers that it names have become ready since the coordinator's last decision.
+    """
     begun = view.stages[: view.stage]
     is_outdated = view.waiting_for in _ABOUT_SERVERS and all(stage.ready == stage.servers for stage in begun)
     is_outdated |= view.waiting_for == "servers" and all(stage.ready == stage.running for stage in begun)

@@ -89,7 +89,7 @@ def _of_revision(following: base.NextRevision, one: base.Blocking) -> base.Block
 
 
 def _absent(view: base.StatusView) -> tuple[base.Blocking, ...]:
-    """Return the offline servers of both the active revision and a staged rollout."""
+    """Return the offline servers, from both the staged rollout and the rollout of the active revision."""
     first = () if view.next_revision is None else view.next_revision.absent
     return (*first, *(() if view.rollout is None else view.rollout.absent))
 
@@ -170,7 +170,9 @@ def hold_lines(held: Iterable[holds.Hold]) -> Iterator[str]:
 
 
 def unnamed(view: base.StatusView) -> str:
-    """Return a line that counts the servers with problems that are neither listed nor part of an offline site."""
+    """Return a line that says how many more servers have problems than the tables show. Servers of offline sites
+    are not included in that number.
+    """
     counted = [one for one in (view.rollout, view.next_revision) if one is not None]
     late = sum(one.asked - one.ready for one in counted) if view.rollout else 0
     gone = sum(sum(site.counts.values()) for site in view.sites if away(site)) if late else 0

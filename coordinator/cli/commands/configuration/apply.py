@@ -63,8 +63,8 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def removing(self) -> int:
-        """Return the removals that the request allows. If the user gave no number, the request may not remove a
-        whole site, except in the compatibility mode.
+        """Return the value of the request's `allow_removals` field. If the user gave no number, the value forbids
+        removing a whole site, except in the compatibility mode.
         """
         if self.allow_removals is not None:
             return self.allow_removals
@@ -206,8 +206,8 @@ def rollback(to: int | None, replace: bool, **given: Any) -> int:  # noqa: ANN40
 def _active_and(
     console: session.Session, client: api_client.Client, to: int | None
 ) -> tuple[base.RevisionView, int]:
-    """Return the active revision and the number of the revision to roll back to. The request includes that
-    number, so that repeating the request does not roll back twice.
+    """Return the active revision and the number of the revision to roll back to. The rollback request names its
+    target by that number, so that repeating the request does not roll back twice.
     """
     answer = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions?limit=50")).as_(base.HistoryView)
     active = next((revision for revision in answer.revisions if revision.state == "active"), None)
@@ -251,7 +251,9 @@ def _planning(rollout: dict[str, Any], choice: Choice) -> dict[str, Any]:
 def agreed(
     console: session.Session, planned: base.Planned, choice: Choice, verb: str, whole: str
 ) -> base.Planned | None:
-    """Return the plan if the user accepts it. `verb` is used in the question, and `whole` prints the complete plan."""
+    """Print the plan, and return it if the user confirms it. `verb` is the action that the question names, and
+    `whole` is the command that prints the complete plan.
+    """
     return planned if agrees(console, planned, choice, verb, whole) else None
 
 
@@ -302,7 +304,9 @@ def agrees(
 
 
 def _for_an_older_system(ask: api_client.Ask, refused: errors.TiercastError) -> api_client.Ask | None:
-    """Return the request without the optional field that an older coordinator rejected, or None if there is none."""
+    """Return the request without the field that an older coordinator rejected as unknown. Return None if the
+    error has another cause, or if omitting the field would change the request's meaning.
+    """
     field = api_client.unknown_field(refused)
     if field is None or field not in _UNSAID:
         return None
@@ -451,7 +455,9 @@ class Change:
         return self._awaited(answer, msgspec.structs.replace(applied, rollout=rollout), timeout_s=remaining_s)
 
     def _unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
-        """Report the state of the active revision when that revision already has the submitted document."""
+        """Handle an apply that changed nothing, because the active revision already has the submitted document.
+        Report the state of that revision, and return the exit code.
+        """
         line = f"unchanged: revision {applied.version.revision} already has this document"
         waits = self._choice.level is not rollout_wait.Level.NONE and not self._console.compatible
         if self._choice.dry_run or not waits or not applied.rollout:

@@ -1,6 +1,7 @@
 """The options of `apply` and `rollback` for migrations.
 
-With `--yes` alone, no migration starts that would wait for an offline server or that cannot be undone.
+The option `--yes` is not enough to start a migration that would wait for an offline server or that cannot be
+undone.
 """
 
 from collections.abc import Mapping

@@ -50,7 +50,7 @@ def withdraw(console: session.Session, form: str, *, yes: bool, dry_run: bool) -
 
 
 def whole(prepared: bytes, view: bytes) -> bytes:
-    """Return both responses as one JSON object."""
+    """Combine the response that prepared a revision and the response with its progress into one JSON object."""
     return msgspec.json.encode({"prepared": msgspec.Raw(prepared), "view": msgspec.Raw(view)})
 
 

@@ -79,7 +79,9 @@ def _check(request: dict[str, Any], *, runs: bool) -> None:
 
 
 def to_save(request: dict[str, Any]) -> dict[str, Any]:
-    """Return the fields that a plan file stores. Stages from the environment belong to the machine, not to the plan."""
+    """Return the rollout options to save in a plan file. Default stages from an environment variable are omitted,
+    because they are a setting of this machine and not part of the plan.
+    """
     omitted = {"stages", "stages_default"} if request.get("stages_default") else set()
     return {name: value for name, value in request.items() if name not in omitted}
 

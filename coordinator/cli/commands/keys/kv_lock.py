@@ -196,7 +196,9 @@ def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float |
 
 
 def _ordinary_keys(key: str, queued: list[apitypes_kv.Item]) -> str:
-    """Return an explanation if keys without a lease are in the queue, since those never expire."""
+    """Return an explanation if the lock is blocked by keys that have no lease and therefore never expire.
+    Otherwise return an empty string.
+    """
     ordinary = [item.key for item in queued if not item.lease]
     if not ordinary:
         return ""
