@@ -115,7 +115,9 @@ class Planned(msgspec.Struct, frozen=True):
     left_out: int = 0
     """The number of lines and items that `text` omits. Set `full` in the request to get them."""
     steps: tuple[change_steps.Step, ...] = ()
-    """The steps in which `apply` will make a change that is unsafe in a single step. `verdict` is then `refused`."""
+    """If the change is unsafe in a single step, the steps of the migration in which `apply` will make it.
+    `verdict` is then `refused`.
+    """
     outdated: tuple[str, ...] = ()
     """The join tokens and contexts whose address stops working after the last step, each with the command to use
     instead.
@@ -141,7 +143,9 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     rejected.
     """
     steps: int = 0
-    """0 rejects a change that needs a migration, -1 runs all of its steps, and a positive number pauses after that many."""
+    """How to handle a change that needs a migration. With 0 the change is rejected, with -1 all steps run, and
+    with a positive number the migration pauses after that many steps.
+    """
     strand: tuple[str, ...] = ()
     """Offline servers that no step of a migration waits for. They may need a new address to reconnect."""
     stages: tuple[str, ...] = ()
@@ -185,13 +189,13 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     message: str = ""
     dry_run: bool = False
     allow_removals: int = -1
-    """The field has the same meaning as in `Apply`."""
+    """The maximum number of servers and roles that may be removed; see `Apply.allow_removals`."""
     steps: int = 0
-    """The field has the same meaning as in `Apply`."""
+    """How to handle a rollback that needs a migration; see `Apply.steps`."""
     strand: tuple[str, ...] = ()
-    """The field has the same meaning as in `Apply`."""
+    """Offline servers that no step of a migration waits for; see `Apply.strand`."""
     replace: bool = False
-    """The field has the same meaning as in `Apply`."""
+    """End the rollout in progress, and start this rollback in its place."""
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -274,8 +278,8 @@ class RolloutView(msgspec.Struct, frozen=True):
     outcome: str = ""
     """For a superseded rollout, its result or its state when it was superseded, as in `RevisionView.outcome`."""
     reached_after_ms: float | None = None
-    """How long it took until all reachable servers ran the revision while others were offline, or None if
-    unknown.
+    """The time until all reachable servers ran the revision, for a rollout during which other servers were
+    offline. The value is null if the time is unknown.
     """
     waiting_for_window: int = 0
     """How many reachable servers have stored the revision and wait for their maintenance window to open."""
@@ -360,7 +364,9 @@ class StatusView(msgspec.Struct, frozen=True):
     """The most recently expelled servers."""
     expelled_count: int = 0
     remarked: tuple[ServerView, ...] = ()
-    """The first converged servers, by name, that have a problem with their identity or clock."""
+    """The converged servers that have a problem with their identity or clock, sorted by name. Only the first ones
+    are listed.
+    """
     remarked_count: int = 0
     programs: Mapping[str, int] = {}
     """The number of connected servers for each Tiercast version. The key is empty for servers that do not report
@@ -456,7 +462,7 @@ class RevisionView(msgspec.Struct, frozen=True):
     author: str
     message: str
     issued: float
-    """The time is given in seconds since 1970 (Unix time)."""
+    """When the revision was created, as Unix time."""
     outcome: str = ""
     """The result of the revision's rollout, or its state when it was superseded. For a revision that is not
     active on all servers, this is the state of its staged rollout. Empty if unknown.
@@ -493,7 +499,7 @@ class DraftView(msgspec.Struct, frozen=True):
     author: str
     message: str
     saved: float
-    """The time is given in seconds since 1970 (Unix time)."""
+    """When the draft was saved, as Unix time."""
 
 
 class Shown(msgspec.Struct, frozen=True):

@@ -1,8 +1,8 @@
 """Defines the requests for users' keys: range, transaction, watch and lease.
 
 A key that starts with `/` is absolute, and any other key is relative to `/kv/`. Keys and values are text. With
-`encoding: "base64"`, the keys and values of a request are base64. An item in a response has the same field if it
-is not valid UTF-8.
+`encoding: "base64"`, the keys and values of a request are base64. In a response, an item that is not valid UTF-8
+is encoded in the same way and has `encoding: "base64"` too.
 """
 
 import base64
@@ -215,8 +215,8 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AwaitDelivery(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Asks which servers have stored the change of a published key at `revision`. The response is sent as soon as
-    every reachable server has, or after `wait_s` seconds.
+    """Asks which servers have stored the change that was made to a published key at `revision`. The response is
+    sent as soon as every reachable server has stored the change, or after `wait_s` seconds.
     """
 
     key: str = ""

@@ -10,7 +10,7 @@ from coordinator.apitypes import base as apitypes_base
 
 class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     index: int = 0
-    """Respond once the index of the view exceeds this number, or after `wait_s`."""
+    """Wait until the response's index is greater than this value, but at most `wait_s` seconds."""
     wait_s: float = 0.0
 
 

@@ -10,9 +10,14 @@ import msgspec
 from coordinator import names
 
 STATES: Final = ("refused", "blocked", "silent", "coming", "absent", "held")
-"""The states of a server while a revision is prepared, worst first. In this order, they mean that the server
-cannot run the revision, its site relay cannot store the revision, it does not respond, it is downloading, it is
-offline, or it has stored and checked the revision.
+"""The states of a server while a revision is prepared, worst first.
+
+- `refused`: the server cannot run the revision.
+- `blocked`: the server's site relay cannot store the revision.
+- `silent`: the server does not respond.
+- `coming`: the server is downloading the revision.
+- `absent`: the server is offline.
+- `held`: the server has stored and checked the revision.
 """
 
 

@@ -75,13 +75,13 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     began: float = 0.0
     """When the program was last started, as Unix time, or 0 if it is not running."""
     restarts: Mapping[str, int] = {}
-    """The number of restarts on this server, by the reason for the previous exit."""
+    """The number of restarts on this server, keyed by the reason why the program had exited."""
     exits: tuple[Exit, ...] = ()
     """The recent exits, newest first."""
     instances: tuple[Instance, ...] = ()
     """All instances of the role's standby group, including this one."""
     waits: str = ""
-    """Why another instance is not active yet."""
+    """If another instance of the standby group is about to become active, the reason why it is not active yet."""
 
     failure: str = ""
     """Why the last switchover or move was abandoned."""

@@ -103,8 +103,8 @@ class Route(msgspec.Struct, frozen=True):
     codes: tuple[str, ...] = ()
     """The error codes that this route can return in addition to the common ones."""
     cached: bool = False
-    """Whether the last response to the same caller and request is served from the cache, with its age, while no
-    coordinator is reachable.
+    """Whether the web server may respond from its cache while no coordinator is reachable. It then returns the
+    last response that the same caller got for the same request, together with the age of that response.
     """
     streams: bool = False
     """Whether the response is a stream of events."""

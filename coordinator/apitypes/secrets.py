@@ -39,7 +39,7 @@ class Stored(msgspec.Struct, frozen=True):
     unchanged: bool
     """Whether the secret already had this value."""
     applied: base.Applied | None = None
-    """The revision that rolls the version out, or None if no role uses the secret."""
+    """The revision that rolls out the new version of the secret, or None if no role uses the secret."""
     previous: int = 0
     """The version that was in use before, or 0."""
 

@@ -35,7 +35,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
 class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     index: int = 0
-    """Respond once the index of the view exceeds this number, or after `wait_s`."""
+    """Wait until the response's index is greater than this value, but at most `wait_s` seconds."""
     wait_s: float = 0.0
     any_kind: bool = False
     """Return the current rollout of any kind, including a plain apply, instead of the most recent staged one."""
@@ -119,7 +119,7 @@ class StagesView(msgspec.Struct, frozen=True):
     keep: int
     index: int
     rollout: str = ""
-    """The id under which the revision's progress is available, once the revision is active."""
+    """The id with which to query the servers' progress on the revision. It is set once the revision is active."""
     outcome: str = ""
     """The result on the servers: `running`, `reached`, `converged` or `failed`, as for the active revision. It is
     set after the last step of the rollout is complete.

@@ -33,7 +33,9 @@ class Servers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     label: str = ""
     """Comma-separated conditions on the labels of a server and its site: `key=value`, `key!=value` or `key`."""
     like: str = ""
-    """Comma-separated templates or patterns. Selects the roles that are based on them, and their servers."""
+    """Template names or patterns, separated by commas. The request selects the roles that are based on these
+    templates, and the servers of those roles.
+    """
 
 
 class ServersView(msgspec.Struct, frozen=True):
@@ -54,7 +56,9 @@ class Nodes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     label: str = ""
     """Comma-separated conditions on the labels of a server and its site: `key=value`, `key!=value` or `key`."""
     like: str = ""
-    """Comma-separated templates or patterns. Selects the roles that are based on them, and their servers."""
+    """Template names or patterns, separated by commas. The request selects the roles that are based on these
+    templates, and the servers of those roles.
+    """
 
 
 class NodeRow(msgspec.Struct, frozen=True):
@@ -88,7 +92,9 @@ class Roles(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     label: str = ""
     """Comma-separated conditions on the labels of a server and its site: `key=value`, `key!=value` or `key`."""
     like: str = ""
-    """Comma-separated templates or patterns. Selects the roles that are based on them, and their servers."""
+    """Template names or patterns, separated by commas. The request selects the roles that are based on these
+    templates, and the servers of those roles.
+    """
 
 
 class RoleRow(msgspec.Struct, frozen=True):
@@ -161,8 +167,8 @@ class StateView(msgspec.Struct, frozen=True):
 
 
 class Diff(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Requests the differences between the documents `old` and `new`. An empty source stands for the active
-    revision.
+    """Requests the differences between the documents `old` and `new`. If either field is empty, the active
+    revision is used in its place.
     """
 
     old: base.Source | None = None
@@ -207,7 +213,7 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     revision was confirmed) or `hold` (a maintenance period or a freeze started or was ended early).
     """
     wall: float
-    """The time is given in seconds since 1970 (Unix time)."""
+    """When the event happened, as Unix time."""
     version: names.Version
     site: str = ""
     server: str = ""
@@ -242,7 +248,7 @@ class PastEvents(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     """Requests the newest stored events that match the filters."""
 
     since: float = 0.0
-    """The time is given in seconds since 1970 (Unix time)."""
+    """Omit events that are older than this Unix time."""
     site: str = ""
     server: str = ""
     before: int = 0
