@@ -84,7 +84,9 @@ class Client:
     """The asyncio form of `tiercast.Client`."""
 
     def __init__(self, blocking: client.Client | None = None) -> None:
-        """Use the system of `blocking`, or else the one that the environment and the current context select."""
+        """Create a client that wraps the blocking client `blocking`. By default, connect to the system that the
+        environment variables and the current context select.
+        """
         self.blocking = blocking or client.Client()
 
     get = _awaitable(client.Client.get)

@@ -84,9 +84,11 @@ class Client:
         return self._api.post(f"{key_requests.KV}/txn", request).as_(kv.Done)
 
     def watch(self, key: str, *, prefix: bool = False, revision: int = 0) -> Iterator[Changes]:
-        """Yield the current keys as a reset, and then every change. With `revision`, yield the changes from there on.
+        """Yield all current keys in one batch that has `reset` set, and then every change. If `revision` is
+        given, yield only the changes from that revision on.
 
-        The watch resumes after any outage. If the missed changes are no longer stored, it yields another reset.
+        The watch resumes after any outage. If the missed changes are no longer stored, the watch again yields all
+        current keys with `reset` set.
         """
         while True:
             changes = self.poll(key, prefix=prefix, revision=revision)
@@ -155,10 +157,11 @@ class Client:
         stages: Sequence[str] | str = (),
         steps: int | None = None,
     ) -> base.Applied:
-        """Apply the document in these files without asking for confirmation. See `wait` for its rollout.
+        """Apply the document in these files without asking for confirmation. Use `wait` to follow the rollout.
 
-        A change that needs a migration starts one, unless the migration would wait for an offline server or cannot
-        be undone. `steps` starts it in any case, and pauses it after that many steps.
+        If the change needs a migration, the migration starts automatically, unless it would wait for an offline
+        server or cannot be undone. If `steps` is given, the migration starts in any case, and pauses after that
+        many steps.
         """
         source, path = base.Source(files=tuple(map(_file, paths))), f"{api_client.CFG}/apply"
         stages = tuple(stages.split(",") if isinstance(stages, str) and stages else stages)
@@ -187,7 +190,9 @@ class Client:
         return rollouts.wait(applied, timeout, self._system, https.HttpsClient, self._add_address)
 
     def _add_address(self, url: str) -> None:
-        """Prefer a new address of the API, because a migration may remove the old ones."""
+        """Put a new address of the API first in the list of addresses, because a migration may remove the old
+        ones.
+        """
         system = self._system
         servers = (url, *(server for server in system.servers if server != url))
         self._system = contexts.Context(servers, system.ca, system.token)

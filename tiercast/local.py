@@ -28,7 +28,9 @@ class Local:
         return next(iter(self.read(key).items), None)
 
     def watch(self, key: str, *, prefix: bool = False) -> Iterator[kv.LocalChanges]:
-        """Yield the current keys as a reset, and then the changes. The watch outlasts a restart of the server agent."""
+        """Yield all current keys in one batch that has `reset` set, and then the changes. The watch continues
+        after a restart of the server agent.
+        """
         transactions.check_key(key)
         return local_socket.watch(self.path, key, prefix=prefix)
 
