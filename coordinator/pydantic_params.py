@@ -45,7 +45,9 @@ def read(model: Any, plain: Mapping[str, Any]) -> Any:  # noqa: ANN401 a class o
 
 
 def schema(model: Any, prefix: str) -> tuple[dict[str, Any], dict[str, Any]]:  # noqa: ANN401 as above
-    """Return the model's JSON Schema and the definitions that it refers to. Their names start with `prefix`."""
+    """Return the model's JSON Schema, and the definitions that the schema refers to. The name of each definition
+    starts with `prefix`.
+    """
     whole = model.model_json_schema(ref_template=f"#/$defs/{prefix}.{{model}}")
     below = {f"{prefix}.{name}": entry for name, entry in whole.pop("$defs", {}).items()}
     if "extra" not in model.model_config:
@@ -70,8 +72,8 @@ def _faults(wrong: Exception, plain: Mapping[str, Any]) -> Iterator[Fault]:
 
 
 def _within(value: Any, path: Path) -> Path:  # noqa: ANN401 any data
-    """Remove the steps of a path that do not occur in the document, such as the name that pydantic gives to a
-    member of a union.
+    """Return the path of a pydantic error without the components that do not occur in the data `value`. For
+    example, pydantic adds a component that names the member of a union.
     """
     result: list[str | int] = []
     for part in path:

@@ -451,7 +451,7 @@ class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
 
 
 class _AttributeLoader(importlib.machinery.SourceFileLoader):
-    """Loads a module from its file, and lets it resolve its former attributes on demand."""
+    """Loads a module from its file, and makes its renamed or moved attributes available under their old names."""
 
     def exec_module(self, module: types.ModuleType) -> None:
         def former(name: str) -> object:
@@ -486,7 +486,9 @@ def _imported(place: str) -> object:
 
 
 def _by_module() -> dict[str, dict[str, str]]:
-    """Group `ATTRIBUTES` by the current name of the module in which each former attribute is looked up."""
+    """Group the entries of `ATTRIBUTES` by the module that used to define the attribute. If that module has been
+    renamed too, its current name is used.
+    """
     grouped: dict[str, dict[str, str]] = {}
     for former, current in ATTRIBUTES.items():
         module, _, name = former.partition(":")

@@ -32,7 +32,9 @@ class Want(Message, frozen=True, tag=2):
     digest: Digest
     name: Name
     bases: Annotated[tuple[Digest, ...], msgspec.Meta(max_length=BASES)] = ()
-    """The versions that the client has, the most useful first."""
+    """The digests of the versions that the client already has, and against which the server may build a patch.
+    The most useful version comes first.
+    """
     suspect: bool = False
     """Whether the last download was damaged, in which case the server should check its cached pack."""
 

@@ -52,7 +52,9 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
 class Block(msgspec.Struct, frozen=True, array_like=True):
     size: Annotated[int, msgspec.Meta(ge=1, le=BLOCK_BYTES)]
     reference: tuple[_Range, ...]
-    """The parts of the base that the patch refers to, each as (index in its manifest, offset, length)."""
+    """The byte ranges of the base artifact that this block's patch refers to. Each range is the index of a file
+    in the base's manifest, an offset and a length.
+    """
     patch: bytes
 
 

@@ -22,7 +22,9 @@ def family(name: str) -> str:
 
 
 def bases(held: Sequence[store.Held], digest: str, name: str) -> tuple[str, ...]:
-    """Return the other stored versions of the same application, in the order of `held`."""
+    """Return the digests of the stored artifacts that can be the base of a patch for this artifact. They are the
+    other intact versions of the same application, in the order of `held`.
+    """
     intact = (one for one in held if not one.is_damaged)
     others = (one.digest for one in intact if one.digest != digest and family(one.name) == family(name))
     return tuple(others)[: messages.BASES]

@@ -30,7 +30,7 @@ RELAY_FOLDER = "artifacts"
 """The name of a site relay's store in the relay's state directory."""
 PASSABLE = 0o711  # a program may run as another user
 RESERVE_BYTES, RESERVE_SHARE = 64 * 1024 * 1024, 20
-"""An artifact never takes the last 64 MiB of a disk, or the last twentieth of a small one."""
+"""The free space that artifacts must leave on a disk: 64 MiB, or one twentieth of a small disk."""
 
 
 class Held(msgspec.Struct, frozen=True):
@@ -122,8 +122,8 @@ class Store(msgspec.Struct, frozen=True):
         return pathlib.Path(tempfile.mkdtemp(dir=self.scratch))
 
     def expire(self, packs_before: float, scratch_before: float) -> None:
-        """Remove the packs and the abandoned work that were last used before these times. Raises `OSError` on
-        failure.
+        """Remove the packs that were last used before the time `packs_before`, and the temporary files that were
+        last used before `scratch_before`. Raises `OSError` on failure.
         """
         for folder, before in (
             (self.packs, packs_before),

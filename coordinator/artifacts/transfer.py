@@ -1,7 +1,8 @@
 """The pure state machine that downloads one artifact. The download is retried indefinitely.
 
-The caller performs the outputs in order, and then waits for the next message. If an output fails, the caller
-discards the remaining outputs and passes `Failed`.
+For each input, the state machine returns instructions (its outputs), such as connecting or writing to a file. The
+caller carries them out in order, and then waits for the next message. If an instruction fails, the caller
+discards the remaining ones and passes in `Failed`.
 
 The receiver requests only as much as the network delivers within `QUEUE_S`, so a download uses the available
 bandwidth without building a queue in front of heartbeats and configuration changes.
@@ -56,7 +57,9 @@ Input = Connected | Opened | Installed | Failed | messages.Response
 
 
 class Dial(msgspec.Struct, frozen=True):
-    """Close the current connection, wait, and connect to the source with this number, modulo the number of sources."""
+    """An instruction to close the current connection, wait `delay_s` seconds, and connect to a download source.
+    `source` is the index of that source, modulo the number of sources.
+    """
 
     source: int
     delay_s: float
@@ -84,7 +87,9 @@ Output = Dial | Open | Append | Install | messages.Want | messages.Read
 
 
 class Window:
-    """The number of bytes that may be requested at a time, controlled by the delay as in LEDBAT (RFC 6817)."""
+    """The number of bytes that may be requested but not yet received. The number adapts to the network's delay,
+    as in LEDBAT (RFC 6817).
+    """
 
     def __init__(self) -> None:
         self.size = float(WINDOW_MIN_BYTES)

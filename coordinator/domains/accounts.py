@@ -50,7 +50,9 @@ def rank(word: str) -> Rank:
 
 
 class Sites(msgspec.Struct, frozen=True, array_like=True):
-    """The sites to which an account is limited. A site must match both fields, and an empty field matches every site."""
+    """The sites to which an account is limited. A site must match both `names` and `labels`, or one of the pairs
+    in `others`. An empty field matches every site.
+    """
 
     names: str = ""
     """Site names or shell patterns, separated by commas."""
@@ -67,7 +69,7 @@ class Sites(msgspec.Struct, frozen=True, array_like=True):
         return (self.names, self.labels), *self.others
 
     def joined(self, other: "Sites") -> "Sites":
-        """Return the limit that allows the sites of both limits."""
+        """Return the union of two site limits, which allows every site that either limit allows."""
         first, *others = dict.fromkeys((*self.choices, *other.choices))
         return Sites(*first, tuple(others))
 
@@ -162,7 +164,7 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     sites: Sites | None = None
     """The sites to which the token's account is limited."""
     groups: tuple[str, ...] = ()
-    """The groups from which a single sign-on session has its rights."""
+    """For a single sign-on session, the user's groups that grant the session its rights."""
 
     @property
     def key(self) -> bytes:

@@ -33,7 +33,9 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
     """The saved state of the login rate limits, which the next leader restores."""
 
     spent: tuple[tuple[_Key, float], ...] = ()
-    """The charges that have not expired yet, starting with the bucket that is closest to its limit."""
+    """The key of each token bucket, with the amount that has been spent and not yet refilled. The bucket that is
+    closest to its limit comes first.
+    """
     entered: tuple[_Key, ...] = ()
 
 

@@ -18,7 +18,7 @@ NAME_PREFIX = "sso:"
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """A role with its optional limits."""
+    """The rights that a group grants: an access role, optionally limited to certain sites and token scopes."""
 
     rank: accounts.Rank
     sites: accounts.Sites | None = None

@@ -16,7 +16,9 @@ EXIT_CODE = 141  # what a shell reports for a process that SIGPIPE ended
 
 @contextlib.contextmanager
 def exit_when_closed(stream: TextIO) -> Iterator[None]:
-    """Exit the process if the reader of `stream` closes it. No cleanup runs, so the block must only read and print."""
+    """Return a context in which the process exits as soon as the reader of `stream` closes it. No cleanup runs in
+    that case, so the code inside the `with` statement must only read and print.
+    """
     try:
         descriptor = stream.fileno()
         mode = os.fstat(descriptor).st_mode

@@ -18,7 +18,9 @@ if TYPE_CHECKING:
     from coordinator.config import expansion
 
 MODE: Final = "0.1"
-"""The value of the variable, the header and the fields while the mode is on."""
+"""The value of `TIERCAST_COMPAT`, of the response header and of the API's fields while the compatibility mode is
+on.
+"""
 VARIABLE: Final = "TIERCAST_COMPAT"
 HEADER: Final = "Tiercast-Compat"
 MARKER: Final = "compatibility"
@@ -55,10 +57,12 @@ def on_server(directory: str | pathlib.Path, *, default: bool = False) -> bool:
 
 
 def update_server(layout: settings.Layout, *, explicit: bool, published: bool | None) -> bool:
-    """Decide and record the mode of a server, and return whether the mode is on. Raises `OSError` on failure.
+    """Decide whether a server runs in the compatibility mode, record the decision and return it. Raises `OSError`
+    on failure.
 
-    `published` is None while the server's target is one that 0.1.0 issued. The server then keeps its recorded
-    mode. If no mode is recorded, the mode is on, unless the server has already run 0.2.0.
+    `published` is the mode that the coordinator has published, or None while the server's target configuration is
+    one that 0.1.0 issued. With None, the server keeps its recorded mode. If no mode is recorded, the mode is on,
+    unless the server has already run 0.2.0.
     """
     marker, before = layout.root / MARKER, recorded(layout.root)
     kept = not _ran_later_release(layout) if published is None and before is None else before
@@ -89,7 +93,9 @@ def fill(text: str, values: Mapping[str, str]) -> str:
 
 
 def sharing(node: Sequence["expansion.PlacedRole"]) -> list["expansion.PlacedRole"]:
-    """Return the programs of a worker process that share its folder as their working directory in this mode."""
+    """Return the programs of a worker process that, in the compatibility mode, share the folder of that process
+    as their working directory.
+    """
     programs = [role for role in node if role.type == "process" and not role.params.get("user")]
     return programs if len(programs) > 1 else []
 
@@ -104,7 +110,7 @@ def differing_placeholders(role: "expansion.PlacedRole") -> list[str]:
 
 
 def affected(node: Sequence["expansion.PlacedRole"]) -> Sequence["expansion.PlacedRole"]:
-    """Return the roles of a worker process if the process must restart when the mode changes. Otherwise return no
-    roles.
+    """Return the roles of a worker process if the process must restart when the compatibility mode is switched.
+    Otherwise return an empty tuple.
     """
     return node if sharing(node) or any(map(differing_placeholders, node)) else ()

@@ -176,8 +176,8 @@ def _edited(real: pathlib.Path, text: str, wanted: Contexts) -> bytes:
 
 @contextlib.contextmanager
 def _file_lock(real: pathlib.Path) -> Iterator[None]:
-    """Lock the file, creating it if necessary. Every write replaces the file, so its identity is checked after
-    locking.
+    """Lock the contexts file, creating it if necessary. Every write replaces the file, so the function checks
+    after locking that the locked file is still the one at this path.
     """
     end = time.monotonic() + WAIT_S
     while True:

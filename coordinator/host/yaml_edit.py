@@ -14,10 +14,11 @@ _Edit = tuple[int, int, str]
 
 
 def changed(text: str, wanted: Mapping[str, Any]) -> str:
-    """Edit the text of a map so that it has the values of `wanted`, which is plain JSON data.
+    """Return the YAML `text`, edited so that its top-level map has the values of `wanted`, which is plain JSON
+    data.
 
-    Strings that `wanted` lacks become empty. Raises `ValueError` if the text cannot be edited in place, for
-    example because of a reused anchor or a duplicate key.
+    If a key with a string value is missing from `wanted`, its value becomes an empty string. Raises `ValueError`
+    if the text cannot be edited in place, for example because of a reused anchor or a duplicate key.
     """
     try:
         root = yaml.compose(text, Loader=yaml.SafeLoader)

@@ -22,8 +22,8 @@ _MARKS = (  # the longer first: UTF-32 begins like UTF-16
 
 
 def words(*known: str) -> msgspec.Meta:
-    """Describe a string field of a response. The schema lists the known values, while a client also accepts new
-    values from a newer server.
+    """Return the annotation for a string field of a response that has a set of known values. The JSON Schema
+    lists those values, but a client also accepts other values from a newer server.
     """
     return msgspec.Meta(extra_json_schema={"enum": sorted(known)})
 

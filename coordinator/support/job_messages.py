@@ -78,7 +78,7 @@ class Report(msgspec.Struct, frozen=True):
     """The state of a server's jobs, which the server sends in response to `STATUS`."""
 
     now: Seconds
-    """The server's clock, to which the other times are relative."""
+    """The current time on the server's clock. The other times in the report come from the same clock."""
     jobs: Mapping[str, Status]
 
 
@@ -91,7 +91,9 @@ class ResultRequest(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """The response to `RESULT`. `run` is null while the request waits for an earlier run."""
+    """The response to a request for a run's result (`RESULT`). `run` is null while the requested run is waiting
+    for an earlier run to finish.
+    """
 
     run: Run | None = None
     output: Annotated[str, msgspec.Meta(max_length=OUTPUT_BYTES)] = ""

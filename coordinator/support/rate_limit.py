@@ -60,7 +60,9 @@ class Buckets:
         return bucket
 
     def spend(self, key: Hashable, pace: Pace, cost: float, now: float) -> None:
-        """Charge the key's bucket, or refund it if `cost` is negative. The debt is at most `burst`."""
+        """Take `cost` tokens from the key's bucket, or give tokens back if `cost` is negative. The amount that a
+        bucket has spent never exceeds `burst`.
+        """
         self._charge(key, self.look(key, pace, now), pace, cost)
 
     def _charge(self, key: Hashable, bucket: Bucket, pace: Pace, cost: float) -> None:

@@ -1,8 +1,8 @@
-"""Provides Linux system calls that are missing from Python builds for an old C library, such as those of
-conda-forge.
+"""Provides the Linux system calls that Python lacks if it was built for an old C library, as conda-forge's Python
+is.
 
-A function with a namesake in `os` or `signal` behaves like that namesake, and calls it if this Python build has
-it. Every function raises `OSError` on failure.
+If `os` or `signal` defines a function of the same name, the function here behaves like that one, and calls it if
+this Python build has it. Every function raises `OSError` on failure.
 """
 
 import ctypes

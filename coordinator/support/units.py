@@ -57,7 +57,8 @@ def written_size(size: int) -> str:
 
 
 def newer_spellings(params: Mapping[str, Any], paths: Iterable[str], protocol: int) -> tuple[str, ...]:
-    """Return the durations and sizes that a server of `protocol` cannot read, each as `stop.timeout=1m30s`.
+    """Return the durations and sizes in `params` that a server with this protocol version cannot parse. Each is
+    formatted like `stop.timeout=1m30s`.
 
     `paths` are the dotted names of the parameters that hold a duration or a size.
     """

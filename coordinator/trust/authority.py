@@ -46,7 +46,9 @@ class Authority(msgspec.Struct, frozen=True):
     signing_private: bytes
     """The private signing key, as a raw Ed25519 seed."""
     chain: tuple[bytes, ...] = ()
-    """Cross-certificates from this CA back to the first one (PEM), each signed by the root before it; newest first."""
+    """The cross-certificates (PEM) that link this CA to the cluster's first CA, newest first. Each one is signed
+    by the preceding CA.
+    """
     number: int = 1
     """The serial number of this set of keys. Each rotation increments it."""
     former_secret_keys: tuple[bytes, ...] = ()
@@ -61,8 +63,8 @@ class Authority(msgspec.Struct, frozen=True):
         return signing.Signer(self.cluster, self.signing_private)
 
     def secret_keys(self) -> tuple[bytes, ...]:
-        """Return the keys for secrets at rest, newest first. The newest is derived from the signing key, so it needs
-        no backup or transfer of its own.
+        """Return the keys that encrypt stored secrets, newest first. The newest key is derived from the signing
+        key, so it does not have to be backed up or transferred separately.
         """
         return (secret_values.derive_key(self.signing_private), *self.former_secret_keys)
 

@@ -65,18 +65,19 @@ class Crowd:
 
 
 def hang_up(connected: socket.socket) -> None:
-    """Close a connection from outside, whatever its handler is doing: the handler sees the end of the stream, as if
-    the peer had closed it.
+    """Shut down a connection that another task is handling. That task sees the end of the stream, as if the peer
+    had closed the connection.
 
-    Cancelling a handshake in its first moment would leak a transport that nothing closes.
+    The task is not cancelled, because cancelling a handshake that has only just begun would leak a transport that
+    nothing closes.
     """
     with contextlib.suppress(OSError):  # the peer has already closed it
         connected.shutdown(socket.SHUT_RDWR)
 
 
 def of_one(address: str) -> str:
-    """Return the source that an address counts as: the address itself for IPv4 (also if IPv6-mapped), or its /64
-    network for IPv6.
+    """Return the source under which connections from an IP address are counted. For IPv4, including IPv4-mapped
+    IPv6, the source is the address itself. For IPv6, the source is the /64 network.
     """
     try:
         parsed = ipaddress.ip_address(address.partition("%")[0])
