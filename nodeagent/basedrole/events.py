@@ -1,8 +1,8 @@
 """The inputs and outputs of `lifecycle`, the state machine for the roles of one worker process.
 
-The host performs the outputs in order, and the operations of each role one at a time. It responds to each
-`Start`, `Apply` and `Stop` with exactly one input, and it sends a `Reported` after `RoleStarted` and
-`RoleAppliedHot`.
+The role host carries out the state machine's outputs in order, and runs at most one operation per role at a time.
+It responds to each `Start`, `Apply` and `Stop` with exactly one input. After `RoleStarted` and `RoleAppliedHot`,
+it also sends the role's health as `Reported`.
 """
 
 from collections.abc import Callable

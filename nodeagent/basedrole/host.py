@@ -1,7 +1,9 @@
-"""The role host: performs the outputs of `lifecycle` on real role instances, in one event loop.
+"""The role host, which starts, changes and stops the roles of a worker process as the state machine `lifecycle`
+directs.
 
-The host uses no sockets. Its owner calls `take` with each configuration and receives acknowledgements through
-`on_ack`. All inputs pass through one queue, so the state machine is never entered concurrently.
+The host runs in one event loop and uses no sockets. Its owner calls `take` with each configuration and receives
+acknowledgements through `on_ack`. All inputs pass through one queue, so the state machine is never entered
+concurrently.
 """
 
 import pathlib
@@ -79,8 +81,8 @@ class Host:
         self._put(events.Restart(name, on_acknowledged))
 
     def dependents(self) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:
-        """Return the `start_after` list of each running role that has one, and the names of the roles among them
-        that are being changed.
+        """Return the `start_after` list of each running role that has one. Also return which of those roles are
+        being changed.
         """
         slots = self._machine.slots.values()
         start_after: dict[str, tuple[str, ...]] = {

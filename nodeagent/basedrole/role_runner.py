@@ -1,7 +1,7 @@
-"""Performs the operations of one role on its instance, one after the other.
+"""Runs the operations of one role (start, change and stop), one after the other.
 
-A role's errors never escape this module. Every operation has a timeout and produces exactly one result, and the
-background tasks of an instance end with the instance.
+An exception that a role raises never escapes this module. Every operation has a timeout and produces exactly one
+result. When a role instance stops, its background tasks end too.
 """
 
 from collections import deque

@@ -79,8 +79,8 @@ TABLE: Mapping[Phase, Mapping[type[events.RoleInput], Action]] = {
         events.RoleFailed: Action.GONE,
     },
 }
-"""The action for each phase and event. An event without an entry belongs to no operation in progress and is
-ignored.
+"""The transition table, which gives the action for each phase and event. An event without an entry is ignored,
+because it is not the result of an operation in progress.
 """
 
 
@@ -107,7 +107,9 @@ class Slot:
         self._verdict: Verdict | None = None
         self._report = GONE
         self._awaits = ""
-        """A key of `AWAITED` while the server lacks artifacts or secrets for the wanted parameters."""
+        """What the server still lacks for the wanted parameters (artifacts or secrets), as a key of `AWAITED`.
+        Empty if nothing is missing.
+        """
         self._attempts = 0
         self._overdue = False
         self._ready_by: float | None = None
@@ -274,7 +276,7 @@ class Slot:
         return f"the {which} parameters are {'being stopped' if self.phase is Phase.STOPPING else 'running'}"
 
     def _steer(self, now: float) -> tuple[events.RoleOutput, ...]:
-        """If no operation is in progress, start the next one towards the wanted parameters."""
+        """If no operation is in progress, start the next operation that is needed to run the wanted parameters."""
         outputs: tuple[events.RoleOutput, ...] = ()
         if self.phase is Phase.UP:
             outputs = self._from_up()

@@ -16,8 +16,9 @@ LOOK_S = 0.1
 def awaiting(
     releases: pathlib.Path | None, secrets: secret_cache.Cache | None, roles: Iterable[events.WantedRole]
 ) -> dict[names.RoleName, str]:
-    """Return the roles that must wait, each with a code that says whether it lacks artifacts or secrets. If
-    `releases` or `secrets` is None, no role waits for that source.
+    """Return the roles that cannot start yet, each with a code that says whether it lacks artifacts or secrets.
+
+    If `releases` is None, no role waits for artifacts. If `secrets` is None, no role waits for secrets.
     """
     artifacts = None if releases is None else store.Store(releases)
     codes = {}

@@ -30,7 +30,7 @@ class _Node(msgspec.Struct):
 
 
 class _Status(msgspec.Struct):
-    """The part of the server agent's response that is needed here."""
+    """The fields of the server agent's status that `server clean` reads."""
 
     nodes: tuple[_Node, ...]
 
@@ -102,7 +102,9 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
 def _other_uses(
     layout: settings.Layout, folder: pathlib.Path, present: frozenset[str], shared: set[pathlib.Path]
 ) -> Iterator[str]:
-    """Describe each parameter or link of a running role that points into the folder, other than the links in `shared`."""
+    """Describe how running roles still use the folder: through a parameter that mentions it, or through a
+    symbolic link into it. The links in `shared` are ignored.
+    """
     mention = re.compile(rf"(?:{re.escape(str(folder))}|\.\./{re.escape(folder.name)})(?![\w.-])")
     for role in sorted(present):
         for parameters in layout.nodes.glob(f"*/last-good/{role}.json"):

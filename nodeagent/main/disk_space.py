@@ -28,7 +28,9 @@ def full(problem: BaseException) -> bool:
 
 @contextlib.contextmanager
 def wanted(directory: pathlib.Path, again: str) -> Iterator[None]:
-    """Raise `NoSpaceError` if the block fails because the disk is full. `again` tells the user how to retry."""
+    """Raise `NoSpaceError` if the code in the `with` statement fails because the disk is full. `again` tells the
+    user how to retry.
+    """
     try:
         yield
     except (OSError, BaseExceptionGroup) as problem:

@@ -122,8 +122,9 @@ def join(layout: settings.Layout, wanted: Wanted, means: Means) -> Joined:
 
 
 def _before(layout: settings.Layout, line: join_lines.Line) -> Joined | None:
-    """Return the result of an earlier join with this token in this directory, if there was one. Raises
-    `InUseError` if the directory contains anything else.
+    """If this directory has already joined with this token, return the result of that join.
+
+    Raises `InUseError` if the directory contains another server or unrelated files.
     """
     if not layout.root.exists():
         return None

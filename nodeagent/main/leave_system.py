@@ -28,8 +28,8 @@ from nodeagent.main import control_client
 from nodeagent.supervision import memory_directory
 
 LEFT_FILE = "identity/left"
-"""The file that records the coordinator's response. Once it exists, no further request is needed, and the server
-cannot return.
+"""The file that records the coordinator's response to `server leave`. Once the file exists, the coordinator need
+not be asked again, and the removal cannot be cancelled.
 """
 _OUT = (authorization.REVOKED, authorization.EXPELLED)
 
@@ -49,7 +49,7 @@ DELETED = (
     "secrets",
     "snapshots",
 )
-"""The entries that are deleted before the identity."""
+"""The files and directories that `server leave` deletes before it deletes the server's identity."""
 
 
 class _Node(msgspec.Struct, frozen=True):
@@ -121,8 +121,10 @@ def _go(layout: settings.Layout, report: Callable[[str], None]) -> None:
 
 
 def _ask_mic(layout: settings.Layout, *, rehearse: bool) -> join_messages.Left:
-    """Return the coordinator's response. If an earlier response was lost, return the parents' report that the
-    server has already been removed.
+    """Ask the coordinator to remove this server, and return the response.
+
+    If the server was already removed and that response was lost, the result is based on the rejection by the
+    server's parents instead.
     """
     try:
         return _send_leave(layout, rehearse=rehearse)

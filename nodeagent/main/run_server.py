@@ -76,9 +76,10 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
 
 
 def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
-    """Store additional addresses at which this server looks for the system. They are tried before other addresses
-    that are not in the document. Raises `UsageError` for an invalid address, and `NotFoundError` if the directory
-    has no server.
+    """Store additional addresses at which this server tries to connect to a parent. Of the addresses that are not
+    in the document, these are tried first.
+
+    Raises `UsageError` for an invalid address, and `NotFoundError` if the directory has no server.
     """
     found = [join_client.place(text) for text in places]
     if not layout.identity.is_dir():
@@ -95,8 +96,8 @@ def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
 
 
 def clock_behind_s(identity: authority.Identity, wall_s: float) -> float:
-    """Return by how many seconds the clock is behind the creation of the server's identity, or 0. The value is
-    only reported.
+    """Return by how many seconds the clock is behind the time at which the server's identity was created, or 0 if
+    it is not behind. The value is used only for reporting.
     """
     return max(0.0, certificates.issued_after(identity.cert_pem) - wall_s)
 

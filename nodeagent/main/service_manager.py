@@ -33,7 +33,7 @@ class Manager:
 
     @property
     def pause_s(self) -> float:
-        """The interval for calls of `alive`: a third of the watchdog's timeout."""
+        """The interval at which `alive` must be called, which is a third of the watchdog's timeout."""
         return min(REPORT_S, self._watchdog_s / 3) if self._watchdog_s else REPORT_S
 
     def ready(self) -> None:

@@ -47,7 +47,9 @@ class Unit(msgspec.Struct, frozen=True):
 
     @property
     def has_programs_unit(self) -> bool:
-        """Whether the programs get a companion unit. Only root may move processes from one unit to another."""
+        """Whether the server's programs run in a second systemd unit (the companion unit). That requires root,
+        because only root may move processes from one unit to another.
+        """
         return self.user == "root" and self.version >= SUBGROUP_SINCE
 
 
@@ -130,7 +132,7 @@ def is_programs_text(text: str) -> bool:
 
 
 def _percent(path: str) -> str:
-    """Escape the specifiers of systemd."""
+    """Escape the `%` characters in a path, which systemd would otherwise read as specifiers."""
     return path.replace("%", "%%")
 
 

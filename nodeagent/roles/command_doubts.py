@@ -20,7 +20,9 @@ _VARIABLE = re.compile(
 _QUOTES = "\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb"
 """The typographic quotes that word processors substitute for straight ones."""
 _ODD = ("\n~", "\n$", "=$", ":$")
-"""Every mistake that `of_command` finds contains one of these, once the words are joined with line breaks."""
+"""A quick filter for commands. If the words of a command, joined with line breaks, contain none of these
+patterns, `of_command` has nothing to warn about.
+"""
 _BY_SHELL = 'run the command through a shell, as in [sh, -c, "exec PROGRAM $HOME/data"]'
 
 

@@ -1,4 +1,4 @@
-"""The names under which role types import the duration grammar of `coordinator.support.units`."""
+"""Makes the duration syntax of `coordinator.support.units` available under the names that role types import."""
 
 from coordinator.support import units
 

@@ -52,7 +52,7 @@ class GreeterRole:
         return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:
-        """Do nothing: the next response reads the new revision."""
+        """Do nothing, because the role looks up the current revision for each response."""
 
     async def stop(self) -> None:
         """Return once the port is free; connections in progress are closed."""

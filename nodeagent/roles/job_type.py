@@ -1,4 +1,6 @@
-"""Declares the role type `job`. It validates, checks and rehearses its program exactly as `process` does."""
+"""Declares the role type `job`. A job's program is validated and checked in advance exactly like the program of a
+`process` role.
+"""
 
 from collections.abc import Callable
 

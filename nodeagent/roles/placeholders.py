@@ -73,5 +73,8 @@ def near(word: str) -> str:
 
 @functools.lru_cache(1024)
 def mistyped(word: str) -> str:
-    """Like `near`, for the text of a file. Words that programs often put in braces give an empty string."""
+    """Return the placeholder that a word in a file's text probably misspells, or an empty string.
+
+    Unlike `near`, the function ignores words that programs often put in braces themselves.
+    """
     return "" if word in _OTHERWISE or word in _OF_PROGRAMS else near(word)

@@ -18,7 +18,7 @@ FILE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
 STOP_TIMEOUT_MAX_S = 40.0  # below limits.NODE_STOP_TIMEOUT_S, so that a node has time to end its programs
 LEASE_ABOVE_STOP_S = 10.0  # for a few lost renewals before an active program must begin to end
 WITH_ACTIVE = ("standby", "synced", "promote", "position")
-"""Commands in which `{active}` is replaced."""
+"""The commands of a program in which the placeholder `{active}` is replaced."""
 START_TIMEOUT_MAX_S = 24 * 3600.0  # a day; a longer start is an error
 assert limits.NODE_STOP_TIMEOUT_S > STOP_TIMEOUT_MAX_S
 
@@ -359,7 +359,7 @@ QUIET = (
     *("check", "applied", "health", "start_timeout", "post_stop", "start_after", "drift"),
     *("standby", "synced", "promote", "position", "standby_on", "lease"),
 )
-"""Parameters that the program itself does not see."""
+"""The parameters that affect only how Tiercast manages the program, and that the program itself does not see."""
 
 
 def hot(old: role.Params, new: role.Params) -> bool:

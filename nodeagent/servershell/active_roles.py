@@ -44,7 +44,9 @@ def homes(nodes: Iterable[node.Node]) -> tuple[Home, ...]:
 def carry_out(
     layout: settings.Layout, present: Sequence[Home], decisions: activity.Decisions
 ) -> activity.Answer:
-    """Carry out the plain decisions of a coordinator of release 0.2.0, and return the states of their instances."""
+    """Carry out the decisions about active instances that a coordinator of release 0.2.0 has made without a vote.
+    Return the states of those instances.
+    """
     at_s, instances = active_state.now_s(), []
     for decision in decisions.roles:
         until_s = decisions.heard_s + decision.lease_s if decision.lease_s else 0.0
@@ -71,7 +73,9 @@ def follow(layout: settings.Layout, active: Iterable[activity.Active], *, comple
 
 
 def write(layout: settings.Layout, present: Sequence[Home], order: voting.Order) -> bool:
-    """Write an order as a grant. Return False if that fails, in which case an older grant may still apply."""
+    """Write the grant file that tells an instance to carry out `order`. Return False if that fails, in which case
+    an older grant may still apply.
+    """
     until_s = 0.0 if math.isinf(order.until_s) else order.until_s
     grant = active_state.Grant(
         Mode(order.mode), order.follows, until_s, procfs.boot_id(), order.fence, order.handover, order.spare
@@ -98,7 +102,9 @@ def withdraw(layout: settings.Layout, present: Sequence[Home], role: names.RoleN
 
 
 def state(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> activity.Told:
-    """Return the state of an instance. If several worker processes report the role, the most active state counts."""
+    """Return the state of an instance. If several worker processes report a state for the role, return the state
+    that is closest to active.
+    """
     states = {state.mode: state for state in active_state.states(layout.nodes, role)}
     was_active = os.path.lexists(layout.state / role / active_state.FENCE)
     for mode, word in (

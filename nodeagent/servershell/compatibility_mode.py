@@ -1,4 +1,6 @@
-"""Keeps the compatibility mode of this server (`coordinator.host.compatibility`) in step with the system."""
+"""Switches this server's compatibility mode (`coordinator.host.compatibility`) on or off to match the rest of the
+system.
+"""
 
 import os
 from collections.abc import Iterable

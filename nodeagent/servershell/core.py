@@ -193,7 +193,9 @@ class Shell:
         return tuple(self._through(self.subscriber.redial(now), now))
 
     def imported(self, outputs: Iterable[intake.Output], now: float) -> tuple[Output, ...]:
-        """Handle the outputs that `intake` has produced for an imported bundle."""
+        """Handle an imported bundle. `outputs` are the results of passing the bundle to the `intake` state
+        machine.
+        """
         return (*self._through(outputs, now), *self._report_ack())
 
     def takes(self, objects_: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
@@ -403,8 +405,8 @@ class Shell:
         return outputs
 
     def _steer(self, now: float) -> list[Output]:
-        """Take one step towards the wanted worker processes. When no unwanted process is running any more, send
-        the configuration to the wanted ones.
+        """Start or stop worker processes to match the accepted document, one step at a time. When no unwanted
+        process is running any more, send the configuration to the wanted ones.
         """
         self.crew.waits = bool(self.running.lost) or self.running.deferral.is_undecided
         step = self.crew.steer(now)
@@ -469,8 +471,8 @@ class Shell:
         return self._through(self.asks.answer(request.link, request.id, code, data), now)
 
     def _overtake(self, data: bytes) -> list[Output]:
-        """Raise the boot counter, because other servers have seen a higher one from this server and would ignore
-        its acks.
+        """Raise this server's boot counter, because other servers have seen a higher value from this server and
+        would ignore its acks.
         """
         if not data.isdigit() or len(data) > _BOOT_DIGITS or int(data) < self._epoch.boot:
             return []

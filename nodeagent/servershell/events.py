@@ -155,7 +155,9 @@ class ReadClock(msgspec.Struct, frozen=True):
 
 
 class Keep(msgspec.Struct, frozen=True):
-    """Store which revision the server runs, before carrying out any later output."""
+    """An output that tells the caller to store which revision the server runs. The caller must do so before it
+    carries out any later output.
+    """
 
     kept: effective.Kept
 
@@ -169,8 +171,8 @@ class Renew(msgspec.Struct, frozen=True):
 
 
 class Decided(msgspec.Struct, frozen=True):
-    """The coordinator's verified message about active instances. Handle it, and respond to request `id` on
-    `link`.
+    """An output with the coordinator's verified message about active instances. The caller must handle the
+    message, and respond to request `id` on the connection `link`.
     """
 
     link: names.LinkId

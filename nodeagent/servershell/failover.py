@@ -26,21 +26,21 @@ from nodeagent.supervision import active_state
 EVERY_S = 1.0
 CHANGING_S = 0.25
 FOLLOW_RETRY_S = 20.0
-"""The delay between attempts to poll a server that has never responded. Such a server may run a release that does
-not vote.
+"""The delay between attempts to poll a server that has never responded. Such a server may run an older release
+that does not support failover votes.
 """
 _LOG = logs.Log("servershell.failover")
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """A message to another server, which responds with its own reports for `sets`."""
+    """A message to another server, which responds with its own reports about the failover sets that `sets` lists."""
 
     sets: tuple[str, ...]
     reports: bytes
 
 
 class Failover:
-    """Performs the I/O for `votes.Votes`."""
+    """Exchanges the failover reports of `votes.Votes` with other servers and with the coordinator."""
 
     def __init__(self, layout: settings.Layout, machine: core.Shell, env: driver.DriverEnv, run: int) -> None:
         self.votes = votes.Votes(layout, machine.me.server_id, run, self._homes)
@@ -61,7 +61,7 @@ class Failover:
         self._wake.set()
 
     async def run(self) -> None:
-        """Run until cancelled. A server without standbys only waits."""
+        """Exchange failover reports until cancelled. On a server without standbys, the task stays idle."""
         async with anyio.create_task_group() as tasks:
             while True:
                 self._wake = anyio.Event()

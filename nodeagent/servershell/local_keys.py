@@ -132,7 +132,7 @@ class Reader:
 
 
 class Keys(Protocol):
-    """The access to the published keys that the local socket needs."""
+    """The interface through which the socket for local programs reads the published keys."""
 
     reader: Reader
     listed: anyio.Event
@@ -160,7 +160,7 @@ class LocalKeys:
         await self._follower.run()
 
     def notify(self) -> None:
-        """Adapt to the configuration that this server runs."""
+        """Update which published keys this server keeps, after its configuration has changed."""
         shell, self._granted = self._shell, {}
         own, expanded = shell.content.admissions.get(shell.me.server_id), shell.expanded
         if own is None or expanded is None:
@@ -186,7 +186,9 @@ class LocalKeys:
         )
 
     def granted(self, uid: int) -> tuple[bytes, ...]:
-        """Return the prefixes that the roles on this server list for a user."""
+        """Return the key prefixes that a local user may read, which are those that the roles on this server list
+        for that user.
+        """
         if uid not in self._granted:
             own, expanded = self._shell.admission, self._shell.expanded
             roles = () if own is None or expanded is None else expanded.by_server.get(own.name, ())

@@ -53,8 +53,9 @@ class Node:
         return silent if self.process.deadline is None else min(self.process.deadline, silent)
 
     def look(self, now: float, stood_still_s: float) -> tuple[machine.Input, ...]:
-        """Return the inputs for the process's supervision. The agent itself was not running for `stood_still_s`
-        seconds.
+        """Check the worker process, and return the resulting inputs for the state machine that supervises it.
+
+        `stood_still_s` is how long the server agent itself was not running.
         """
         if self.process.state is not machine.State.RUNNING or self.link is not None:
             self._unheard_since = None
@@ -101,7 +102,9 @@ class Node:
 
     @property
     def older(self) -> bool:
-        """Whether the process is of a release that can run only the active revision."""
+        """Whether the worker process is of an older release, which can run only the active revision and not, for
+        example, that of a staged rollout.
+        """
         return self.ack is not None and self.ack.speaks < effective.SINCE
 
     @property
@@ -109,7 +112,9 @@ class Node:
         return () if self.planned is None else tuple(role.name for role in self.planned.roles)
 
     def heard(self, outputs: tuple[machine.Output, ...]) -> tuple[machine.Output, ...]:
-        """Process the outputs of the supervision: remember its reports, and return the rest to be performed."""
+        """Handle the outputs of the state machine that supervises the process. Record the status reports among
+        them, and return the other outputs for the caller to carry out.
+        """
         for output in outputs:
             match output:
                 case machine.ReportUp():

@@ -160,7 +160,9 @@ def _take_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
 
 
 def _share_links(directory: pathlib.Path, state: pathlib.Path, roles: list[str]) -> None:
-    """Give every role the files that it has reached through links in the worker process's folder."""
+    """Give every role a copy of the links in the worker process's folder, so that the role still finds the same
+    files in its state directory.
+    """
     for path in filter(_is_taken, directory.iterdir()):
         for link in (state / role / path.name for role in roles):
             if path.exists() and not os.path.lexists(link):

@@ -97,8 +97,8 @@ class Crew:
         self._resting = on
 
     def look(self, now: float) -> list[Output]:
-        """Check whether every worker process is responsive. Time during which the agent itself was not running
-        does not count.
+        """Check whether every worker process is responsive. Time during which the agent itself was not running is
+        not held against a worker process.
         """
         past, self._looked = now - self._looked, now
         outputs: list[Output] = []
@@ -125,7 +125,7 @@ class Crew:
         return outputs
 
     def steer(self, now: float) -> Steered:
-        """Take one step from the running worker processes towards the wanted ones."""
+        """Take the next step in starting the wanted worker processes and stopping the unwanted ones."""
         idle = self._stopping or self._resting
         self._stop_order_deadline = None
         if not self.began or (self.waits and not idle):

@@ -43,7 +43,7 @@ def _free_bytes(root: pathlib.Path) -> int | None:
 
 
 def counts(now: status.Status, histories: Mapping[str, exits.History]) -> measurements.Counts:
-    """Return the counts that the coordinator adds up over all servers."""
+    """Return this server's restart counts and other values that the coordinator aggregates over all servers."""
     restarts = {name: known.restarts for name, known in histories.items() if known.restarts}
     return measurements.Counts(restarts, now.certificate_until)
 

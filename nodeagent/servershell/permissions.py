@@ -16,7 +16,7 @@ class Asker(enum.Enum):
 
     PARENT = "parent"
     PEER = "peer"
-    """A server that follows this one because it has no other parent."""
+    """Another server, which uses this server as its parent because it has no other parent."""
     LOCAL = "local"
     """A program of this machine."""
     OTHER = "other"
@@ -47,7 +47,7 @@ class Fate(enum.Enum):
 
 
 DOWNWARD = frozenset({"status"})
-"""The read-only requests that a parent may also send."""
+"""The read-only requests that this server also accepts from its parent."""
 PROMOTE = "promote"
 MEASURED = frozenset({requests.METRICS, requests.COUNTS})
 LOCAL: dict[str, events.NodeInput] = {

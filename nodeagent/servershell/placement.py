@@ -29,8 +29,8 @@ def nodes(own: objects.Admission | None, expanded: expansion.Expanded | None) ->
 def parents(
     own: objects.Admission | None, expanded: expansion.Expanded | None, joined: tuple[events.Parent, ...]
 ) -> tuple[events.Parent, ...]:
-    """Return the parents in order of preference: those of the document, those of the membership record, and those
-    at which the server joined.
+    """Return this server's possible parents in order of preference: first those in the document, then those in
+    the membership record, and last the addresses through which the server joined.
     """
     result: list[events.Parent] = []
     if expanded is not None:

@@ -33,8 +33,8 @@ class Response(msgspec.Struct, frozen=True):
 
 
 def respond(own: votes.Votes, request: Request, now: float) -> Response:
-    """Check a request. If the request is confirmed, pass it to this server's `Participant` in the vote on the
-    instance.
+    """Check a request to promote an instance. If the administrator has confirmed the request, pass it to the
+    `Participant` that casts this server's vote on the instance.
     """
     local = {one.role: each for each in own.participants.values() for one in each.local_instances()}
     participant = local.get(names.RoleName(request.role))

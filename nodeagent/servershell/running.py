@@ -21,7 +21,7 @@ class Running:
     """The revision that this server runs."""
 
     def __init__(self, server: names.ServerId, accepted: intake.Intake, floor: names.Version) -> None:
-        """Create the object. `floor` is the version that was accepted before the agent started."""
+        """Create the object. `floor` is the version that the server had accepted before this agent started."""
         self._floor = floor
         self._server = server
         self._intake = accepted
@@ -74,8 +74,10 @@ class Running:
             self.content, self._kept, self._intake.in_use = content, kept, content.digest
 
     def to_keep(self) -> effective.Kept | None:
-        """Return the record that must be stored now, if any. Call this before a target is stored and before the
-        choice takes effect.
+        """Return the record of the running revision if it must be stored now, and otherwise None.
+
+        Call this before a new target is stored, and before the server switches to the revision that `choose` has
+        selected.
         """
         accepted, content = self._intake.content.target, self.content
         newest = self._intake.storing_target or (None if accepted is None else accepted.content)

@@ -31,12 +31,14 @@ class Stored(msgspec.Struct, frozen=True):
     server: str = ""
     votes: tuple[records.Vote, ...] = ()
     suspended: frozenset[str] = frozenset()
-    """The sets whose grants are written by the decisions of a coordinator of release 0.2.0."""
+    """The failover sets for which a coordinator of release 0.2.0, rather than a vote, decides which instance is
+    active.
+    """
     server_id: str = ""
 
 
 class Votes:
-    """The participants of one server, by the name of their set."""
+    """Holds this server's participant in the vote of each failover set, by the name of the set."""
 
     def __init__(
         self,
@@ -47,7 +49,9 @@ class Votes:
     ) -> None:
         self.intents: dict[str, succession.Intent] = {}
         self.released: set[names.RoleName] = set()
-        """Roles of this server that have left their set, and whose last grant is still on disk."""
+        """The roles of this server that no longer belong to a failover set, but whose last grant is still on
+        disk.
+        """
         self._layout, self._run, self._homes = layout, run, homes
         self._stored = _load(layout)
         if self._stored.server_id != server_id:  # the machine has joined again, possibly another system
@@ -62,7 +66,9 @@ class Votes:
         self._lock = anyio.Lock()
 
     def from_coordinator(self, me: names.ServerName, reports: Iterable[records.Report]) -> None:
-        """Process the coordinator's reports. Only the coordinator can make this server a participant of a set."""
+        """Process the coordinator's failover reports. Only the coordinator can make this server take part in the
+        vote of a failover set.
+        """
         now = active_state.now_s()
         if me != self._server:
             self._server, self.participants = me, {}
@@ -81,8 +87,8 @@ class Votes:
                 participant.receive(records.COORDINATOR, report, now)
 
     def from_server(self, sender: names.ServerId, reports: Iterable[records.Report]) -> bool:
-        """Process another server's reports, but only for the sets that list that server as a contact. Return
-        whether a vote has changed.
+        """Process another server's failover reports, but only for the failover sets that list that server as a
+        contact. Return whether a vote has changed.
         """
         changed = False
         for report in reports:
@@ -95,7 +101,8 @@ class Votes:
         return changed
 
     async def from_older_coordinator(self, decisions: activity.Decisions) -> activity.Answer:
-        """Follow the decisions of a coordinator of release 0.2.0, except for sets that the site controls.
+        """Carry out the decisions of a coordinator of release 0.2.0, except for the failover sets that the site
+        controls itself.
 
         Control of such a set returns to the coordinator as soon as the coordinator and the site agree on which
         instance is active.
@@ -123,7 +130,9 @@ class Votes:
         return decision
 
     async def advance(self) -> None:
-        """Let every participant act, pass its orders on to the instances, and read the states of the instances."""
+        """Take the next step in the vote of every failover set, pass the resulting orders to the instances, and
+        read the states of the instances.
+        """
         async with self._lock:
             now, work = active_state.now_s(), {}
             for name, participant in self.participants.items():
@@ -150,7 +159,9 @@ class Votes:
                 work[name][0].observe(work[name][1], instances)
 
     async def reports(self, sets: Iterable[str]) -> bytes:
-        """Return this server's encoded reports for each of `sets` in which this server takes part."""
+        """Return this server's encoded reports for the failover sets in `sets`. Sets in which this server does
+        not take part are omitted.
+        """
         now, known = active_state.now_s(), self.participants.keys() - self._unwritable
         reports = tuple(self.participants[name].report(now) for name in dict.fromkeys(sets) if name in known)
         if self._content() != self._stored:

@@ -28,8 +28,8 @@ FENCE = "files/.fence"
 that of an active instance.
 """
 RUNNING = "files/.active"
-"""The file next to `FENCE` that contains the fencing number of a run as the active instance that has not stopped
-cleanly.
+"""A file next to `FENCE` that contains the fencing number of the current run as the active instance. The file
+remains if that run does not stop cleanly.
 """
 INTERRUPTED = "its last run was interrupted"
 
@@ -73,13 +73,16 @@ class State(msgspec.Struct, frozen=True):
     crashed: bool = False
     stop_problem: str = ""
     position: int | None = None
-    """The instance's position in its data. Like `crashed` and `stop_problem`, it is copied to the corresponding
-    field of `activity.Told`.
+    """The instance's replication position, such as a PostgreSQL log position.
+
+    Like `crashed` and `stop_problem`, the value is copied to the corresponding field of `activity.Told`.
     """
 
 
 class Followed(msgspec.Struct, frozen=True):
-    """An entry of `active.json`. Role hosts read only the instance."""
+    """An entry of `active.json`, which names the active instance of one failover set. Role hosts read only which
+    instance that is.
+    """
 
     server: names.ServerName
     role: names.RoleName

@@ -27,7 +27,7 @@ class Record(msgspec.Struct, frozen=True):
 
     status: job_messages.Status = job_messages.Status()
     schedule: str = ""
-    """Identifies the schedule to which `covered` refers."""
+    """Identifies the job's schedule at the time when `covered` was recorded."""
     covered: float = 0.0
     """Every scheduled time up to this one has been run or skipped."""
     handled: tuple[str, ...] = ()

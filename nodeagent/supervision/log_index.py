@@ -47,7 +47,7 @@ class Index(Sequence[Piece]):
         self._descriptor = descriptor
         head = os.pread(descriptor, HEAD.size, 0)
         self.position, self.birth = HEAD.unpack(head) if len(head) == HEAD.size else (0, 0)
-        """The position of the file's first byte in the program's whole output, and the value that distinguishes
+        """`position` is the offset of the file's first byte in the program's whole output. `birth` distinguishes
         this log from an earlier one with the same name.
         """
         self._near = 0

@@ -97,7 +97,7 @@ class _Log:
         return part.index.when(position - part.position)
 
     def since(self, wall_ms: int) -> int:
-        """Return the position at which the search for this time should start."""
+        """Return the position in the log from which to search for lines that were written at or after `wall_ms`."""
         for part in self.parts:
             if not len(part.index):
                 return part.position

@@ -81,7 +81,11 @@ class Writer:
         self._entries += os.write(self._times, entry)
 
     def _ready(self, more: int, wall_ms: int) -> None:
-        """Make sure that the files are open, have the right name, and have room. Raises `OSError` on failure."""
+        """Open the log and its index, and rotate them if the next write would exceed the size limit. Files that
+        no longer have the right name are opened again.
+
+        Raises `OSError` on failure.
+        """
         if self._text != -1 and not 0 <= wall_ms - self._looked_ms < LOOK_MS:
             self._looked_ms = wall_ms
             if self._is_moved():

@@ -197,7 +197,7 @@ Output = Spawn | Signal | ReportUp | ReportDown | CrashLooping | Finished
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """The limits and delays of one supervision."""
+    """The limits and delays that apply to the supervision of one process."""
 
     stop_signal: int = SIGTERM
     stop_timeout_s: float = limits.STOP_TIMEOUT_S

@@ -70,7 +70,8 @@ class Marks:
 def is_ready(nodes: pathlib.Path, role: str, version: names.Version) -> bool:
     """Return whether a worker process below `nodes` has marked the role as ready in this version.
 
-    A worker process of an older release writes no progress file, and its marker files count for every version.
+    A worker process of an older release writes no progress file, so its marker files are accepted for every
+    version.
     """
     for path in nodes.glob(f"*/{FOLDER}/{role}"):
         progress = _read_progress(path.with_name(PROGRESS))
@@ -83,7 +84,9 @@ def is_ready(nodes: pathlib.Path, role: str, version: names.Version) -> bool:
 
 
 def has_changing_dependent(nodes: pathlib.Path, role: str, version: names.Version) -> bool:
-    """Return whether a program that starts after `role` is running and may still be stopped for this version."""
+    """Return whether a running program lists `role` in its `start_after` and may still have to stop before
+    `version` is applied.
+    """
     for path in nodes.glob(f"*/{FOLDER}/{PROGRESS}"):
         progress = _read_progress(path)
         if progress is None:

@@ -84,7 +84,7 @@ class Keeper:
         self._machine.policy = msgspec.structs.replace(self._machine.policy, stop_timeout_s=timeout_s)
 
     def adopt(self, process: effects.ProcessId) -> None:
-        """Adopt a process that an earlier instance started."""
+        """Adopt a running process that an earlier supervisor started."""
         self._put(machine.Adopted(process))
 
     def signal(self, signal: int) -> None:

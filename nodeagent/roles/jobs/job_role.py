@@ -81,7 +81,7 @@ class JobRole:
         return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:
-        """Follow a change of the site's time zone."""
+        """Update the job's schedule if the site's time zone has changed."""
         self._plan(self._schedule(self._params, view))
 
     async def stop(self) -> None:

@@ -35,7 +35,9 @@ class Planner:
         return bool(runs) and runs[-1].result == job_messages.RUNNING
 
     def configure(self, schedule: schedules.Schedule | None, now: float, *, catch_up: bool) -> None:
-        """Set the schedule. A new schedule has no missed runs."""
+        """Set the schedule. If the schedule is new, the times at which it would have been due in the past do not
+        count as missed runs.
+        """
         key = "" if schedule is None else schedule.key
         moved = self._schedule is not None and self._schedule != schedule
         if key != self.record.schedule or moved:

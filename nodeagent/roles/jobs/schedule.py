@@ -51,7 +51,10 @@ class Schedule(msgspec.Struct, frozen=True):
 
 
 def offset_s(server: str, role: str, spread_s: float) -> int:
-    """Return a job's delay within its spread. The delay is the same for every run."""
+    """Return by how many seconds a job's runs are delayed, so that servers do not all run the job at once.
+
+    The delay is less than `spread_s`, and is the same for every run.
+    """
     digest = hashlib.sha256(f"{server}/{role}".encode()).digest()
     return int.from_bytes(digest[:8]) % max(1, int(spread_s))
 

@@ -112,13 +112,15 @@ class Activity:
     # --- calls from the role ----------------------------------------------------------------------------------------
 
     def first(self) -> bool:
-        """Enter the mode in which the role starts, and return whether the program should run."""
+        """Enter the role's initial mode (active, standby or stopped), and return whether the program should run."""
         wanted = self._wanted() if self._tell(Mode.CHANGING) else STOPPED
         self._enter(wanted if self._prepare(wanted) else STOPPED)
         return self.present != STOPPED
 
     async def run(self) -> None:
-        """Follow the grants until cancelled, or until `end` is called."""
+        """Change the instance's mode whenever the server agent's instruction (the grant) requires it. Runs until
+        cancelled, or until `end` is called.
+        """
         with self._scope:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._enforce_lease)
@@ -142,11 +144,13 @@ class Activity:
         return not is_clean and self._duty.crash()
 
     def end(self) -> None:
-        """Stop following grants. The kernel still enforces the last lease."""
+        """Stop reacting to the server agent's instructions (grants). The kernel still kills the program when its
+        last lease expires.
+        """
         self._scope.cancel()
 
     def detach(self) -> None:
-        """Stop following grants, and let the program run without a lease."""
+        """Stop reacting to the server agent's instructions (grants), and let the program run without a lease."""
         self.end()
         self._timer.cancel()
 
@@ -275,8 +279,8 @@ class Activity:
     # --- the fencing number -----------------------------------------------------------------------------------------
 
     def _prepare(self, part: Part) -> bool:
-        """Write the fencing number and set the kernel's deadline before the program enters a mode. Return False
-        on failure.
+        """Before the program enters a mode, write the fencing number and set the time at which the kernel kills
+        the program. Return False on failure.
         """
         fence = self._fence()
         try:

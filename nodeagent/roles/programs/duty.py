@@ -14,11 +14,13 @@ MARGIN_S = 1.0
 CRASH_WAIT_S = 15.0
 """How long a crashed instance waits for a synced standby to take over before it is restarted."""
 REBOOT_WAIT_S = 10.0
-"""After a reboot, how long an instance waits for its earlier indefinite grant to be confirmed or withdrawn. After
-this time the instance uses the grant.
+"""How long an instance waits after a reboot if it still has a grant without an expiry from before the reboot. If
+the grant is neither confirmed nor withdrawn in this time, the instance acts on it.
 """
 HANDOVER_GRACE_S = 30.0
-"""Added to `stop.timeout` in a planned handover, because killing the program could destroy the only copy of its last writes."""
+"""The extra time beyond `stop.timeout` that a program gets to stop in a planned handover. Killing the program
+could destroy the only copy of its last writes.
+"""
 UNKNOWN_POSITION = -1
 _POSITION = re.compile(r"([0-9]{1,19})|([0-9A-Fa-f]{1,8})/([0-9A-Fa-f]{1,8})")
 

@@ -54,9 +54,9 @@ def check(
 
 
 def problems(params: process_params.ProcessParams) -> tuple[str, ...]:
-    """Return what the program needs and this server lacks, as far as the parameters alone show that.
+    """Return what the program needs but this server lacks, judging only by the program's parameters.
 
-    Commands that depend on a placeholder or on the role's own directory are left to `Program.check`.
+    Commands that depend on a placeholder or on the role's own directory are checked later, by `Program.check`.
     """
     search_path = params.environment.get("PATH", DEFAULT_PATH)
     directory = pathlib.Path(params.directory)

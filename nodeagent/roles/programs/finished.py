@@ -48,7 +48,8 @@ def _place(target: program.Program) -> pathlib.Path:
 def _mark(target: program.Program) -> bytes:
     """Return a digest of the parameters that the program sees.
 
-    A parameter of a later release counts only if it is set, so that an upgrade does not run the program again.
+    A parameter that a later release introduced is included only if it is set, so that an upgrade does not run the
+    program again.
     """
     blank = process_params.ProcessParams(command=target.params.command)
     quiet = {name: getattr(blank, name) for name in process_params.QUIET}

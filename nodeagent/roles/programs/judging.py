@@ -10,10 +10,11 @@ REHEARSED_S = 10.0  # the preparation of a revision waits for it
 
 
 async def judge(wanted: program.Program, within_s: float = CHECK_TIMEOUT_S) -> None:
-    """Run `check` without changing the files in use. Raises `RoleRefusedError` (`check_failed`) or `OSError`.
+    """Run the program's `check` command without changing the files in use. Raises `RoleRefusedError`
+    (`check_failed`) or `OSError`.
 
-    If the program's user is about to change, the new user cannot reach the directory yet, so the check is left to
-    the start.
+    If the program's user is about to change, the new user cannot reach the directory yet. The check then runs
+    when the program starts.
     """
     if wanted.params.check is None or not wanted.owns_state:
         return
@@ -29,7 +30,9 @@ async def judge(wanted: program.Program, within_s: float = CHECK_TIMEOUT_S) -> N
 
 
 async def rehearse(params: process_params.ProcessParams, context: role.Context) -> str:
-    """Run the checks of a start for a prepared revision, and return the problem or an empty string."""
+    """Check a program of a prepared revision as if it were about to start. Return the problem, or an empty string
+    if there is none.
+    """
     wanted = program.Program(params, context)
     try:
         wanted.state.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -119,8 +119,10 @@ class Files:
             return {}
 
     def _clear(self, path: pathlib.Path, written: str | None, *, leaves: bool) -> None:
-        """Free `path` for a new file. A file that Tiercast wrote is deleted or left to be replaced, and any other
-        file is moved aside.
+        """Make room for a new file at `path`. An existing file that Tiercast did not write is moved aside.
+
+        A file that Tiercast wrote is deleted. If `leaves` is set, the existing file stays at `path`, so that the
+        caller can replace it atomically.
         """
         if not os.path.lexists(path) or (path.is_dir() and not path.is_symlink()):
             return

@@ -15,7 +15,9 @@ from nodeagent.roles.programs import accounts, program_files
 from nodeagent.supervision import memory_directory
 
 PREFIX = "secret:"
-"""Precedes the key of a secret among the wanted files. The name of an ordinary file cannot contain a colon."""
+"""The prefix that marks a name in the list of wanted files as the key of a secret. It cannot be confused with an
+ordinary file name, which must not contain a colon.
+"""
 
 
 class SecretFiles(program_files.Files):

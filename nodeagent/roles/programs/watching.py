@@ -63,7 +63,9 @@ class Watch:
             self._context.changed()
 
     def flush_notifications(self) -> None:
-        """Handle the messages that are already queued, so that none counts for the next run or reload."""
+        """Handle the sd_notify(3) messages that are already queued, so that none of them is attributed to the
+        next run or reload.
+        """
         if self._listener is not None:
             for message in self._listener.receive(self._current().account.user):
                 self._observe(readiness.Notified(message.get("READY") == "1", message.get("STATUS", "")))
