@@ -21,7 +21,9 @@ _ON, _OFF = compatibility.MODE.encode(), b"off"
 
 
 async def settle(ctx: context.RequestContext) -> None:
-    """Decide the mode when this coordinator becomes the leader, and publish it if the target does not carry it."""
+    """When this coordinator becomes the leader, decide whether the compatibility mode is on. Publish the decision
+    if the signed target does not contain it yet.
+    """
     if ctx.state.content.target is None:
         return
     published = ctx.state.content.target.content.published_mode
@@ -46,7 +48,9 @@ async def _ran_later_release(store: port.Store) -> bool:
 
 
 def _change(ctx: context.RequestContext, caller: context.Caller | None, *, enabled: bool) -> context.Change:
-    """Return the change that stores the mode and issues the target of the active revision again."""
+    """Return the change that stores whether the compatibility mode is on, and that signs a new target for the
+    active revision.
+    """
     current = ctx.state
     assert current.content.target is not None
     target = current.content.target.content

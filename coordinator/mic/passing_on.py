@@ -1,8 +1,8 @@
-"""Keeps serving the last configuration while the coordinator moves, until a coordinator of the new store group is
-the leader.
+"""Keeps sending the last configuration to servers while the store moves to new members, until a coordinator on
+one of those members is the leader.
 
-Without this, the servers of the new group would never learn that they are to run the coordinator. Everything that
-is served was signed earlier. The module changes nothing and rejects every request.
+Without this, the new members' servers would never learn that they must run the coordinator. The module sends only
+objects that were signed earlier. It changes nothing and rejects every request.
 """
 
 from collections.abc import Callable, Iterable

@@ -96,7 +96,9 @@ CONTROLLERS = (
     controllers.Controller("old keys", _retire_keys),
     controllers.Controller("secrets", upkeep.encrypt_again),
 )
-"""The controllers that need only the context. `Mic._controllers` adds those that are objects of their own."""
+"""The background controllers that need only the request context. `Mic._controllers` adds the controllers that
+keep their own state.
+"""
 
 
 class _Noticing:

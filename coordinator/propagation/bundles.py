@@ -38,7 +38,7 @@ class Bundle(msgspec.Struct, frozen=True):
     secrets: dict[str, bytes] = {}
     """The coordinator's responses to the servers' requests for secrets. Only the server concerned can decrypt one."""
     keys: bytes = b""
-    """The keys that are published to the site, as one update for a receiver that has none."""
+    """The keys that are published to the site, encoded as a single update that contains all of them."""
     created: float = 0.0
     """When the bundle was created, in seconds since 1970. The time gives the age of the keys, and is never used
     for ordering.

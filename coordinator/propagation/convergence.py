@@ -27,8 +27,10 @@ from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import messages, objects, split_acks
 
 TWOFOLD_S = 3 * limits.SILENT_S
-"""How long a server may have two connections before they count as two machines with one identity. A child that
-changes its parent has two connections until the previous parent notices.
+"""How long a server may have two connections before the coordinator concludes that two machines share its
+identity.
+
+A server that changes its parent also has two connections, until the previous parent notices the change.
 """
 
 
@@ -289,7 +291,9 @@ class Convergence:
     # --- evaluation -------------------------------------------------------------------------------------------------
 
     def _recount(self, now: float, *, keep_since: bool = False, anew: bool = False) -> None:
-        """Recompute the state of every server and all counts. With `anew`, every server has to finish again."""
+        """Recompute the state of every server and all counts. If `anew` is set, servers that had finished the
+        rollout must finish it again.
+        """
         counts, reachable = dict.fromkeys(WORST_FIRST, 0), 0
         version, applying, staged, excused = self.version, 0, bool(self.expected), self.excused
         for server, facts in self.facts.items():

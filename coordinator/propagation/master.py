@@ -1,8 +1,9 @@
-"""The active coordinator's state machine: serves site relays and server agents, tracks convergence, and sends
-requests to servers.
+"""The active coordinator's state machine, which sends the configuration to site relays and server agents, tracks
+convergence, and sends requests to servers.
 
-Invariants: everything that it serves comes from the store through `serve`, and it never accepts an object from a
-child. If a child presents a verified target that is newer than the store's, it emits `NeedsRecovery` once.
+Invariants: every object that it distributes comes from the store, through a call of `serve`. It never accepts an
+object from a child. If a child presents a verified target that is newer than the store's, the state machine emits
+`NeedsRecovery` once.
 """
 
 import collections
@@ -49,7 +50,7 @@ class Drained(msgspec.Struct, frozen=True):
 
 
 class Served(msgspec.Struct, frozen=True):
-    """The objects that the coordinator serves, and the servers that must acknowledge them."""
+    """The signed objects that the coordinator distributes, and the servers that must acknowledge them."""
 
     content: mirror.Content
     expanded: expansion.Expanded
@@ -142,8 +143,10 @@ class Master:
         self._keyring = signing.Keyring(cluster, served.content.trust.content)
         self._cached_membership = _Membership.of({}, frozenset())
         self._replaced: dict[tuple[names.ServerName, str], names.SiteName] = {}
-        """The site relays from earlier documents, with their sites. Such a relay may keep serving until its own
-        server has applied the active revision, because its site receives that revision through it.
+        """The site relays of earlier documents, with their sites.
+
+        Such a relay may stay connected until its own server has applied the active revision, because the site
+        receives that revision through the relay.
         """
 
     def _authorize(
@@ -177,7 +180,7 @@ class Master:
         return min((self.publisher.deadline, *(d for d in others if d is not None)))
 
     def serve(self, served: Served, now: float) -> tuple[Output, ...]:
-        """Serve what the store has committed."""
+        """Start distributing the objects that have been committed to the store."""
         if self._served_at is not None:
             self._count_served(self._served_at)
         content = served.content
@@ -211,8 +214,8 @@ class Master:
         self._convergence.activate(served.rollout, content.version, content.digest, served.asked, now)
 
     def _released(self) -> tuple[Output, ...]:
-        """Emit `Released` for the removed servers that acked their release during a staged rollout or an
-        unconfirmed revision.
+        """Emit `Released` for each removed server that reported, during a staged rollout or an unconfirmed
+        revision, that it no longer runs any role.
         """
         facts, converged = self.convergence.facts, convergence.Sync.CONVERGED
         leaving = [server for server, asked in self.convergence.asked.items() if asked.leaving]
@@ -388,8 +391,10 @@ class Master:
         return [output for row in rows for output in self._after_row(row)]
 
     def _trusted_rows(self, rows: Sequence[messages.Row], site: names.SiteName) -> Sequence[messages.Row]:
-        """Return the entries of a site relay's report that can be trusted. These are the entries for the site's
-        own servers, and only the disconnects of other servers, which may have become unassigned in the meantime.
+        """Return the entries of a site relay's report that can be trusted.
+
+        All entries about the servers of the relay's own site are trusted. For any other server, only a disconnect
+        is trusted, because that server may have become unassigned in the meantime.
         """
         trusted: list[messages.Row] = []
         sites = self._membership.sites

@@ -85,7 +85,7 @@ class Content(msgspec.Struct, frozen=True, dict=True):
 
     @functools.cached_property
     def version(self) -> names.Version:
-        """Return the version that runs here. The result is cached, because every ack is compared with it."""
+        """Return the version that this server runs. The result is cached, because every ack is compared with it."""
         if self.target is None:
             return names.NO_VERSION
         if self.runs is not None:

@@ -262,7 +262,9 @@ class Relay:
         return self.publisher if self.publisher.owns(link) else self.subscriber
 
     def _process(self, inner: Iterable[_Inner], now: float) -> list[Output]:
-        """Handle the outputs with which the subscriber and the publisher affect each other, and return the rest."""
+        """Pass outputs between the relay's subscriber (its connection to the coordinator) and its publisher (its
+        connections to servers). Return the outputs that neither of them handles.
+        """
         if not inner:
             return []
         outputs: list[Output] = []

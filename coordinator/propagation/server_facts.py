@@ -33,8 +33,8 @@ class Seen(msgspec.Struct, frozen=True, array_like=True, gc=False):
     oldest: names.Version = names.NO_VERSION
     """The oldest version that the server can have; see `Facts.oldest`."""
     linked: bool = False
-    """Whether the server was connected when this state was committed. If so, the server counts as seen until the
-    committing leader stopped, not only until `last`.
+    """Whether the server was connected when this state was committed. If so, the server is assumed to have stayed
+    connected after `last`, until the leader that committed the state stopped.
     """
 
 
@@ -45,7 +45,7 @@ class Facts:
     """
 
     links: dict[names.LinkId, names.Epoch | None]
-    """The server's connections, each with the epoch of the last ack on it. An ack counts only while an open
+    """The server's connections, each with the epoch of the last ack on it. An ack is valid only while an open
     connection reports it.
     """
     ack: messages.AckState | None = None

@@ -52,7 +52,7 @@ class _Run(msgspec.Struct):
 
 
 class Stopwatch:
-    """The times of the last revisions."""
+    """Records how long each of the last few revisions took on this tier."""
 
     def __init__(self) -> None:
         self._offered: float | None = None

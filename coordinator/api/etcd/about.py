@@ -13,8 +13,8 @@ from coordinator.mic.state import membership
 from coordinator.support import endpoints
 
 VERSION: Final = "3.4.31"
-"""The etcd API version that is served. Clients choose features by this version; for example, Kubernetes requests
-watch progress from 3.4.31 on.
+"""The version of the etcd API that Tiercast reports. Clients choose features by this version. For example,
+Kubernetes requests watch progress from version 3.4.31 on.
 """
 CLUSTER_VERSION: Final = "3.4.0"
 _ALARMS: Final = {"NOSPACE": rpc_pb2.NOSPACE, "CORRUPT": rpc_pb2.CORRUPT}
@@ -77,10 +77,10 @@ async def member_list(call: service.Call) -> Any:
 
 
 async def authenticate(call: service.Call) -> Any:
-    """Check the password, which is an API token (`tiercast admin token create`) of the named user; the same token
-    authenticates the following requests.
+    """Authenticate a user, whose password must be one of the user's API tokens (`tiercast admin token create`).
+    The same token then authenticates the client's later requests.
 
-    Raises `EtcdError` with etcd's own message, by which clients know that a retry is useless.
+    On failure, raises `EtcdError` with etcd's own message, which tells clients not to retry.
     """
     ctx, request = call.ctx, call.request
     try:

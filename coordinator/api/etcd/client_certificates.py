@@ -28,7 +28,9 @@ class ClientCertificates:
         self._at = ctx
         self._parsed: dict[bytes, peers.PeerIdentity | peers.ProgramIdentity] = {}
         self._accepted: tuple[object, object] = None, None
-        """The last server that was accepted, and the immutable membership records that it was checked against."""
+        """A cache of the last successful check: the server that was accepted, and the immutable membership
+        records that it was checked against.
+        """
 
     async def token_id(self, context: Any) -> str:
         """Return the id of the token that the certificate represents, or an empty string for a server's

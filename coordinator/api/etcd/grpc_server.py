@@ -1,10 +1,10 @@
 """Serves gRPC calls over HTTP/2 on the coordinator's own event loop.
 
-Each call runs in its own task, which is cancelled if the client cancels the call or disconnects. The responses that
-become ready in one iteration of the event loop are sent together.
+Each call runs in its own task, which is cancelled if the client cancels the call or disconnects. The responses
+that become ready in one iteration of the event loop are sent together.
 
-Invariants: a message that is larger than a stream's window is read only after its caller has been authorized. A
-client that does not read its responses is not read from either.
+Invariants: a message that is larger than a stream's flow-control window is read only after its caller has been
+authorized. If a client stops reading its responses, the server stops reading that client's requests.
 """
 
 import asyncio
@@ -47,7 +47,9 @@ class Method(msgspec.Struct, frozen=True):
     parse: Callable[[bytes], Any]
     """Decodes a request message."""
     handle: Callable[[Any, "Call"], Awaitable[Any]]
-    """Takes the request and returns the response. For a stream, it takes the requests and writes the responses."""
+    """The method's handler, which receives the request and returns the response. The handler of a streaming
+    method reads the requests and writes the responses instead.
+    """
     authorize: Callable[["Call"], Awaitable[None]]
     """Aborts the call unless the caller may use this method."""
     is_stream: bool = False
@@ -69,9 +71,10 @@ class Server:
     ) -> None:
         """Serve a client until its connection closes. Raises `OSError` if the TLS handshake fails.
 
-        The handshakes are computed in short slices, so that thousands of clients that reconnect after a takeover
-        do not keep this coordinator's store member from sending its heartbeats. No handshake is rejected for having
-        waited, because gRPC clients wait for 20 s and would fail their requests after a rejection.
+        Thousands of clients may reconnect after a change of leader. Their handshakes are therefore computed in
+        short time slices, so that this coordinator's store member can still send its heartbeats. A handshake is
+        never rejected because it has waited too long: gRPC clients wait for 20 s, whereas a rejection would fail
+        their requests.
         """
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         connection = Connection(self, guest)
@@ -240,8 +243,8 @@ class Connection(asyncio.Protocol):
 
 
 class Call:
-    """One call. It offers its handler the same interface as the context of the `grpc` library, and is the iterator
-    of a stream's requests.
+    """One gRPC call. Its handler can use it like the context object of the `grpc` library. For a streaming call,
+    iterating over it yields the requests.
     """
 
     __slots__ = ("_connection", "_has_responded", "_is_cancelled", "_method", "_stream", "_task", "_waiters")
@@ -361,7 +364,9 @@ class Call:
         connection.flush_soon()
 
     async def _filled(self, size_bytes: int) -> bool:
-        """Wait until this much data has arrived. Return False if the requests have ended with a whole message."""
+        """Wait until `size_bytes` of request data have arrived. Return False if the client has instead ended the
+        stream after its last complete message.
+        """
         stream = self._stream
         while len(stream.received) < size_bytes:
             if stream.ended and stream.received:

@@ -71,7 +71,7 @@ class Stream:
         self.ended = False
         """Whether the client has sent the whole request."""
         self.unsent = bytearray()
-        """The response data that is waiting for the client's window."""
+        """The response data that cannot be sent until the client enlarges its flow-control window."""
         self.send_window = send_window
         self.receive_window = WINDOW_BYTES
 
@@ -114,7 +114,9 @@ class Connection:
         self._last_stream = 0
         self._input = b""
         self._unfinished: tuple[int, int, bytes] | None = None
-        """The stream, the flags and the start of a header block that continues in the next frame."""
+        """The header block that continues in the next frame, if there is one: its stream, its flags and the bytes
+        received so far.
+        """
         self._decoder = _HeaderDecoder()
         self._header_prefix = b""
         self._send_window = self._initial_window = WINDOW_BYTES
@@ -128,7 +130,7 @@ class Connection:
         self._send_block(stream, block, END_HEADERS)
 
     def send_data(self, stream: Stream, data: bytes) -> None:
-        """Send data. What the client's windows do not allow yet waits in `stream.unsent`."""
+        """Send response data. Data that exceeds the client's flow-control windows waits in `stream.unsent`."""
         size = len(data)
         if not stream.unsent and size <= min(FRAME_BYTES, self._send_window, stream.send_window):
             self._send_window -= size
@@ -321,8 +323,10 @@ _HANDLERS: Final[Mapping[int, Callable[[Connection, int, int, bytes], None]]] = 
 
 
 class _HeaderDecoder:
-    """Decodes the header blocks of one connection. A client repeats the same few blocks, so the results are kept
-    for as long as the dynamic table, to which the blocks refer, is unchanged.
+    """Decodes the HPACK header blocks of one connection.
+
+    A client repeats the same few blocks, so the decoded headers are cached. The cache is valid until HPACK's
+    dynamic table, to which the blocks refer, changes.
     """
 
     def __init__(self) -> None:
@@ -330,8 +334,9 @@ class _HeaderDecoder:
         self._cache: dict[bytes, Headers] = {}
 
     def decode(self, block: bytes) -> Headers:
-        """Return the headers of a block. If a name is repeated, its first value counts. Raises `ViolationError`
-        if the block is malformed or too large.
+        """Decode a header block and return its headers. If a name is repeated, its first value is used.
+
+        Raises `ViolationError` if the block is malformed or too large.
         """
         if (cached := self._cache.get(block)) is not None:
             return cached

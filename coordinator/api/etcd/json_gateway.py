@@ -31,7 +31,7 @@ from coordinator.apitypes import routes
 from coordinator.host import descriptors
 
 PREFIXES: Final = ("/v3", "/v3beta", "/v3alpha")
-"""The path prefixes. Clients written for etcd 3.3 and older use the second and third."""
+"""The path prefixes of the JSON API. Clients written for etcd 3.3 and older use the second and the third prefix."""
 JSON: Final = "application/json"
 INLINE_BYTES: Final = 64 * 1024  # 10 ms
 

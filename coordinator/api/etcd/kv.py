@@ -38,7 +38,9 @@ async def range_(call: service.Call) -> Any:
 
 
 async def put(call: service.Call) -> Any:
-    """Write a key. A put that reads nothing is the most frequent write, and skips the general transaction code."""
+    """Write a key. A put that does not need the key's previous state is the most frequent write, so it bypasses
+    the general transaction code.
+    """
     request = call.request
     if (
         request.prev_kv

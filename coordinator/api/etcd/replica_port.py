@@ -1,6 +1,8 @@
-"""The etcd port of a site relay: serves published keys from the relay's copy, and forwards writes to the coordinator.
+"""The etcd port of a site relay, which answers reads from the relay's copy of the published keys and forwards
+writes to the coordinator.
 
-Leases are not served. A lock or an election that read this copy, which may lag, could have two holders.
+The port does not support leases. The relay's copy may lag, so a lock or an election that relied on it could have
+two holders.
 """
 
 import contextlib

@@ -25,7 +25,7 @@ def _stored(entry: hash_tree.Entry) -> port.KeyValue:
 
 
 class Reads:
-    """Reads from a replica that keeps a history."""
+    """Answers read requests from a relay's copy of the published keys, including reads of recent revisions."""
 
     def __init__(self, copy: replica.Replica, cluster_id: int, member_id: int) -> None:
         self.copy = copy

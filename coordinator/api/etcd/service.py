@@ -1,7 +1,7 @@
 """Authenticates and authorizes each request to the etcd API, and dispatches it through a table of methods.
 
-A method without a row is unimplemented. A handler starts only after the caller has been authenticated and
-authorized.
+A method that is not in the table is reported as unimplemented. A handler starts only after the caller has been
+authenticated and authorized.
 """
 
 import functools
@@ -25,7 +25,9 @@ from coordinator.trust import tokens
 TOKEN = "token"  # noqa: S105 the name of the metadata in which etcd's clients show it
 AUTHENTICATE = "Authenticate"
 LEAST = base.Verb.KV_USAGE
-"""The permission that a caller without a certificate needs for methods that otherwise require no token."""
+"""The permission that is required of a caller without a client certificate, for the methods that a caller with a
+certificate may use without a token.
+"""
 _LOG = logs.Log("etcd_api")
 
 
@@ -69,7 +71,9 @@ class Service:
         self.certificates = client_certificates.ClientCertificates(served.ctx, required=certificates)
 
     def grpc_methods(self, rows: tuple[Row, ...]) -> dict[str, grpc_server.Method]:
-        """Return the gRPC methods by path, including those that only name the equivalent Tiercast command."""
+        """Return the gRPC methods by path. The result includes the unsupported methods, which fail with an error
+        that names the equivalent Tiercast command.
+        """
         methods = {
             f"/{row.service}/{row.method}": grpc_server.Method(
                 row.takes.FromString,
@@ -89,7 +93,9 @@ class Service:
         return self._mic.ctx
 
     def behaviour(self, row: Row) -> Callable[[Any, Any], Awaitable[Any]]:
-        """Return the gRPC handler of a row, which takes a request or a stream of requests, and a gRPC context."""
+        """Return the gRPC handler for one method of the table. The handler receives a request or a stream of
+        requests, and a gRPC context.
+        """
         if row.stream is not None:
             return self._streaming(row, row.stream)
         assert row.unary is not None, "a row is one or the other"

@@ -26,8 +26,9 @@ async def scan(access: operations.Access, wanted: spans.Span, revision: int = 0,
 
 
 class Snapshot:
-    """A consistent view of the keys, created with `take`. `seen` holds the keys that a decision depends on, with
-    the revision of their last change.
+    """A consistent view of the keys at one revision, created with `take`.
+
+    `seen` holds the keys that the transaction's outcome depends on, each with the revision of its last change.
     """
 
     def __init__(self, access: operations.Access, revision: int) -> None:
@@ -57,8 +58,10 @@ class Snapshot:
         return await scan(self._access, wanted, revision if revision > 0 else self.revision, limit)
 
     async def look(self, wanted: spans.Span) -> list[port.KeyValue]:
-        """Like `read`, but also record the keys for `conditions`. A write that depends on these keys must include
-        those conditions. Raises `EtcdError` if the keys cannot be read.
+        """Return the keys of a key range like `read`, and record that the transaction depends on them.
+
+        `conditions` then returns the conditions that the transaction's write must include. Raises `EtcdError` if
+        the keys cannot be read.
         """
         data = await self.read(wanted)
         if not wanted.end:

@@ -92,7 +92,9 @@ class _Watches:
         self._write = write
         self._turn = anyio.Lock()
         self._header = rpc_pb2.ResponseHeader()
-        """The header from the last status request. An event alone does not require a new one."""
+        """The cached response header, built from the store's last reported status. Sending an event does not
+        rebuild it.
+        """
         self._newest = 0
         """The revision of the last event sent."""
         self._asked = False
@@ -255,8 +257,9 @@ class _Watches:
         return Change(event, next((result for result in page.items if result.key == item.key), None))
 
     async def _forgotten(self, followed: _Followed, batch: port.Batch) -> bool:
-        """Handle a compaction of the changes since `sent`, and return whether the watch continues. It continues
-        only if none of those changes were in its key range.
+        """Handle a watch whose unsent changes have been compacted, and return whether the watch continues.
+
+        The watch continues only if none of the compacted changes were in its key range.
         """
         oldest = batch.oldest or batch.revision + 1
         reached = await self._unchanged(followed, oldest)
@@ -270,8 +273,8 @@ class _Watches:
         return True
 
     async def _unchanged(self, followed: _Followed, oldest: int) -> int:
-        """Return the revision up to which the watch's range is known to be unchanged since `sent`, or 0 if it may
-        have changed.
+        """Return the revision up to which the watch's key range is known to be unchanged since the last revision
+        sent to the client. Return 0 if the range may have changed.
         """
         reached = self._access.space.quiet.reach(followed.range, followed.sent + 1)
         if reached >= oldest - 1 or followed.wanted.end:

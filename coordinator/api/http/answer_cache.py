@@ -1,9 +1,11 @@
-"""Caches the coordinator's responses, and serves them with their age while no coordinator is reachable.
+"""Caches the coordinator's responses, and returns them with their age while no coordinator is reachable.
 
 A response is cached per token and request, so it reveals nothing that the coordinator had not already shown to
-that caller. If the request is not cached, the configuration that this server has accepted is used, but only for a
-caller whose request of that kind the coordinator has answered before. Nothing is served to a token that has since
-been rejected. The cache is limited in entries and bytes, and never serves changes, long polls or health checks.
+that caller. If a request is not in the cache, the response is built from the configuration that this server has
+accepted. That happens only if the coordinator has previously answered the same kind of request from the same
+caller. A token that the coordinator has since rejected gets nothing from the cache.
+
+The cache is limited in entries and bytes. It never answers changes, long polls or health checks.
 """
 
 import hashlib

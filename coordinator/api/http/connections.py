@@ -84,7 +84,9 @@ class Guest(asyncio.Protocol):
         self.inner.resume_writing()
 
     def _expect(self, before: int | None) -> None:
-        """Require that the client reads some of the waiting data within each `WRITE_S`."""
+        """Set a timer that closes the connection unless the client reads some of the unsent data within
+        `WRITE_S`.
+        """
         assert self._transport is not None
         left = self._transport.get_write_buffer_size()
         if before is not None and left >= before:

@@ -56,7 +56,7 @@ class Ring:
         self._kept: deque[bytes] = deque()
 
     def begin(self, last: str, base: bytes = b"") -> None:
-        """Start at `last`; earlier events are unknown."""
+        """Restart the buffer after the event `last`. Earlier events are no longer available."""
         term, number = _parted(last)
         self.last, self._term, self._first, self._base = last, term, number, base
         self._kept.clear()
@@ -74,8 +74,8 @@ class Ring:
             self.last = event.id
 
     def after(self, last: str) -> bytes | None:
-        """Return the events after `last`, or a reset followed by later events. Return None if neither is
-        available.
+        """Return the events after `last`. If they are no longer buffered, return a `reset` event followed by the
+        later events. Return None if that is not possible either.
         """
         term, number = _parted(last)
         if term == self._term and number >= self._first:
@@ -100,7 +100,9 @@ class Hub:
         self._news = anyio.Event()
         self._pending = anyio.CancelScope()
         self.doubts = 0
-        """The number of times that a token may have been revoked."""
+        """The number of requests so far that may have revoked a token. When it increases, every client's token is
+        checked again.
+        """
         self._gauge = meters.gauge("http_event_viewers", "Clients connected to the event stream")
 
     async def serve(

@@ -24,7 +24,7 @@ ENDING = frozenset(
         base.Verb.SSO_UNMAP, base.Verb.SSO_REVOKE,
     )
 )  # fmt: skip
-"""The operations after which a token may have lost its rights."""
+"""The API operations that can revoke a token or reduce its rights."""
 UPSTREAM_S = requests.ASK_TIMEOUT_S + 5.0  # the link's own timeout is shorter
 
 

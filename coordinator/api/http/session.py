@@ -29,8 +29,10 @@ LINKS = 100
 CODE_BYTES = 16
 _BEARER = re.compile(r"bearer +([\x21-\x7e]+) *", re.ASCII | re.IGNORECASE)
 _OWN, _LENT = "own.", "lent."
-"""The prefix of the token in a cookie: either the session created the token and revokes it at logout, or the
-token belongs to the command line that created the login link.
+"""The prefixes that mark the origin of the token in a cookie.
+
+`own.` means that the session created the token and revokes it at logout. `lent.` means that the token belongs to
+the command line that created the login link.
 """
 _SAFE = {"GET", "HEAD"}
 _FORGOTTEN = answer_cache.AWAY | {errors.UnauthenticatedError.code}

@@ -42,8 +42,8 @@ class Budget:
 
     @contextlib.contextmanager
     def held(self, size_bytes: int) -> Iterator[None]:
-        """Reserve memory for a body for the duration of the block. Raises `BusyError` if too many bodies are
-        already in memory.
+        """Reserve memory for a request body until the `with` statement ends. Raises `BusyError` if too many
+        bodies are already in memory.
         """
         if size_bytes > self._left:
             raise BusyError("too many documents are being uploaded", hint="try again shortly")

@@ -58,7 +58,9 @@ def _plain(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
 
 
 def _document(route: routes.Route, given: parameters.Given) -> base.File | None:
-    """Return the body as a document, if the route accepts one and the body is one."""
+    """Return the request body as a configuration document, if the route accepts documents and the body contains a
+    document.
+    """
     takes_one = _fields(route.request).keys() & {"files", "source"}
     return parameters.document(given) if takes_one else None
 

@@ -54,7 +54,9 @@ class Given(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Kind(msgspec.Struct, frozen=True):
-    """The fields by which a JSON body is recognised as a document or as a request about one."""
+    """The fields that show whether a JSON body is a configuration document itself, or a request that refers to a
+    document.
+    """
 
     schema: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
 

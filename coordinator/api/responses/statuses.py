@@ -53,7 +53,9 @@ BY_CODE: dict[str, Row] = {
     "no_space": Row(507, "No space left"),
 }
 OF_STATUS = {404: "not_found", 405: "method", 408: "slow", 413: "too_large", 415: "media_type"}
-"""Codes for the statuses that aiohttp itself returns; other statuses below 500 are `syntax`."""
+"""The error code for each HTTP status that aiohttp itself returns. Any other status below 500 gets the code
+`syntax`.
+"""
 
 
 def row(code: str) -> Row:

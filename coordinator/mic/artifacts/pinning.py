@@ -13,7 +13,9 @@ from coordinator.mic.request import context
 
 
 def _active(ctx: context.RequestContext) -> set[artifact_references.Reference]:
-    """Return the references of the active document. They stay valid even if a restored store lacks their records."""
+    """Return the artifact references of the active document. They stay valid even if the store was restored from
+    a backup that lacks these artifacts.
+    """
     return {reference for _, reference in artifact_references.in_use(ctx.state.expanded)}
 
 

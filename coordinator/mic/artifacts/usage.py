@@ -1,7 +1,7 @@
-"""Works out which artifacts each role really runs, from the acks of the servers.
+"""Determines from the servers' acks which artifacts each role is really running.
 
-A server reports the artifacts of the roles that it lists in its ack. Its other roles run what the acknowledged revision
-specifies. If an ack allows neither conclusion, the version counts as unknown.
+For the roles that an ack lists, the ack reports the artifacts itself. The server's other roles run the artifacts
+that the acknowledged revision specifies. If neither rule applies to a role, its version is reported as unknown.
 """
 
 import collections
@@ -140,8 +140,10 @@ def versions(roles: Iterable[Use]) -> artifacts.Versions:
 
 
 _OWN = frozenset({artifacts.OFFLINE, artifacts.FAILED})
-"""The role states that count for all of a role's artifacts. In any other state, an artifact that is not being
-replaced counts as running.
+"""The states of a role that are reported for all of its artifacts.
+
+Any other state is reported only for an artifact that is being replaced. The role's remaining artifacts are
+reported as running.
 """
 
 
@@ -150,7 +152,9 @@ def is_downloading(facts: convergence.Facts) -> bool:
 
 
 def downloads(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> dict[str, str]:
-    """Return the progress of one downloading server of each site. The servers of a site wait for the same relay."""
+    """Return the download progress of one server per site. One is enough, because all servers of a site wait for
+    the same relay.
+    """
     view = ctx.master.convergence
     downloading = (
         server for server in servers if server in view.asked and is_downloading(view.facts[server])

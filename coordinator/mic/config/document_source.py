@@ -59,8 +59,8 @@ class Prepared(msgspec.Struct, frozen=True):
     texts: tuple[records.Text, ...]
     """The uploaded files, if there are any."""
     has_new_source: bool = False
-    """Whether the files replace the `tiercast/2` source of the active document without changing the document.
-    Such files still need a new revision.
+    """Whether the uploaded files differ from the stored `tiercast/2` source, although they describe the same
+    document as the active revision. Such files still need a new revision.
     """
 
 
@@ -154,7 +154,9 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
 async def _compared_with_source(
     ctx: context.RequestContext, ready: Prepared, *, is_revision: bool
 ) -> Prepared:
-    """Note whether the files replace the current source, and warn if a flat document would replace it."""
+    """Compare the uploaded files with the stored source, and record whether they replace it. Warn if a flat
+    document would replace a `tiercast/2` source.
+    """
     is_source = kept_source.is_source(ready.texts)
     replaced = 0 if is_source else await kept_source.last_source_revision(ctx)
     if ready.digest != ctx.state.content.digest and replaced:
@@ -184,8 +186,8 @@ def with_warning(ready: Prepared, message: str, hint: str) -> Prepared:
 
 
 def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
-    """Return a single warning for the placeholders to which the compatibility mode gives the meaning that they
-    had in release 0.1.0.
+    """Return a single warning about all placeholders that, because of the compatibility mode, keep their meaning
+    from release 0.1.0.
     """
     roles = expansion.expand(document).roles.values()
     texts = {

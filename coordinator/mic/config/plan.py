@@ -1,8 +1,8 @@
 """Plans a change against the active document and every older document that some server may still run.
 
 A server may have accepted any revision since the last one that it acknowledged, because it can receive revisions
-from its relay or from other servers while the coordinator cannot see it. A revision is omitted from the plan only
-if no server can have it, or if the rules of change treat it like another revision in the plan.
+from its relay or from other servers while the coordinator cannot see it. The plan ignores an older revision only
+if no server can have it, or if the change rules cannot distinguish it from another revision that the plan covers.
 """
 
 import datetime as dt
@@ -89,7 +89,11 @@ async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest |
 
 
 async def live(ctx: context.RequestContext, target: model.Document) -> tuple[transition.Live, ...]:
-    """Return the active document, followed by one document for each other outline that some server may run."""
+    """Return the active document, followed by the older documents that some server may still run.
+
+    Of several documents that the change rules cannot tell apart (they have the same outline), only one is
+    returned.
+    """
     current = ctx.state
     active = await _outline(ctx, current.version.revision)
     assert active is not None

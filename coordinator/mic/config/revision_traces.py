@@ -1,5 +1,5 @@
-"""Stores the trace of each revision: the request that caused it and, once its rollout has ended, where the time
-went.
+"""Stores the trace of each revision. A trace identifies the request that created the revision and, once the
+rollout has ended, shows how long each part of the rollout took.
 """
 
 import msgspec

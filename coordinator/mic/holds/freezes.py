@@ -1,8 +1,8 @@
 """Rejects a change that a freeze forbids.
 
 All sites share one document, so a frozen site is protected by rejecting every change that affects one of its
-roles, servers or settings. Other changes are accepted, and the frozen site takes their revision number without
-any effect.
+roles, servers or settings. Other changes are accepted. The frozen site then moves to the new revision too, but
+nothing changes on its servers.
 """
 
 from collections.abc import Iterator, Mapping
@@ -16,7 +16,7 @@ from coordinator.support import wording
 
 NAMED = 3
 _WITHOUT_EFFECT = ("schema", "requirements", "overrides", "transition", "rollout")
-"""Sections that no server reads."""
+"""The sections of the document that no server reads, so that changing them affects no site."""
 
 
 def check(ctx: context.RequestContext, plan: transition.Plan, document: model.Document) -> None:

@@ -105,7 +105,9 @@ class _Collector:
             tasks.start_soon(servers.each, due, deliver, job_table.RETRY_S)
 
     async def _save_queue(self, run: str) -> None:
-        """Remove the delivered jobs from a queued request. If the request has expired, remove the whole request."""
+        """Update a queued request to run jobs, by removing the jobs that have been sent to their servers. If the
+        request has expired, remove the whole request.
+        """
         ctx = self._ctx
         async with ctx.write_lock:
             queued, key = servers.known(ctx).queue[run], job_table.QUEUE + run.encode()

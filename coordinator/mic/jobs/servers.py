@@ -1,4 +1,6 @@
-"""Sends the requests about jobs to servers, many at a time, without using up the request slots of a connection."""
+"""Sends requests about jobs to many servers concurrently, while leaving each connection enough capacity for other
+requests.
+"""
 
 import collections
 import contextlib

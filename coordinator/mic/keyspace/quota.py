@@ -114,7 +114,9 @@ class Usage:
         return held
 
     def release(self, held: "Held") -> None:
-        """End a reservation. If something was written, the space stays reserved until the count includes it."""
+        """End a quota reservation. If something was written, the space stays reserved until the usage count
+        includes that write.
+        """
         if held.revision <= self.revision:
             self._held.remove(held)
             self._held_bytes -= held.size_bytes

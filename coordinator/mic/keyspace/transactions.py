@@ -65,7 +65,7 @@ class Keyspace:
     ) -> None:
         self.store = store
         self.replica = store if isinstance(store, port.Replicated) else None
-        """The store again, if it has a member in this process."""
+        """The same object as `store` if a member of the store runs in this process, and None otherwise."""
         self.usage = quota.Usage(store)
         self.publisher: Publisher | None = None
         self.rates = rate_limit.Buckets()
@@ -159,8 +159,10 @@ class Keyspace:
     # --- transactions -----------------------------------------------------------------------------------------------
 
     async def _done(self, request: Branches, marker: "_Marker | None") -> port.TxnResult:
-        """Try the success branch first. If its conditions fail, run the failure branch on the condition that the
-        compared values are still the same.
+        """Run a user's transaction, trying its success branch first.
+
+        If the transaction's conditions do not hold, run its failure branch, provided that the compared keys have
+        not changed in the meantime.
         """
         if marker is None and not request.compare:
             return await self._unconditional(request.success)
@@ -217,7 +219,9 @@ class Keyspace:
         return None, results
 
     async def _unconditional(self, operations: tuple[commands.Operation, ...]) -> port.TxnResult:
-        """Commit operations whose only condition is the term. Raises `DeposedError` if the term has ended."""
+        """Commit operations on the sole condition that this coordinator's leadership term has not ended. Raises
+        `DeposedError` if it has.
+        """
         result = await self._once((), operations, ())
         if not result.succeeded:
             raise leadership.replaced()

@@ -145,8 +145,8 @@ async def decision(
 
 
 def leaves(decided: tuple[commands.Operation, ...]) -> bool:
-    """Return whether committing these operations of `decision` stops this coordinator. A coordinator that stops
-    does not publish the revision.
+    """Return whether this coordinator stops once `decided`, the operations that `decision` returned, are
+    committed. A coordinator that stops does not publish the revision.
     """
     return any(isinstance(one, commands.Delete) and one.key == keys.LEASE for one in decided)
 
@@ -260,9 +260,8 @@ async def _waits(ctx: context.RequestContext, move: moves.Move, present: _Presen
 
 
 async def followers(ctx: context.RequestContext, move: moves.Move, *, late: bool) -> tuple[str, ...]:
-    """Describe the new members that are not following the leader yet.
-
-    If `late` is set, these members may have missed the start of the group, and are told to start now.
+    """Describe the new store members that are not following the store's leader yet. If `late` is set, these
+    members may have missed the start of the new Raft group, and are told to start now.
     """
     if move.external:
         return ()
@@ -276,10 +275,10 @@ async def followers(ctx: context.RequestContext, move: moves.Move, *, late: bool
 
 
 def _runs_mic(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    """Return whether a coordinator is running on the server.
+    """Return whether a healthy coordinator is running on the server, according to the server's ack.
 
-    A coordinator is healthy only if its group has a majority, which the store's leader may know even if this
-    coordinator does not.
+    A coordinator is healthy only if its store group has a majority. The store's leader may know of that majority
+    even if this coordinator does not.
     """
     ack = unplaced.ack(ctx, server)
     if ack is None or ack.version != ctx.state.version or ack.level < messages.Level.ACCEPTED:
@@ -335,8 +334,8 @@ async def _copying(ctx: context.RequestContext, seat: seats.Seat) -> str:
 
 
 async def order(ctx: context.RequestContext, server: names.ServerId, address: str = "") -> str:
-    """Tell the server to copy the store or, without an address, to delete its coordinator data. Returns the
-    obstacle, if any.
+    """Tell a server to copy the store. If no `address` is given, tell it to delete its coordinator data instead.
+    Return what keeps the server from finishing, if anything.
     """
     ack = unplaced.ack(ctx, server)
     if ack is None:

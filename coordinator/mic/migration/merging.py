@@ -94,9 +94,10 @@ async def _describes(ready: document_source.Prepared, document: model.Document) 
 
 
 def _merged_files(*versions: kept_source.Texts) -> tuple[base.File, ...]:
-    """Merge two edits of the first set of files. Returns nothing if the edits conflict or the sets differ in size.
+    """Do a three-way merge of source files: `versions` holds the original files and two edited copies.
 
-    Files are paired in the order of their names, because the names depend on the working directory of the command.
+    Return nothing if the edits conflict or the versions have different numbers of files. Files are paired by
+    their position in sorted order, because their names depend on the working directory of the command.
     """
     if len({len(files) for files in versions}) != 1:
         return ()

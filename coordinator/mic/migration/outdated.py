@@ -1,5 +1,5 @@
-"""Lists the join tokens and contexts that use an address which a migration removes, and shows the replacement for
-each.
+"""Lists the join tokens and CLI contexts that use an address which a migration removes, each with the address to
+use instead.
 """
 
 import functools
@@ -18,7 +18,9 @@ NAMED = 10
 async def told(
     ctx: context.RequestContext, base: model.Document | None, goal: model.Document
 ) -> tuple[str, ...]:
-    """Return one line for each outdated context of `base`, and for each outdated join token that is still valid."""
+    """Return one line for each CLI context and each unused join token whose address stops working when the system
+    migrates from `base` to `goal`.
+    """
     result = await _join_lines(ctx, goal)
     if base is not None:
         result += await plan.beside(ctx.state, lambda: list(outdated.contexts(base, goal)))

@@ -57,7 +57,8 @@ def domain_kept(ctx: context.RequestContext, caller: context.Caller, domain: str
 
 
 def check_reach(caller: context.Caller, *ranks: accounts.Rank) -> None:
-    """Raise `NotAllowedError` unless the caller's scopes allow managing accounts of these ranks.
+    """Raise `NotAllowedError` unless the scopes of the caller's token allow it to manage accounts with the roles
+    in `ranks`.
 
     The check is needed because a caller who sets an account's password gains all rights of that account.
     """
@@ -130,7 +131,9 @@ def puts(
 async def followed(
     ctx: context.RequestContext, domain: str, changed: Sequence[accounts.PersonRecord]
 ) -> list[commands.Operation]:
-    """Return the token updates that follow from changing the rank or the sites of these accounts."""
+    """Return the writes that update the tokens of these accounts after the accounts' roles or site limits have
+    changed.
+    """
     rights = {person.name: (person.rank, person.sites) for person in changed}
     held = await accounts.tokens_of(ctx.store, domain)
     own = (token for token in held if token.name in rights and token.kind is not accounts.Kind.FIRST)

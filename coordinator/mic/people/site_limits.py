@@ -63,7 +63,7 @@ def view(sites: accounts.Sites | None) -> people.SiteLimitView | None:
 
 
 def suffix(sites: accounts.Sites | None) -> str:
-    """Return the description of a site limit that follows an account's role in a message, or an empty string if
-    there is no limit.
+    """Describe an account's site limit, as text to append to the account's role in a message. Return an empty
+    string if there is no limit.
     """
     return "" if sites is None else f", limited to the sites {sites}"

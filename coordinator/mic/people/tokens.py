@@ -34,7 +34,7 @@ class Wanted(msgspec.Struct, frozen=True):
     scopes: accounts.Scopes = ()
     note: str = ""
     groups: tuple[str, ...] = ()
-    """The groups from which a single sign-on session has its rights."""
+    """For a single sign-on session, the user's groups that determine the session's rights."""
 
 
 def ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") -> float:
@@ -50,8 +50,10 @@ def ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") ->
 async def made(
     ctx: context.RequestContext, caller: context.Caller, wanted: Wanted
 ) -> tuple[accounts.TokenRecord, tokens.Token, list[commands.Operation]]:
-    """Create a token, and return it with the operations that store it. Raises `NoSpaceError` if the system has
-    reached its limit of tokens, and `RefusedError` if the account has.
+    """Create a token, and return it with the operations that store it.
+
+    Raises `NoSpaceError` if the system has reached its limit of tokens, and `RefusedError` if the account has
+    reached its own limit.
     """
     person, wall, new = wanted.person, ctx.clock.wall(), tokens.new_token(ctx.deps.random)
     every = await accounts.tokens_of(ctx.store)

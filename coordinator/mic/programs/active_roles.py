@@ -70,7 +70,9 @@ class ActiveRoles:
         return max(0.0, self._next_turn - anyio.current_time())
 
     def number(self, office: leadership.Office) -> orders.Number:
-        """Return the number of the next message to a server."""
+        """Return the sequence number for the next message to a server, by which the server recognizes outdated
+        messages.
+        """
         self._count += 1
         return orders.Number(self._ctx.state.version.generation, office.term, self._count)
 

@@ -1,7 +1,8 @@
-"""Returns pages of a program's log. The coordinator stores no logs and requests each page from the server.
+"""Returns pages of a program's log.
 
-The server and every connection on the way limit the size of a page. Callers that wait for new lines never use up
-all the request slots of a connection.
+The coordinator stores no logs and requests each page from the server. The size of a page is limited by the server
+and by every connection that carries the page. Only some of a connection's concurrent requests may wait for new
+lines, so that other requests still get through.
 """
 
 import msgspec

@@ -81,7 +81,11 @@ class Reception:
             await self._ctx.audit_refusal(caller, error.code, error.message + more)
 
     def _more(self, kind: tuple[str, str, str]) -> str | None:
-        """Return a note about skipped entries, or None if this entry must be skipped too."""
+        """Apply the rate limit to the audit entry of a rejection. Return None if the entry must be skipped.
+
+        Otherwise, return a note for the entry that says how many similar entries were skipped. The note is empty
+        if none were.
+        """
         now = self._ctx.clock.monotonic()
         due, passed = self._met.get(kind, (now, 0))
         if now < due:

@@ -163,8 +163,10 @@ class RequestContext:
         mark: high_water_mark.HighWater | None = None,
         fallback: accounts.TokenRecord | None = None,
     ) -> None:
-        """Create the context. `held` is the leadership term. It is None if and only if `recovery` gives a reason
-        why nothing may be changed.
+        """Create the context. `held` is this coordinator's leadership term.
+
+        If the store needs recovery, `held` is None and `recovery` gives the reason. In every other case, `held`
+        is set.
         """
         self.deps = deps
         self.store = store
@@ -190,7 +192,9 @@ class RequestContext:
         self.mark = mark
         """Records the latest revision outside the store, so that an outdated store is noticed."""
         self.fallback = fallback
-        """The first administrator's token, if the store has lost it."""
+        """The record of the first administrator's token, which authenticates that administrator if the store has
+        lost the record.
+        """
         self._publication_is_owed = False
         self.kv = None if held is None else transactions.Keyspace(store, held, deps.clock, self.write_lock)
         """Writes the users' keys. It is None if this coordinator is not the leader."""

@@ -25,7 +25,7 @@ class Controller(msgspec.Struct, frozen=True):
     wakes_on_change: bool = False
     """Whether `Notifier.notify` starts the controller's next pass early."""
     wakes_on_progress: bool = False
-    """Whether every report from a server wakes the controller while it has no work."""
+    """Whether each report from a server wakes the controller when the controller is idle."""
     needs_writable: bool = True
     """Whether the controller is idle while the coordinator may not write to the store."""
 

@@ -65,8 +65,10 @@ def preparation(
 def remembered(
     current: state.State, caller: context.Caller, request: str, version: names.Version, digest: names.Digest
 ) -> tuple[tuple[commands.Operation, ...], state.State]:
-    """Return the write and the state that let `preparation` find this request. The last `PREPARATIONS_KEPT` are
-    kept.
+    """Return the store write and the new state that record this request, so that `preparation` can recognize a
+    retry.
+
+    Only the last `PREPARATIONS_KEPT` requests are remembered.
     """
     if not request:
         return (), current

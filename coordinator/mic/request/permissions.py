@@ -56,7 +56,10 @@ PROVEN: Mapping[Proven, frozenset[str]] = {
 
 
 def proven(verb: str, over: str | None) -> Proven | None:
-    """Return the operation if it carries its own proof. Raises `NotAllowedError` on the wrong kind of connection."""
+    """Return the operation if it is authenticated by a signature or proof in the request instead of by a token.
+
+    Raises `NotAllowedError` if the request arrived on the wrong kind of connection.
+    """
     if verb not in PROVEN:
         return None
     known = Proven(verb)
@@ -88,7 +91,7 @@ def area(verb: str) -> str:
 
 
 AREAS = scopes.KEYED | {area(verb) for verb in base.Verb}
-"""All areas that a scope may name."""
+"""All areas of the API that a token's scope may name. An area is the part of an operation's name before the dot."""
 
 
 _V = base.Verb

@@ -149,7 +149,7 @@ def _of_revision(ctx: context.RequestContext, revision: int) -> state_records.Ro
 
 
 def was_never_active(ctx: context.RequestContext, revision: int) -> bool:
-    """Return whether a revision was aborted during its stages."""
+    """Return whether a revision's staged rollout was aborted before the revision became active."""
     rollout = _of_revision(ctx, revision)
     return rollout is not None and rollout.state == convergence.RolloutState.ABORTED
 

@@ -24,7 +24,9 @@ def sites(ctx: context.RequestContext, person: accounts.Person) -> frozenset[nam
 
 
 def within(document: model.Document, limit: accounts.Sites) -> frozenset[names.SiteName]:
-    """Return the sites that an account's limit selects. Only the labels of sites count, not those of servers."""
+    """Return the sites that an account's site limit selects. A label in the limit is matched against the labels
+    of sites, not those of servers.
+    """
     return frozenset(
         name
         for patterns, labels in limit.choices

@@ -1,6 +1,8 @@
-"""Assigns servers to the stages of a rollout, and describes a set of servers compactly in a target.
+"""Assigns servers to the stages of a rollout, and encodes a set of servers compactly enough to fit in the signed
+target.
 
-The module is pure. Each server belongs to exactly one stage. `config.rollout_settings` defines the syntax of a stage.
+The module is pure. Each server belongs to exactly one stage. `config.rollout_settings` defines the syntax of a
+stage.
 """
 
 import math
@@ -77,8 +79,11 @@ def _units(members: Collection[Member], version: names.Version, *, by_site: bool
 
 
 def _standbys_first(units: Sequence[_Unit], stage_size: int) -> Sequence[_Unit]:
-    """Move the servers of active instances towards the end of the order. If the stage is so large that `early`
-    must describe it by position, keep the order.
+    """Move the servers of active instances towards the end of the rollout order, so that standbys are updated
+    first.
+
+    The order is left unchanged if the stage is too large to list its servers by id, because `early` then selects
+    the servers by their original positions.
     """
     if stage_size > limits.EARLY_SERVERS:
         return units

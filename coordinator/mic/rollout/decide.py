@@ -57,7 +57,7 @@ class Server(msgspec.Struct, frozen=True):
     healthy_s: float | None = None
     """The longest time for which the server was healthy on the new revision without a break, or None if it never was."""
     restarts: tuple[ReplicaSet, ...] = ()
-    """The replica set of each role on the server that is up now and will restart."""
+    """The replica sets that lose a running replica while this server restarts its roles, with one entry per role."""
     has_started: bool = False
     """The server has reported that it runs the new revision."""
     turn: int = 0
@@ -147,11 +147,13 @@ class Observed(msgspec.Struct, frozen=True):
     confirm_by: float | None = None
     """The monotonic time at which the confirmation expires."""
     blocked: Wait | Stop | None = None
-    """The first unmet precondition that applies to the whole step, such as a freeze."""
+    """The first unmet precondition that blocks all servers of the current step, such as a freeze."""
     next_step: steps.Outcome = steps.Done()
-    """What the migration planner proposes after the active document."""
+    """The migration planner's proposal for the step that follows the active document."""
     hold: objects.Hold | None = None
-    """The servers that the target holds back, or None if the target lacks the maintenance window of the rollout."""
+    """The servers that the signed target currently forbids to restart, or None if the target does not contain the
+    rollout's maintenance window.
+    """
 
 
 def decide(record: Record, observed: Observed, now: float) -> Decision:
@@ -167,8 +169,8 @@ def _hold(record: Record, observed: Observed) -> objects.Hold:
     """Return the servers that must not restart yet, even if their maintenance window is open.
 
     Each server chooses the time of its restart, so the coordinator can only hold it back. All servers are held
-    back during a pause, after a failure and during a freeze. Otherwise, only those whose restart would violate
-    `--keep` are.
+    back during a pause, after a failure and during a freeze. At other times, a server is held back only if its
+    restart would violate `--keep`.
     """
     stage = frozenset(_stage(record))
     due = [
@@ -261,7 +263,7 @@ def _after_steps(record: Record, observed: Observed) -> Decision:
 
 
 def _failure(record: Record, step: rollout_record.Step, observed: Observed, now: float) -> Stop | Wait | None:
-    """Check the servers that run the new revision, including those of earlier steps."""
+    """Check whether a server that runs the new revision has failed. The servers of earlier steps are checked too."""
     for server in observed.servers.values():
         if not server.released:
             continue
@@ -303,8 +305,8 @@ def _progress(record: Record, step: rollout_record.Step, observed: Observed, now
 
 
 def _keeps(record: Record, observed: Observed, servers: Sequence[Server]) -> bool:
-    """Return whether all these servers can be released together without violating `--keep`. In a maintenance
-    window, they restart in turn.
+    """Return whether all these servers can be told to run the new revision together without violating `--keep`.
+    If the rollout has a maintenance window, the servers restart one after another.
     """
     return bool(record.policy.window) or len(_keeping(record, observed, servers)) == len(servers)
 
@@ -332,7 +334,9 @@ def _begun_sites(record: Record, observed: Observed) -> frozenset[names.SiteName
 
 
 def _keeping(record: Record, observed: Observed, candidates: Sequence[Server]) -> list[Server]:
-    """Return as many of the candidates as can restart together while `keep` replicas of each set stay up."""
+    """Return as many of the candidate servers as can restart together while at least `keep` replicas of each
+    replica set stay up.
+    """
     up, chosen = Counter(observed.replicas_up), []
     for server in candidates:
         if not _short_of(record, observed, up, server):
@@ -366,8 +370,10 @@ def _batch(record: Record, observed: Observed, candidates: Sequence[Server]) -> 
 
 
 def _addressable(record: Record, observed: Observed, chosen: Sequence[Server]) -> tuple[names.ServerId, ...]:
-    """Shorten the batch until the signed target can describe it. In a rollout by site, also add the offline
-    servers of each site whose online servers are all updated or in the batch.
+    """Shorten the batch of servers to update until it fits in the signed target.
+
+    In a rollout by site, also add a site's offline servers once all its online servers are updated or in the
+    batch.
     """
     servers = observed.servers.values()
     while chosen:

@@ -24,7 +24,9 @@ ABORTED, FAILED = "aborted", "failed"
 
 
 async def begin(txn: transaction.Transaction, record: Record, revision: transaction.Revision) -> Record:
-    """Distribute the revision of the record's steps, or activate it immediately if it has no preconditions."""
+    """Start rolling out a revision by distributing it to the servers. If the rollout has no preconditions,
+    activate the revision immediately.
+    """
     if not record.is_staged:
         return await _activate(txn, record, revision)
     summary = await txn.prepare(revision)
@@ -81,12 +83,14 @@ async def _activate(txn: transaction.Transaction, record: Record, revision: tran
 
 
 def _window(txn: transaction.Transaction, record: Record) -> objects.Window | None:
-    """Return the maintenance window of the rollout. The servers that the target holds back stay held."""
+    """Return the rollout's maintenance window for the next signed target. Servers that the current target forbids
+    to restart are still forbidden to.
+    """
     return windows.instruction(record, None if txn.target.window is None else txn.target.window.hold)
 
 
 def _note_offline(txn: transaction.Transaction, record: Record) -> Record:
-    """Record which of the servers that this transaction releases are offline."""
+    """Record which servers are offline at the moment when this transaction tells them to run the new revision."""
     view, before = txn.ctx.master.convergence, txn.ctx.state.content.target
     assert before is not None
     offline = (
@@ -113,7 +117,7 @@ def _start_confirmation(ctx: context.RequestContext, record: Record) -> tuple[Re
 
 
 def open_window(txn: transaction.Transaction) -> None:
-    """Let the servers that wait for a maintenance window restart now. They still take turns."""
+    """Let the servers that wait for a maintenance window restart now. They still restart one after another."""
     txn.detail = txn.detail or f"revision {txn.state.version.revision}: maintenance window ignored"
     txn.change_window(period="")
     record = txn.state.latest_rollout.in_progress

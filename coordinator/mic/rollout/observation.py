@@ -42,7 +42,7 @@ Check = Callable[
 
 
 def is_released(ctx: context.RequestContext, record: Record, server: names.ServerId) -> bool:
-    """Return whether the target tells a server to run the revision of the record."""
+    """Return whether the signed target tells a server to run the revision of this rollout."""
     target, entry = ctx.state.content.target, ctx.master.convergence.asked.get(server)
     if record.activated or target is None or entry is None or not record.in_progress:
         return record.activated
@@ -119,7 +119,9 @@ class Observer:
         return msgspec.structs.replace(observed, servers=servers, replicas_up=up, replicas=total, hold=hold)
 
     def _updating_since(self, server: names.ServerId, facts: convergence.Facts, now: float) -> float:
-        """Return when the server's deadline began. The time that it spends downloading artifacts does not count."""
+        """Return the time from which the server's deadline for becoming ready is measured. Time that the server
+        spends downloading artifacts is excluded.
+        """
         if usage.is_downloading(facts):
             self._downloading_at[server] = now
         return max(facts.since, self._downloading_at.get(server, -math.inf))
@@ -206,7 +208,7 @@ def _health(
 
 
 def _never_ready(facts: convergence.Facts, record: Record) -> bool:
-    """Return whether an offline server disconnected before it was ready on the revision of the record."""
+    """Return whether an offline server disconnected before it became ready on the revision of this rollout."""
     was_ready = (
         facts.ack is not None
         and facts.ack.version == record.version

@@ -76,7 +76,9 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def repeats_running(self) -> bool:
-        """Whether the staged rollout in progress already rolls out this document, so the caller only joins the wait."""
+        """Whether the staged rollout in progress already rolls out this document. If so, the caller only waits
+        for that rollout.
+        """
         running = self.running
         if running is None or running.activated or running.migration or self.request.options.replace:
             return False

@@ -1,4 +1,4 @@
-"""Turns the policy of a rollout and the plan of one document into the steps of the record."""
+"""Computes the steps of a rollout from its options (the policy) and from the plan for one document."""
 
 from collections.abc import Iterator, Sequence
 

@@ -239,7 +239,9 @@ class Transaction:
         self.state = msgspec.structs.replace(self.state, latest_rollout=latest)
 
     def summarise(self, record: rollout_record.Record) -> None:
-        """Update only the summaries that coordinators of 0.2.0 read."""
+        """Update the rollout summaries that coordinators of release 0.2.0 read, without storing the rollout
+        record itself.
+        """
         latest = self.state.latest_rollout
         latest = msgspec.structs.replace(
             latest, summaries=rollout_summaries.updated(latest.summaries, record)

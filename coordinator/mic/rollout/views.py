@@ -44,7 +44,9 @@ def selected(ctx: context.RequestContext, *, any_kind: bool) -> Record:
 
 
 def _from_history(ctx: context.RequestContext) -> Record:
-    """Return the one-step record of a plain apply or a prepared revision, which needs no stored record."""
+    """Build a rollout record with a single step for a plain apply or a prepared revision. The coordinator stores
+    no record for these, so it is derived from the revision history.
+    """
     state, is_active = ctx.state, ctx.state.prepared is None
     revision = state.records.get(state.version.revision) if state.prepared is None else state.prepared.record
     if revision is None:
@@ -74,7 +76,9 @@ def is_only_prepared(ctx: context.RequestContext, record: Record) -> bool:
 
 
 def _outcome(ctx: context.RequestContext, record: Record) -> str:
-    """Return how the servers are doing on the revision of a rollout that has nothing left to decide."""
+    """Return whether the servers have converged on the rollout's revision, are still starting it or have failed.
+    Use this once the rollout has no further steps.
+    """
     if record.state is not State.DONE or record.version != ctx.state.version:
         return ""
     return history.outcome(ctx, record.version.revision)

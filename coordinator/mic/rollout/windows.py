@@ -42,7 +42,9 @@ def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
 
 
 def left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ...]]:
-    """Return the servers that still wait to start an earlier change, with the replicas that restart there."""
+    """Return the servers that are still waiting for a maintenance window to start an earlier change. Each server
+    maps to the replica sets of the roles that will restart on it.
+    """
     view, earlier = ctx.master.convergence, ctx.state.latest_rollout.record
     restarts = {} if earlier is None else earlier.restarts
     return {server: restarts.get(server, ()) for server in view.asked if view.defers(server)}
@@ -64,7 +66,9 @@ def describe_opening(ctx: context.RequestContext) -> str:
 
 
 async def turns(ctx: context.RequestContext, record: Record) -> dict[names.ServerName, int]:
-    """Return the order in which the servers restart during the maintenance window, as they compute it themselves."""
+    """Return the order in which the servers restart during the maintenance window. Each server computes the same
+    order on its own.
+    """
     window = instruction(record)
     document = None if window is None else await ctx.document(record.version.revision)
     if window is None or document is None:

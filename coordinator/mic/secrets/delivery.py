@@ -17,7 +17,9 @@ from coordinator.store import commands
 from coordinator.trust import secret_transfer
 
 DELIVERED = b"/private/secrets/delivered/"
-"""Below this prefix, `<server id>/<name>` has the highest version that the server has received."""
+"""The key prefix for the record of delivered secrets. The key `<server id>/<name>` below it holds the highest
+version of the secret that the server has received.
+"""
 BATCH = limits.STORE_TXN_OPERATIONS // 4
 PAYLOADS_KEPT = 16
 

@@ -15,7 +15,7 @@ _LOG = logs.Log("mic")
 
 
 class _Encrypted:
-    """The key with which all values are known to be encrypted."""
+    """Remembers the key with which all stored secrets are known to be encrypted."""
 
     key_id = ""
 

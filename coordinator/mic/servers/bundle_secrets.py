@@ -48,7 +48,9 @@ async def collect(
 
 
 async def _public_key(ctx: context.RequestContext, server_id: names.ServerId) -> bytes:
-    """Return the remembered key if the server's membership record still names it, or else empty bytes."""
+    """Return the server's stored public key, or empty bytes if that key no longer matches the server's membership
+    record or the server has been revoked.
+    """
     item, signed = await ctx.store.get(keys.public_key(server_id)), ctx.state.content.admissions[server_id]
     is_current = item is not None and signed.content.key_digest == certificates.key_digest(
         certificates.public_key(item.value)

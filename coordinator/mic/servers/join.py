@@ -179,7 +179,9 @@ def _moment(wall_s: float) -> str:
 
 
 def _usable(held: join_tokens.Join | None, key_digest: str, wall: float) -> join_tokens.Join:
-    """Return the join token if this key may use it. Otherwise raise `NotAllowedError` with the reason."""
+    """Return the join token if the machine with this public key may use it. Otherwise raise `NotAllowedError`
+    with the reason.
+    """
     again = "create a new join token with `tiercast token create`"
     if held is None:
         raise errors.NotAllowedError("this join token is unknown or was deleted", hint=again)

@@ -26,7 +26,9 @@ class Board(msgspec.Struct):
 
     sets: dict[str, tuple[records.Record, succession.View]] = {}
     limitations: dict[str, tuple[names.SiteName | None, str]] = {}
-    """The site and the reason for each group whose active instance stops if the coordinator becomes unreachable."""
+    """The standby groups whose active instance stops if the coordinator becomes unreachable, each with its site
+    and the reason.
+    """
     waits: dict[str, str] = {}
     """For each standby group, why no other instance is active yet."""
     instances: dict[tuple[names.ServerName, names.RoleName], str] = {}

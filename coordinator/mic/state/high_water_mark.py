@@ -1,5 +1,7 @@
-"""Decides whether the coordinator may issue revisions, by comparing its store with the high-water mark, this
-server's local configuration cache (ledger) and the initial configuration (seed).
+"""Decides whether the coordinator may issue revisions.
+
+The decision compares the store with three other sources: the high-water mark, this server's local configuration
+cache (ledger), and the initial configuration (seed).
 
 The high-water mark is the greatest version ever issued. It is kept outside the store to detect a store that was
 lost, emptied or restored from an old copy. Such a store would issue a revision number twice (invariant I1).
@@ -88,8 +90,10 @@ class HighWater:
         return True
 
     def is_prepared(self, mark: Mark) -> bool:
-        """Return whether `prepare` has nothing to do. An old staged file does not count, because the disk may
-        have become read-only.
+        """Return whether this mark has already been written to the staging file, so that `prepare` has nothing to
+        do.
+
+        A staging file that was written long ago is disregarded, because the disk may have become read-only since.
         """
         mark = self._raised(mark)
         if mark == self.mark or not isinstance(self._disk, Staging):

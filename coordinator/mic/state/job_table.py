@@ -1,8 +1,7 @@
 """What the coordinator knows about jobs: the last report of each server, and the runs queued for offline servers.
-The module is pure.
 
-Invariant: comparing each report with the previous one yields the event of a run at most once, also across
-leaders.
+The module is pure. Events are derived by comparing each report with the previous one. Invariant: a run produces
+at most one event, even if the leader changes.
 """
 
 import datetime as dt
@@ -32,7 +31,9 @@ class Queued(msgspec.Struct, frozen=True):
     until: float
     """When the request expires, as Unix time."""
     servers: Mapping[names.RoleName, names.ServerName]
-    """The jobs that have not been delivered, and where they were placed when the request was made."""
+    """The jobs that have not been sent to their servers yet, each with the server that it was placed on when the
+    request was made.
+    """
 
 
 Jobs = Mapping[str, job_messages.Status]

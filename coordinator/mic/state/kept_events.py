@@ -123,8 +123,8 @@ class Log:
         return tuple(found)
 
     def _ended(self, now: event_log.Look) -> bool:
-        """Return whether the end of the rollout is logged. After a rollout has converged, only server events
-        follow.
+        """Return whether the event log already records the end of the rollout. Once a rollout has converged,
+        later changes are logged only as events of individual servers.
         """
         version, state = self._rollout
         return version == now.version and state in {now.state, _WELL}

@@ -137,9 +137,10 @@ class Office:
         return commands.compare_value(keys.TERM, self._value)
 
     def check_term(self) -> None:
-        """Raise `DeposedError` if this server's store member knows of a later term.
+        """Raise `DeposedError` if this server's store member knows of a later leadership term.
 
-        After a read of the store, this proves that the state in this coordinator's memory was current at that read.
+        If the check passes after a read from the store, the state in this coordinator's memory was up to date at
+        the time of that read.
         """
         item = None if self._replica is None else self._replica.local(keys.TERM)
         if item is not None and item.value != self._value:

@@ -126,7 +126,7 @@ def readmitted(
 def numbered(
     content: mirror.Content, admissions: tuple[objects.Admission, ...]
 ) -> tuple[objects.Admission, ...]:
-    """Assign the next numbers of the shared counter to these membership records."""
+    """Give these membership records the next serial numbers. All membership records share one counter."""
     last = content.numbers.admission
     generation = max(last.generation, content.version.generation, 1)
     first = last.seq + 1 if last.generation == generation else 1

@@ -134,11 +134,11 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     step: int = 0
     """The index of the current step, or `len(steps)` when all steps are complete."""
     previous: names.Version = names.NO_VERSION
-    """The revision that was active before the revision of `steps`."""
+    """The revision that was active before the revision that `steps` rolls out."""
     activated: bool = False
     """Whether the revision that `steps` rolls out has become the active one."""
     rollout: names.RolloutId = names.RolloutId("")
-    """The id under which the history lists that revision's rollout."""
+    """The id under which the history lists the rollout of the revision in `steps`."""
     restarts: Mapping[names.ServerId, tuple[str, ...]] = {}
     """For each server, the replica set of every role that restarts there."""
     already_failing: tuple[names.RoleName, ...] = ()
@@ -186,7 +186,9 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def restarts_together(self) -> bool:
-        """Whether the change cannot be staged, so that its servers must not take turns in a maintenance window."""
+        """Whether the change cannot be rolled out in stages. In that case its servers must restart together, not
+        one after another, in a maintenance window.
+        """
         return self.is_staged and not self.steps[-1].is_gradual
 
     @property
@@ -229,7 +231,9 @@ def advanced(record: Record) -> Record:
 
 
 def after_migration_step(record: Record) -> Record:
-    """Count one more completed step of the migration, and pause if the operator asked for only that many."""
+    """Record that another step of the migration is complete. Pause the migration if it has run as many steps as
+    the operator asked for.
+    """
     migration = record.migration
     assert migration is not None
     done = migration.done + 1
@@ -249,6 +253,6 @@ def finished_if_complete(record: Record, active: names.Digest) -> Record:
 
 
 def has_arrived(record: Record, active: names.Digest) -> bool:
-    """Return whether the rollout needs no further document after the active one."""
+    """Return whether the active document is the rollout's final document."""
     migration = record.migration
     return migration is None or active == (migration.before if migration.back else migration.goal)

@@ -23,11 +23,10 @@ class Secret(msgspec.Struct, frozen=True, array_like=True):
 
     name: str
     current: int
-    """The version that a role gets if the active revision does not use the secret.
+    """The version that a role gets when it starts to use a secret that the active revision does not use yet.
 
-    While the active revision uses the secret, the version that this revision specifies applies instead, and this
-    field may refer to an aborted rotation. `upkeep.on_activation` corrects the field when the last use of the
-    secret ends.
+    While the active revision uses the secret, the version in that revision applies instead, and this field may
+    refer to an aborted rotation. `upkeep.on_activation` corrects the field when the last use of the secret ends.
     """
     versions: tuple[Version, ...]
     """The versions of the secret, oldest first."""

@@ -193,9 +193,10 @@ def prune(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, 
 
 
 def forget_unused(after: State, active: int, new: int) -> tuple[tuple[commands.Operation, ...], State]:
-    """Remove revisions that were prepared after `active` and withdrawn, now that the greater number `new` is issued.
+    """Remove the revisions after `active` that were prepared and then withdrawn. Call this when the higher
+    revision `new` is issued.
 
-    An aborted revision stays, because servers may have run it.
+    An aborted revision is kept, because servers may have run it.
     """
     kept = {new, *(rollout.version.revision for rollout in after.rollouts.values())}
     return _without(

@@ -47,8 +47,10 @@ def _age(seen: convergence.Seen) -> tuple[names.Epoch, float, names.Version]:
 
 
 class Places:
-    """The known servers, grouped by the key of their site. The grouping is cached while the membership records
-    are unchanged, because computing it costs as much as the rest of `picture`.
+    """The known servers, grouped by the store key of their site.
+
+    The grouping is cached while the membership records are unchanged, because computing it would double the cost
+    of `picture`.
     """
 
     def __init__(self) -> None:

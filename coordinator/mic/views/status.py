@@ -152,7 +152,9 @@ def _named(
 
 
 def since_s(ctx: context.RequestContext, server: names.ServerId) -> float:
-    """Return how long the server has been in its state, or offline, under this revision."""
+    """Return for how long the server has been in its current state, or offline, during the rollout of this
+    revision.
+    """
     picture = ctx.master.convergence
     facts = picture.facts[server]
     since = max(facts.since, picture.activated) if facts.links else facts.since
@@ -304,7 +306,7 @@ def coordinator(ctx: context.RequestContext) -> str:
 
 
 class _Room:
-    """Limits the number of servers listed by name."""
+    """Limits how many servers a status response lists by name."""
 
     def __init__(self, count: int) -> None:
         self._count = count

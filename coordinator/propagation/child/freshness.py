@@ -28,9 +28,13 @@ class Freshness(msgspec.Struct):
     since: float | None = None
     """When this child started to expect freshness objects, in monotonic seconds."""
     withheld: float | None = None
-    """The monotonic time since which the parent has withheld objects that the freshness object announces."""
+    """The monotonic time since which the parent has failed to send objects that, according to the coordinator's
+    heartbeat (the freshness object), exist.
+    """
     interval_s: float = 0.0
-    """The longer heartbeat interval of a metered site, by which each freshness object may be late, or 0."""
+    """For a metered site, the longer heartbeat interval in seconds, and otherwise 0. A freshness object may be
+    late by this much.
+    """
     order: tuple[int, int, int] = (0, 0, 0)
     spoken: objects.Numbers = objects.Numbers()
     wall: float = 0.0

@@ -103,7 +103,9 @@ class Intake:
         """The zstd frame of the most recently received document, as returned by `Assembly.came`."""
         self._storing: tuple[mirror.AnySigned, ...] | None = None
         self._direct: tuple[mirror.SignedTarget, mirror.SignedRecord] | None = None
-        """The batch that is being stored, if it has taken the shortcut."""
+        """The target and revision record that are being stored, if they arrived in an offer that took the fast
+        path (`_store_directly`).
+        """
         self._ticket = 0
         self._wanted: next_target.Wanted | None = None
         self._refused: names.Serial | None = None
@@ -116,8 +118,8 @@ class Intake:
         self._beats_without_room: int | None = None
         self._complaints = refusal_log.Complaints()
         self.led = False
-        """True in a worker process, where the server agent chooses which of the target's revisions runs
-        (`Offer.runs`).
+        """True in a worker process. A worker process does not choose which of the target's revisions to run: the
+        server agent tells it in `Offer.runs`.
         """
         self._runs: objects.Pointer | None = None
         self.in_use = names.Digest("")
@@ -180,8 +182,8 @@ class Intake:
     def _considered(
         self, link: names.LinkId, offer: messages.Offer, *, below: bool
     ) -> tuple[list[Output], list[mirror.SignedRecord]]:
-        """Handle the offered objects. Revision records are returned to the caller, because they need their target
-        first.
+        """Process the signed objects of an offer. Revision records are returned to the caller instead, because
+        they can be processed only after their target.
         """
         outputs: list[Output] = []
         records: list[mirror.SignedRecord] = []
@@ -270,8 +272,8 @@ class Intake:
         return ()
 
     def _choose(self, link: names.LinkId, offer: messages.Offer) -> None:
-        """Select the revision of the offered target that this worker runs. A target may be resent with another
-        selection.
+        """Record which revision of the offered target this worker process must run. The server agent may send the
+        same target again with another revision selected.
         """
         wanted, held = self._wanted, self.content.target
         if wanted is None and held is not None:
@@ -341,7 +343,7 @@ class Intake:
     def _accept_directly(
         self, signed: mirror.SignedTarget, record: mirror.SignedRecord
     ) -> tuple[Output, ...]:
-        """Put into effect what `_store_directly` has stored."""
+        """Accept the revision that the fast path (`_store_directly`) has stored."""
         before, digest = self.content, record.content.digest
         body = self.shelf.get(digest)
         assert before.target is not None

@@ -51,8 +51,8 @@ class Wanted(msgspec.Struct):
             self.assembly = encoding.Assembly(pointer.digest, pointer.size_bytes)
 
     def has_previous(self) -> mirror.SignedRecord:
-        """Note that the rollback document is durable, start on the target's own document, and return the target's
-        record.
+        """Note that the document of the rollback revision has been stored, and start fetching the target's own
+        document. Return the target's revision record.
         """
         assert self.record is not None
         self.previous, self.full, self.requested, self.nudged = None, False, None, None
@@ -111,7 +111,9 @@ def record_of(target: objects.Target, records: Sequence[mirror.SignedRecord]) ->
 
 
 def is_plain_successor(new: objects.Target, record: objects.Record, held: objects.Target) -> bool:
-    """Return whether `new` activates a later revision than `held`, needs no other document, and matches `record`."""
+    """Return whether the target `new` simply follows the current target `held`: it activates a later revision,
+    needs no other document, and matches the revision record `record`.
+    """
     return (
         new.prepared is None
         and new.unconfirmed is None

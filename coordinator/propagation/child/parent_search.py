@@ -18,8 +18,8 @@ from coordinator.propagation.protocol import events, messages
 from coordinator.support import backoff
 
 DIALLING_S = limits.BACKOFF_BUSY_S + limits.DIAL_TIMEOUT_S + limits.HANDSHAKE_S + limits.SILENT_S
-"""The longest back-off plus the timeouts of a connection attempt and a margin. An attempt that has no result by
-then is abandoned.
+"""The longest time that a connection attempt may take before it is abandoned. It is the sum of the longest
+back-off, the attempt's timeouts and a margin.
 """
 _ROUNDS = 8  # after so many doublings the wait has reached its bound
 _ROUNDS_BEFORE_REFERRERS = 3  # a parent that only restarts is often back by then
@@ -45,7 +45,9 @@ class Attempt(msgspec.Struct):
     peer: names.ServerId = names.ServerId("")
     heard: float = 0.0
     receiving_at: float = -math.inf
-    """When a frame from this parent was last found to be arriving slowly."""
+    """The last time at which a frame from this parent was still arriving slowly, which shows that the parent is
+    alive.
+    """
     interval_s: float = 0.0
     """The heartbeat interval that the parent has announced for a metered site, or 0 for the default."""
     behind: int = 0
@@ -103,8 +105,8 @@ class Search:
     def follow(
         self, parents: tuple[events.Parent, ...], now: float, referrers: tuple[events.Parent, ...] = ()
     ) -> None:
-        """Set the list of parents, best first. While no parent responds, the `referrers` are dialled in turn at
-        intervals.
+        """Set the list of parents, best first. While no parent responds, the servers in `referrers` are
+        periodically asked, one after another, for the addresses of other parents.
         """
         self.parents, self._referrers = parents, referrers
         self.start_over(now)
@@ -178,8 +180,9 @@ class Search:
     def _patience_s(self) -> float:
         """Return how long to wait for a parent to forward fresh data from the coordinator.
 
-        The first parent gets the full `limits.STALE_S`. Its replacements get a short time that doubles with each
-        attempt. One attempt counts as two connections: to the alternative parent, and back to the preferred one.
+        The wait for the first parent is the full `limits.STALE_S`. For each parent that replaces it, the wait is
+        short at first and doubles with each attempt. One attempt consists of two connections: to the alternative
+        parent, and back to the preferred one.
         """
         attempts = self._stale_links // 2
         return backoff.delay_s(attempts, limits.SILENT_S, limits.STALE_S) if attempts else limits.STALE_S

@@ -55,7 +55,7 @@ class Told(msgspec.Struct, frozen=True):
 
 
 class Stage(enum.Enum):
-    """The progress of the document."""
+    """How far a server or relay has come with downloading the document of the prepared revision."""
 
     NOTHING = "nothing"
     """No revision is prepared."""

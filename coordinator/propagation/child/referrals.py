@@ -47,7 +47,9 @@ class Referrals:
         return tuple(dict.fromkeys(listed))
 
     def take(self, source: events.Parent, addresses: Sequence[objects.ParentAddress]) -> bool:
-        """Replace the referrals of `source`; returns whether they have changed."""
+        """Replace the addresses that the parent `source` has referred this server to, and return whether they
+        have changed.
+        """
         if source not in self._named or not addresses:
             return False
         named = tuple(

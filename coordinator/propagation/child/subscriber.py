@@ -31,8 +31,10 @@ UNGREETED = (
     "this server's certificate, for example because the server was revoked and missed a CA "
     "rotation"
 )
-"""The reason to report when a parent closes silently. A parent rejects a certificate from a retired CA during the
-TLS handshake, which cannot carry a reason.
+"""The reason to report when a parent closes the connection without giving one.
+
+That happens if the parent rejects a certificate from a retired CA, because the TLS handshake cannot carry a
+reason.
 """
 REASON_CHARACTERS = 200  # limit for text from a parent whose identity has not been verified yet
 

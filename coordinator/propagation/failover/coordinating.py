@@ -21,7 +21,7 @@ class Message(msgspec.Struct, frozen=True):
 
     reports: tuple[records.Report, ...]
     decisions: tuple[tuple[activity.Decision, ...], ...]
-    """The decisions for each report."""
+    """For each report, the equivalent decisions in the format of release 0.2.0."""
     heard_s: float
 
 
@@ -29,7 +29,9 @@ class Coordinator:
     """The coordinator's state machine for all failover sets."""
 
     def __init__(self, run: int, votes: Mapping[str, records.Vote], now: float) -> None:
-        """Start from the stored `votes`. `run` must increase with every new leader."""
+        """Create the state machine from the stored `votes`. `run` is a counter that must increase with every new
+        leader.
+        """
         self._run = run
         self.participants = {
             name: voting.Participant(records.COORDINATOR, run, vote, now) for name, vote in votes.items()
@@ -113,8 +115,8 @@ class Coordinator:
 def _unshared(
     settings: records.Settings, record: records.Record, owners: Mapping[standby.Instance, str]
 ) -> records.Settings | None:
-    """Return the settings without the instances that another failover set still owns, or None if the settings
-    cannot be applied yet.
+    """Return a failover set's settings without the instances that still belong to another failover set. Return
+    None if the settings cannot be applied yet.
 
     An instance joins a set only after its former set has released it, so that it never gets orders from two sets.
     """

@@ -68,8 +68,8 @@ def settings(
 
 
 def tick(coordinator: voting.Participant, intent: succession.Intent, fleet: Fleet, now: float) -> None:
-    """Advance the coordinator's participant. If the voters can no longer form a majority, the coordinator takes
-    over from them.
+    """Take the coordinator's next step in the vote of one failover set. If the voters can no longer form a
+    majority, the coordinator decides in their place.
     """
     if _is_majority_gone(coordinator, fleet, now):
         coordinator.override(coordinator.record, records.COORDINATOR, now)
@@ -143,10 +143,10 @@ def _voters(
 def _is_over(
     contest: standby.Contest | None, coordinator: voting.Participant, fleet: Fleet, now: float
 ) -> bool:
-    """Return whether nothing is left to decide.
+    """Return whether a failover set has nothing left to decide. That is the case if the lease holder is gone, or
+    if its lease never expires.
 
-    That is the case if the lease holder is gone, or if its lease is indefinite. A holder that remains in the
-    document must also be active.
+    If the document still lists the lease holder, the holder must also be active.
     """
     record, view = coordinator.record, coordinator.view(now)
     if record.holder is None:

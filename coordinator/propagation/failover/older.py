@@ -1,5 +1,5 @@
-"""Translate between records and the plain decisions that server agents and coordinators of release 0.2.0 use. The
-module is pure.
+"""Translates between the records on which failover voters agree and the simpler decisions that server agents and
+coordinators of release 0.2.0 use. The module is pure.
 """
 
 from collections.abc import Mapping
@@ -43,7 +43,9 @@ def report(
     sent: tuple[activity.Decision, ...],
     answer: activity.Answer,
 ) -> records.Report:
-    """Convert a server's response to the decisions for `record` into the equivalent report."""
+    """Convert the response of a server of release 0.2.0 into the failover report that a newer server would have
+    sent about `record`.
+    """
     roles = {decision.role for decision in sent}
     has_lease = any(decision.mode == activity.ACTIVE for decision in sent)
     return records.Report(

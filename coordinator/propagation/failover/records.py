@@ -42,7 +42,9 @@ class Contact(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Settings(msgspec.Struct, frozen=True, array_like=True):
-    """The part of a record that the coordinator derives from the document."""
+    """The settings of a failover set, which the coordinator derives from the document. They are part of the set's
+    `Record`.
+    """
 
     members: tuple[Member, ...] = ()
     """The instances of the set, with the preferred instance first."""
@@ -52,12 +54,14 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
-    """The agreed state of one set. The voters of one record decide the next record."""
+    """The state of one failover set, as its voters have agreed on it. The voters that a record lists decide the
+    next record.
+    """
 
     name: str
     era: Era = (0, "")
-    """The era of the record, which increases when an administrator overrides the voters. A record with a later
-    era replaces all records with earlier eras.
+    """A counter that increases when an administrator overrides the voters. A record with a higher era replaces
+    all records with a lower one.
     """
     serial: int = 0
     settings: Settings = Settings()
@@ -135,7 +139,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     instances: tuple[activity.Told, ...] = ()
     """The state of the instances on the sender's server."""
     current: bool = False
-    """Whether `instances` was read after the sender had passed `vote.record` on to its instances."""
+    """Whether the sender read the states in `instances` after it had told its instances about `vote.record`."""
     hears: tuple[names.ServerName, ...] = ()
     """The participants that the sender has heard from recently."""
     in_sync: tuple[standby.Instance, ...] = ()
@@ -143,9 +147,9 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     cut_off: bool = False
     """Whether the sender had a connection to the lease holder's server and has lost it."""
     bound: bool = True
-    """Whether a lease that the sender has granted to the holder may still be running."""
+    """Whether the sender has granted the holder a lease that may not have expired yet."""
     backs: Stamp | None = None
-    """The time from which the sender has granted the lease, on the holder's clock."""
+    """The start time of the latest lease that the sender has granted, on the lease holder's clock."""
     lease_left_s: float = 0.0
     """The remaining time of the lease that the sender has passed on to its own instance."""
 

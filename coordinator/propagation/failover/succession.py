@@ -63,11 +63,13 @@ class View(msgspec.Struct, frozen=True):
     lapsed: bool = False
     """Whether a majority of the voters report that the holder's lease has expired."""
     behind: frozenset[standby.Instance] = frozenset()
-    """The standbys that have not been synced during the lease holder's last `BEHIND_S` seconds of activity."""
+    """The standbys that have not been synced at any time during the last `BEHIND_S` seconds in which the lease
+    holder was active.
+    """
     handover_s: float = 0.0
     """How long ago the current handover began."""
     stopped_s: float = 0.0
-    """For how long the lease holder has been seen stopped during the current handover."""
+    """For how long the lease holder has been known to be stopped during the current handover."""
     unsteady: frozenset[standby.Instance] = frozenset()
     """The instances that were unreachable, or cut off from the lease holder, during the last `STEADY_S` seconds."""
 
@@ -86,7 +88,9 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class Intent(msgspec.Struct, frozen=True):
-    """The changes that a participant wants to make, in addition to keeping one instance active."""
+    """The changes that the coordinator or a server wants to make to a failover set, beyond keeping one instance
+    active.
+    """
 
     settings: records.Settings | None = None
     request: Request | None = None
@@ -202,10 +206,10 @@ def loss_warning(record: records.Record, to: standby.Instance, view: View) -> st
 
 
 def _chosen(record: records.Record, holder: standby.Instance, cause: str, *, alone: bool) -> records.Record:
-    """Return the record with a new lease holder.
+    """Return the failover record with a new lease holder.
 
-    Until the new holder has started, the old holder may take over again, unless it crashed. After a handover, no
-    other instance may take over during that time.
+    Until the new holder has started, the old holder may become active again, unless it crashed. If the change is
+    a planned handover, no other instance may take over during that time.
     """
     previous = () if cause == CRASH or record.holder is None else (record.holder,)
     candidates = previous if cause == HANDOVER else (*record.synced, *previous)
@@ -310,7 +314,9 @@ def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.R
 
 
 def _configure(record: records.Record, view: View, intent: Intent) -> records.Record | None:
-    """Apply the coordinator's settings. The voters and the lease change only while no earlier holder can be active."""
+    """Apply the coordinator's settings to the failover record. The voters and the lease duration change only
+    while no earlier lease holder can be active.
+    """
     old, new = record.settings, intent.settings
     seen = None if record.holder is None else view.seen.get(record.holder)
     has_lease = record.alone and seen is not None and seen.current and seen.lease_left_s > 0

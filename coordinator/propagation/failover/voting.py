@@ -65,7 +65,9 @@ class Participant:
     """The state machine with which the coordinator or one server takes part in a failover set."""
 
     def __init__(self, me: names.ServerName, run: int, vote: records.Vote, now: float) -> None:
-        """Start from the stored `vote`. `run` must increase with every start of the process."""
+        """Create the participant from its stored `vote`. `run` is a counter that must increase with every start
+        of the process.
+        """
         self.me = me
         self.vote = vote
         self._run = run
@@ -232,8 +234,8 @@ class Participant:
     # --- agreeing on the next record --------------------------------------------------------------------------------
 
     def _merge(self, theirs: records.Vote, now: float) -> None:
-        """Act as the Paxos acceptor. A report takes the place of the prepare and accept messages that its sender
-        has seen.
+        """Act as the Paxos acceptor for another participant's report. The protocol has no separate prepare and
+        accept messages: the report stands for those that its sender has seen.
         """
         vote = self.vote
         if theirs.accepted > vote.accepted and theirs.accepted >= vote.promised:
@@ -280,7 +282,9 @@ class Participant:
         return self.me == records.COORDINATOR or (self.record.is_site_run and bool(self.local_instances()))
 
     def _rank(self) -> float:
-        """Return a delay that differs between participants, so that they do not interrupt each other forever."""
+        """Return how long this participant waits before it starts a Paxos round. The delay differs between
+        participants, so that they do not keep interrupting each other's rounds.
+        """
         servers = [contact.server for contact in self.record.settings.contacts]
         return 1.0 + servers.index(self.me) if self.me in servers else 0.0
 
@@ -338,8 +342,8 @@ class Participant:
         self._backs, self._bound_s = stamp, self._longest_end(now)
 
     def _extend_lease(self) -> None:
-        """Extend the lease if the holder runs on this server. The lease counts from the latest start time that a
-        majority has granted.
+        """Extend the lease if the holder runs on this server. The lease is measured from the latest start time
+        that a majority of the voters have granted.
         """
         record = self.record
         if record.holder is None or record.holder.server != self.me:

@@ -1,7 +1,9 @@
-"""Signs the heads of many sites with one signature, which covers the root of a Merkle tree of the heads.
+"""Signs the heads of many sites with one signature. A head is the coordinator's statement of what one site's
+published keys are.
 
-Each site receives its own head with the hashes that lead from that head to the root. Signing is the most expensive
-part of a change for the coordinator, and this makes its cost independent of the number of sites.
+The signature covers the root of a Merkle tree of the heads. Each site receives its own head with the hashes that
+lead from that head to the root. Signing is the most expensive part of a change for the coordinator, and one
+shared signature makes that cost independent of the number of sites.
 
 Invariant: heads and inner nodes are hashed with different tags, so neither can be passed off as the other.
 """
@@ -54,7 +56,9 @@ def verify(raw: bytes, keyring: signing.Keyring) -> messages.Head:
 
 
 def unverified(raw: bytes) -> messages.Head:
-    """Return a head that was verified before it was stored. Raises `msgspec.DecodeError` or `UnicodeDecodeError`."""
+    """Decode a signed head without checking its signature, because it was verified before it was stored. Raises
+    `msgspec.DecodeError` or `UnicodeDecodeError`.
+    """
     return messages.HEAD.decode(messages.SIGNED_HEAD.decode(raw).head)
 
 

@@ -13,8 +13,8 @@ INTERVAL_S = 0.05
 
 
 def is_confirmed(turn: int, heartbeat_s: int) -> bool:
-    """Return whether a site takes part in this round of confirmations. A site with a longer `heartbeat` skips rounds
-    to save traffic.
+    """Return whether the coordinator confirms to a site in this round that the site's keys are current. A site
+    with a longer `heartbeat` skips rounds to save traffic.
     """
     return turn % max(1, int(heartbeat_s // limits.PUBLISHED_CONFIRM_S)) == 0
 
@@ -43,8 +43,10 @@ class Window:
 
 
 class Pace:
-    """Paces the updates of one site. A burst of `BURST_UPDATES`, and then one update per `INTERVAL_S`, is sent without
-    any delay. If changes come faster, they are combined into one update per two intervals.
+    """Limits the rate at which updates are sent to one site.
+
+    A burst of up to `BURST_UPDATES` updates is sent without delay, and so is one update per `INTERVAL_S` after
+    that. If changes come faster, they are combined into one update every two intervals.
     """
 
     def __init__(self) -> None:

@@ -14,7 +14,7 @@ from coordinator.propagation.keys import hash_tree
 
 PREFACE = b"keys/1\n"
 KIND = "keys"
-"""The kind under which a `Head` is signed."""
+"""The object kind that the signature of a `Head` covers."""
 MARK_BYTES = 8  # of a bucket's digest; the signed digest of the whole tree detects a collision
 
 Position = tuple[int, int, int, int]
@@ -44,7 +44,7 @@ class SignedHead(msgspec.Struct, frozen=True, array_like=True):
         list[Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]], msgspec.Meta(max_length=32)
     ]
     root: bytes
-    """The signed object whose payload is the hash that the path leads to."""
+    """The signed root hash of the Merkle tree, which the hashes in `path` must lead to."""
 
 
 class Patch(msgspec.Struct, frozen=True, array_like=True):
@@ -70,7 +70,9 @@ class Update(msgspec.Struct, frozen=True, array_like=True):
     patches: tuple[Patch, ...] = ()
     head: bytes = b""
     age_s: Annotated[float, msgspec.Meta(ge=0, le=1e12)] = 0.0
-    """The time since the coordinator confirmed the head. It is a duration, so the clocks need not agree."""
+    """The seconds since the coordinator last confirmed that these keys are current. The value is a duration, so
+    the clocks need not agree.
+    """
     wants_servers: bool = False
     refusal: str = ""
     wants_ack: bool = True

@@ -81,7 +81,7 @@ class Origin:
 
 
 class Signer:
-    """Numbers and signs the heads of one leadership term."""
+    """Numbers and signs the coordinator's statements of each site's keys (heads) during one leadership term."""
 
     def __init__(self, generation: int, term: int, sign: Callable[[str, bytes], bytes]) -> None:
         self.generation = generation

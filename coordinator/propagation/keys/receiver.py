@@ -1,7 +1,9 @@
-"""The child's end of a connection: collects updates in a draft, and verifies the draft against the signed head.
+"""The child's end of a connection for published keys. It applies the updates to a draft copy of the keys, and
+verifies the draft against the coordinator's signed statement (the head).
 
-Invariants: a snapshot is returned only if the coordinator signed exactly its keys for this site, and only if it is
-newer than the current one. The draft outlasts a connection, so an interrupted transfer continues where it stopped.
+Invariants: a snapshot is returned only if the coordinator signed exactly its keys for this site, and only if it
+is newer than the current one. The draft is kept when the connection closes, so an interrupted transfer continues
+where it stopped.
 """
 
 from coordinator import errors, limits, names

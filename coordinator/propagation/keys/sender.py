@@ -42,8 +42,10 @@ class Sender:
         return self.position < target.head.position
 
     def skip_to(self, target: snapshot.Snapshot) -> bool:
-        """Record that the child is sent the update that all up-to-date children share (`Shared`), which takes it
-        to `target`. Return False if the child cannot use such updates yet.
+        """Record that the child is being brought to the snapshot `target` by the update that all up-to-date
+        children share (`Shared`).
+
+        Return False if the child cannot use shared updates yet.
         """
         # A child that has just connected may have a draft, so its position does not determine its keys.
         if not self._trees:

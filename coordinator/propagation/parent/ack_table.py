@@ -21,7 +21,9 @@ _OWN_ROW_BYTES = 256  # the size of an expanded row, excluding the shared part o
 _READY, _OK = messages.Level.READY, messages.Outcome.OK
 _Piece = tuple[tuple[messages.Row, ...], tuple[messages.Group, ...]]
 _Entry = messages.Row | messages.SplitAck
-"""A table entry, which is either a full row or, for a connected server without a warning, just its split ack."""
+"""One server's entry in the table. For a connected server without a warning, the entry is only the ack, in its
+compact form (`split_acks`). For any other server, it is a full row.
+"""
 
 
 class Table:
@@ -218,9 +220,11 @@ def _size(ack: messages.AckState) -> int:
 
 
 def _grouped(entries: Iterable[tuple[names.ServerId, _Entry]]) -> _Piece:
-    """Return the content of a report to the coordinator: one row for each of some servers, and groups of acks
-    that have the same shared part. Ready servers come last, so that the coordinator learns about regressions
-    before it can conclude that the rollout is complete.
+    """Return the content of a report to the coordinator: rows for individual servers, and groups of servers whose
+    acks have the same shared part.
+
+    Ready servers come last, so that the coordinator learns about regressions before it can conclude that the
+    rollout is complete.
     """
     rows: list[messages.Row] = []
     groups: dict[messages.AckState, dict[names.ServerId, bytes]] = {}

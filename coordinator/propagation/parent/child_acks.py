@@ -1,6 +1,8 @@
-"""Decides which of a child's acks count, and stores the latest one in its `Child`. This module does no I/O.
+"""Decides which of a child's acks are accepted, and stores the latest one in the child's `Child` object. This
+module does no I/O.
 
-Invariant: a split ack results in the same `Child.ack` and `Child.holds` as the equivalent whole ack.
+Invariant: an ack results in the same `Child.ack` and `Child.holds` whether it arrives whole or split (see
+`split_acks`).
 """
 
 from collections.abc import Mapping, Sequence
@@ -19,8 +21,8 @@ _ACCEPTED, _REFUSED = messages.Level.ACCEPTED, messages.Outcome.REFUSED
 
 
 def claimed(scope: permissions.Scope, ack: messages.AckState) -> messages.AckState | None:
-    """Return the ack truncated to the limits of this scope, or None if the scope may not ack or the ack is
-    invalid.
+    """Return the ack truncated to the limits for a child with this `scope`. Return None if such a child may not
+    send acks, or if the ack is invalid.
     """
     if scope not in permissions.ACKS:
         return None

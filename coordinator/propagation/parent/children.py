@@ -66,10 +66,10 @@ class Child:
     doubled: bool = False
     """Whether this connection has recently been competing with one from another machine with the same identity."""
     placed: bool = dataclasses.field(init=False)
-    """Whether `admit` has the scope of an assigned server."""
+    """Whether the child was admitted with the permissions of a server that is assigned to a site."""
     local: bool = dataclasses.field(init=False)
-    """A copy of `proof.local`. With this field and `placed`, a pass over all children reads one object per child
-    instead of three.
+    """Whether the child is on this machine. The value is copied from `proof.local`, as `placed` is from `admit`,
+    so that a loop over all children reads one object per child instead of three.
     """
 
     def __post_init__(self) -> None:

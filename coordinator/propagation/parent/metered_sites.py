@@ -78,7 +78,9 @@ class Schedule:
         )
 
     def excuses(self, child: children.Child, now: float) -> bool:
-        """Return whether a longer interval explains why this child has been silent."""
+        """Return whether this child's silence is expected, because the child was told to use a longer heartbeat
+        interval.
+        """
         last = self._announced.get(child.link)
         if last is not None and now - child.heard <= last.interval_s + limits.SILENT_S:
             return True

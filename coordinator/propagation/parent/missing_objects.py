@@ -127,10 +127,11 @@ def due(content: mirror.Content, child: children.Child) -> objects.Numbers:
 def announced(
     content: mirror.Content, below: Iterable[children.Child]
 ) -> Mapping[objects.Numbers, Sequence[names.LinkId]]:
-    """Group the children by the serial numbers to announce in their heartbeat.
+    """Group the children by the serial numbers that the parent announces in its heartbeat to them.
 
-    Assigned servers that lacked nothing at their last heartbeat share one frame, which omits the membership
-    number. If such a server loses its membership record, its own next heartbeat reveals the loss.
+    Assigned servers that lacked nothing at their last heartbeat all get the same frame, which omits the serial
+    number of the membership record. If such a server loses its membership record, its own next heartbeat reveals
+    the loss.
     """
     groups: dict[objects.Numbers, list[names.LinkId]] = {}
     most: list[names.LinkId] = []

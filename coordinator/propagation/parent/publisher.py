@@ -91,7 +91,7 @@ class Publisher:
     ) -> None:
         self.children: dict[names.LinkId, Child] = {}
         self._by_identity: dict[duplicate_identity.Key, Child] = {}
-        """The children by `_identity`."""
+        """The connected children, indexed by the key that `_identity` returns."""
         self.content = content
         self._cluster = cluster
         self._server_id = server_id
@@ -146,8 +146,8 @@ class Publisher:
             self._epochs[server] = epoch
 
     def _known_boot(self, peer: names.ServerId, hello: messages.Hello) -> int:
-        """Return the boot counter for the welcome. It exceeds the child's own counter if the child is reusing ack
-        numbers.
+        """Return the boot counter to send in the `Welcome` frame. It exceeds the child's own counter if the child
+        is reusing ack numbers.
 
         A child reuses numbers after its disk was lost or restored, and its acks would then be ignored.
         """

@@ -2,8 +2,8 @@
 times them out.
 
 Invariants: every request sent by `ask` produces exactly one `Answered` for its owner, if necessary with the code
-`unreachable`, `lost` or `timed_out`. The number of pending requests is limited per connection and direction, and
-that of large ones by `limits.ASKS_UNDER_WAY`. The caller limits the total size of incomplete requests per
+`unreachable`, `lost` or `timed_out`. The number of pending requests is limited per connection and direction. At
+most `limits.ASKS_UNDER_WAY` of them may be large. The caller limits the total size of incomplete requests per
 connection, and each request limits the size of its response.
 """
 
@@ -203,7 +203,9 @@ class Asks:
         most_bytes: int = DOWNWARD_BYTES,
         most: int = limits.ASKS_UNDER_WAY,
     ) -> tuple[Output, ...]:
-        """Handle part of a request. At most `most` requests may be pending, and incomplete ones may total
+        """Handle one part of an incoming request.
+
+        The connection may have at most `most` pending requests, and its incomplete requests may total at most
         `most_bytes`.
         """
         of_link = self._incoming.setdefault(link, {})

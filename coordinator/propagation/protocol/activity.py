@@ -15,7 +15,7 @@ from coordinator.support import redaction
 from coordinator.trust import signing
 
 KIND = "activity"
-"""The kind that is signed with the message. It differs from every `objects.Kind`."""
+"""The object kind that the message's signature covers. It differs from every `objects.Kind`."""
 ACTIVE, STANDBY, STOPPED = "active", "standby", "stopped"
 UNKNOWN = "unknown"
 """The state of an instance whose mode is not known, so that it may be active."""
@@ -59,7 +59,9 @@ class Decisions(msgspec.Struct, frozen=True, array_like=True):
     followed: tuple[Active, ...] | None = None
     """The active instance of every set that the server's programs refer to. None leaves them unchanged."""
     reports: bytes | None = None
-    """The coordinator's `failover.records.Report` for each set. An agent that reads them ignores `roles`."""
+    """The coordinator's `failover.records.Report` for each failover set. A server agent that supports these
+    reports ignores `roles`.
+    """
 
 
 class Told(msgspec.Struct, frozen=True, array_like=True):

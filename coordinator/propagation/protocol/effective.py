@@ -49,7 +49,7 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
     signed: tuple[bytes, ...]
     """The signed target and revision record that the worker processes have."""
     runs: objects.Pointer | None
-    """The revision of that target that runs, if it is not the active one."""
+    """The revision that the server runs, if it is not the active revision of the target in `signed`."""
 
 
 def running(

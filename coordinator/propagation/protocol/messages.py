@@ -255,8 +255,10 @@ class Offer(Frame, frozen=True, tag=4):
     objects: tuple[bytes, ...]
     body: Chunk | None
     after: names.Serial = names.NO_SERIAL
-    """The serial number that precedes the membership records in this offer. A child that has not reached it
-    accepts none of them, and its next heartbeats reveal the gap.
+    """The serial number of the membership record that precedes those in this offer.
+
+    A child that has not received that record yet accepts none of the offered membership records, and its next
+    heartbeats reveal the gap.
     """
     runs: str = ""
     """The digest of the revision that a server agent's workers must run, if that is not the target's active
@@ -305,8 +307,10 @@ class Heartbeat(Frame, frozen=True, tag=8):
     numbers: objects.Numbers
     """From a parent, the serial numbers that the child should have. From a child, the numbers that it has."""
     told: int
-    """From a child, the `epoch.seq` of its last ack or the `seq` of its last roll-up. From a parent, the
-    seconds until its next heartbeat if the child belongs to a metered site, and otherwise 0.
+    """A number whose meaning depends on the sender.
+
+    A child sends the `epoch.seq` of its last ack, or the `seq` of its last roll-up. A parent sends the seconds
+    until its next heartbeat if the child belongs to a metered site, and otherwise 0.
     """
 
 

@@ -192,8 +192,8 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     """The digest of the server's former key, which stays valid until the server reports that it uses the new one."""
 
     def names_key(self, digest: str) -> bool:
-        """Return whether a peer with this key counts as this server. If the record specifies no key, the server
-        id is enough.
+        """Return whether a peer with this public key is accepted as this server. If the record specifies no key,
+        the server id is enough.
         """
         return not self.key_digest or digest in {self.key_digest, self.former or self.key_digest}
 
@@ -212,8 +212,8 @@ class StorePoint(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Fresh(msgspec.Struct, frozen=True, array_like=True):
-    """The freshness object that the coordinator signs periodically. It counts only if (generation, term, count)
-    has increased.
+    """The coordinator's periodic signed heartbeat, also called the freshness object. A receiver ignores it unless
+    its (generation, term, count) is higher than that of the previous one.
     """
 
     generation: int

@@ -23,7 +23,9 @@ class Packer:
         self._stream = zlib.compressobj(wbits=-window_bits, memLevel=window_bits - 7)
 
     def pack(self, encoded: bytes) -> bytes:
-        """Return the packed form of a result of `wire.encode`. Every result must be sent, in order."""
+        """Compress a frame that `wire.encode` has encoded. The caller must send every compressed frame, in order,
+        because the frames form one deflate stream.
+        """
         packed = self._stream.compress(encoded[wire.HEADER_BYTES :]) + self._stream.flush(zlib.Z_SYNC_FLUSH)
         return (len(packed) + 1).to_bytes(wire.HEADER_BYTES, "big") + bytes((MARK,)) + packed
 

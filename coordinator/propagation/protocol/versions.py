@@ -103,7 +103,7 @@ def stated(state: messages.AckState, protocol: int) -> messages.AckState:
 
 
 def restates(protocol: int) -> bool:
-    """Return whether `stated` changes any ack for this protocol."""
+    """Return whether acks may have to be translated (by `stated`) for a peer with this protocol."""
     return protocol < messages.PROTOCOL and _NEWER[protocol].words
 
 

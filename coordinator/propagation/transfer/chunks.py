@@ -32,7 +32,7 @@ class Pieces:
         self._queue: deque[tuple[names.LinkId, _Pull]] = deque()
         self._sending: dict[names.LinkId, float] = {}
         self._encoded: OrderedDict[_Pull, tuple[messages.Chunk, bytes]] = OrderedDict()
-        """The latest chunks and their frames."""
+        """A cache of the most recently requested chunks, each with its encoded frame."""
 
     def pulled(
         self, link: names.LinkId, pull: messages.Pull, now: float, *, local: bool = False

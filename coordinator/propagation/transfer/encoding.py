@@ -95,8 +95,8 @@ class BodyCache:
         self._bodies: dict[str, bytes] = {}
         self._encodings: OrderedDict[tuple[str, str], bytes] = OrderedDict()
         self._chosen: dict[tuple[names.Digest, names.Digest], str] = {}
-        """Maps each pair of document and available base to the base that is actually used. The value is empty if
-        a delta is not worthwhile.
+        """For each pair of a document and a possible delta base, the base that is actually used. The value is
+        empty if a delta is not worthwhile.
         """
         self._trails: dict[str, prefix_digest.Trail] = {}
         """The hash states of large received documents, which are kept because the next document is usually
