@@ -1,16 +1,17 @@
 """Batches the acks and heartbeats of many children, so that the state machine handles them in one call.
 
-After every revision, a site relay receives an ack from each of its servers. Acks are held until all expected ones
-have arrived, for at most `WAIT_S`, because one pass over a batch costs much less than one call per ack.
-Heartbeats are held for at most `BEATS_WAIT_S`.
+After every revision, a site relay receives an ack from each of its servers. One pass over a batch costs much less
+than one call per ack, so the acks are collected until all expected ones have arrived, for at most `WAIT_S`.
+Heartbeats are collected for at most `BEATS_WAIT_S`.
 
-While acks arrive in quick succession, the process sleeps for `PAUSE_S` between two iterations of its event loop
-and then reads many at a time. Waking up for each ack costs more than handling it. A timer would not work, because
-socket activity would end the wait.
+Waking up for each ack costs more than handling it. While acks arrive in quick succession, the process therefore
+sleeps for `PAUSE_S` between two iterations of its event loop, and then reads many acks at a time. A timer would
+not work, because socket activity would end the wait.
 
 Invariants: the frames of one connection are handled in order, and any other input is handled after the acks and
-heartbeats that arrived before it. Within a batch, epochs order the acks instead. Acks with problems go first and
-ready servers last, so that no roll-up completes a rollout while a known failure is still waiting here.
+heartbeats that arrived before it. Within a batch, the epochs of the acks decide which ack is newer. Acks with
+problems are handled first and those of ready servers last, so that the relay never reports a rollout as complete
+while a known failure is still waiting in the batch.
 """
 
 import asyncio

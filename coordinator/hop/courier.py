@@ -31,7 +31,7 @@ _LOG = logs.Log("bundle")
 
 
 class Receiver(msgspec.Struct, frozen=True):
-    """The server agent or site relay that a courier serves."""
+    """The server agent or site relay to which a courier passes imported bundles."""
 
     name: str
     server_id: names.ServerId

@@ -31,8 +31,10 @@ class Credentials:
         self._watching: list[Callable[[], None]] = []
         self.revoked: frozenset[names.ServerId] = frozenset()
         self.pins: dict[names.ServerId, Callable[[str], bool]] = {}
-        """Maps the server of each store member to a function that checks its key digest. The check is needed
-        because store members send no hello with a membership record.
+        """For the server of each store member, a function that checks the digest of that server's public key.
+
+        Other peers prove their key with the membership record in their hello, but store members send no such
+        hello.
         """
 
     def renew(self, identity: authority.Identity) -> None:

@@ -1,10 +1,10 @@
-"""Runs a state machine from `propagation`: feeds it connection events and ticks, and performs its outputs.
+"""Runs a state machine from `propagation`: passes it connection events and ticks, and carries out the actions
+(outputs) that it returns.
 
 The driver makes no decisions. It passes outputs that do not concern connections, such as requests and accepted
 revisions, to the owner's `perform` callback.
 
-Invariant: outputs are performed in order, and an input that arrives while they are being performed is handled
-afterwards.
+Invariant: outputs are carried out in order. An input that arrives in the meantime is handled afterwards.
 """
 
 import asyncio
@@ -397,8 +397,8 @@ class Driver:
         self.act(self._machine.drained(made.id, self._now()))
 
     def _store(self, output: events.Store) -> None:
-        """Store a batch durably. This blocks the event loop for two fsyncs, because later outputs must wait for
-        it.
+        """Store a batch of signed objects and documents durably. The call blocks the event loop for two fsyncs,
+        because the state machine's later outputs must wait until the batch is durable.
         """
         stored = events.Stored(output.ticket)
         try:

@@ -38,11 +38,15 @@ class HandshakeQueue(Generic[Handshake]):
     def __init__(self) -> None:
         self._started: OrderedDict[Handshake, None] = OrderedDict()
         self._new: OrderedDict[str, OrderedDict[Handshake, float]] = OrderedDict()
-        """The new handshakes of each source, with the time since which each client has been waiting."""
+        """The handshakes that have not been started, by source address. Each has the time since which its client
+        has been waiting.
+        """
         self._sources: dict[Handshake, str] = {}
         self._overloaded_until = -math.inf
         self._is_rejecting = False
-        """Whether the last handshake was rejected while others were waiting, which continues the overload."""
+        """Whether the last handshake was rejected while others were waiting. If so, the process still counts as
+        overloaded.
+        """
 
     def __len__(self) -> int:
         return len(self._started) + len(self._sources)

@@ -214,7 +214,9 @@ class Link(asyncio.Protocol):
         self._resting = False
         self._frames = rate_limit.Bucket(PACE, self._loop.time())
         self._taken, self._free = 0, limits.FRAMES_AT_ONCE - 1
-        """The frames received since the last rate-limit check, and how many may arrive before the next check."""
+        """`_taken` is the number of frames received since the last rate-limit check. `_free` is how many frames
+        may arrive before the next check.
+        """
         self.acks: Acks | None = None
         """The batch in which this connection's acks are collected, if any."""
         self._transport: asyncio.Transport
@@ -238,8 +240,8 @@ class Link(asyncio.Protocol):
         )
 
     def authenticated(self, *, documents: bool = False) -> None:
-        """Mark the peer as authorized, which allows large frames. With `documents`, whole documents are allowed
-        too.
+        """Mark the peer as authorized, which allows it to send large frames. If `documents` is set, it may also
+        send whole documents.
 
         A connection with `documents` forwards the requests of many users, which are rate-limited per account.
         Every other connection has its own rate limit.

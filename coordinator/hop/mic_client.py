@@ -1,8 +1,8 @@
-"""The connection from a web role or a domain centre to the coordinator. The role sends requests over it and
-serves none.
+"""The connection from a web role or a domain centre to the coordinator. The role sends requests over the
+connection, but does not answer any.
 
-The state machine is the usual subscriber plus request handling. It receives no configuration, because the role
-uses its server's copy, and it stores nothing.
+The state machine is the usual subscriber plus request handling. It stores nothing. It also receives no
+configuration, because the role uses its server's copy.
 
 Invariant: every request completes. If there is no connection, the request fails immediately as `unreachable`.
 """

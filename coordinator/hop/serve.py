@@ -33,8 +33,8 @@ _LOG = logs.Log("hop")
 
 
 class Strangers(Protocol):
-    """A handler for unauthenticated clients. It is a protocol because `enrollment.Door` is too heavy to import in
-    every worker.
+    """A handler for unauthenticated clients. It is declared as a protocol because its implementation,
+    `enrollment.Door`, is too expensive to import in every worker process.
     """
 
     async def attend(self, connected: socket.socket, until: float) -> None:

@@ -39,11 +39,11 @@ async def start(
     response_s: float | None = None,
     may_reject: bool = True,
 ) -> None:
-    """Take over a TCP connection, and return after its handshake. The caller limits the total time.
+    """Start TLS on a TCP connection, and return after the handshake. The caller must limit the total time.
 
-    `response_s` limits each wait for the peer. It excludes the time for which the handshake waits in this process.
-    `may_reject` lets an overloaded server reject a handshake that has waited for longer than Tiercast's own clients do.
-    Raises `OSError`, such as `ssl.SSLError`, `BusyError` or `TimeoutError`.
+    `response_s` limits each wait for the peer, excluding the time that the handshake spends in this process's
+    queue. If `may_reject` is set, an overloaded server may reject a handshake that has been queued for longer
+    than Tiercast's own clients wait. Raises `OSError`, such as `ssl.SSLError`, `BusyError` or `TimeoutError`.
     """
     loop = asyncio.get_running_loop()
     # asyncio leaves this out for a socket that was created without the number of its protocol
@@ -72,7 +72,9 @@ class _Turns:
         self._is_scheduled = False
 
     def wake(self) -> None:
-        """Compute the next slice in the next iteration of the event loop, if any handshake is waiting."""
+        """If any handshake is waiting, schedule a short period of handshake computation for the next iteration of
+        the event loop.
+        """
         if self.queue and not self._is_scheduled:
             self._is_scheduled = True
             asyncio.get_running_loop().call_soon(self._compute_slice)
@@ -238,7 +240,9 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
             self._timer = asyncio.get_running_loop().call_later(self._response_s, self._expire)
 
     def _expire(self) -> None:
-        """Give up after one more poll. If this process has had no CPU time, the response may be waiting unread."""
+        """Time out the handshake, but only after the event loop has polled the socket once more. If this process
+        has had no CPU time, the peer's response may be waiting unread.
+        """
         problem = TimeoutError("the peer did not respond to the TLS handshake")
         self._timer = asyncio.get_running_loop().call_later(LAST_POLL_S, self._fail, problem)
 

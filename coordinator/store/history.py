@@ -1,7 +1,8 @@
-"""Keeps the store's recent changes, and can rebuild the keys as of any of them. This module does no I/O.
+"""Keeps the store's recent changes, and can rebuild the keys as they were at any recent revision. This module
+does no I/O.
 
-Changes are stored in blocks. Each block has the keys as they were before it, so an older revision is rebuilt by
-replaying part of one block.
+Changes are stored in blocks. Each block also holds the keys as they were before its first change, so an older
+revision is rebuilt by replaying part of one block.
 
 Invariants: within the memory limit, all changes younger than `limits.STORE_HISTORY_S` are kept, and so are the
 last `STORE_HISTORY_REVISIONS` changes of any age. A read of a revision is either complete or rejected as

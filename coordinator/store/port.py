@@ -30,7 +30,7 @@ class KeyValue(msgspec.Struct, frozen=True, array_like=True):
 
 
 KeyRange = tuple[bytes, bytes]
-"""The keys from the first value up to, but not including, the second."""
+"""A range of keys as a pair (start, end). The range includes `start` and excludes `end`."""
 
 
 class Scan(msgspec.Struct, frozen=True):

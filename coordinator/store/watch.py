@@ -36,7 +36,9 @@ class Watcher:
         return self._reset or bool(self._events)
 
     def overflow(self) -> None:
-        """Make the next batch a reset."""
+        """Give up on delivering individual changes. The watcher's next batch will be a reset, which contains all
+        current keys of its prefix.
+        """
         self._events.clear()
         self._size_bytes = self._behind = 0
         self._reset = True
@@ -134,7 +136,9 @@ class Hub:
         return lines
 
     def restart(self, state: mvcc.State) -> list[Watcher]:
-        """Make every watch continue with a reset, because a snapshot has replaced the whole state."""
+        """Make every watcher's next batch a reset with all current keys of its prefix, because a snapshot has
+        replaced the whole state.
+        """
         self.history = history.History(state)
         watchers = [watcher for same in self._watchers.values() for watcher in same]
         for watcher in watchers:

@@ -89,7 +89,9 @@ class Depot:
             job.end()
 
     async def perform(self, task: worker.Task) -> content.Summary:
-        """Perform a task on the store once a worker is free. Raises `TiercastError` if the task fails."""
+        """Run a task on the artifact store as soon as one of the limited worker slots is free. Raises
+        `TiercastError` if the task fails.
+        """
         async with self._workers:
             return await self._work(self.store, task)
 
@@ -122,7 +124,9 @@ class Depot:
         await job.download.run()
 
     def pack(self, digest: str, base: str) -> Job:
-        """Make the pack that turns `base` into an artifact, unless an intact one is cached."""
+        """Build the pack (the compressed form in which an artifact is transferred) that turns the artifact `base`
+        into the artifact `digest`. An intact pack in the cache is reused.
+        """
         return self.start((digest, base), lambda _job: self.perform(worker.Task("export", digest, base)))
 
     async def tidy(self, unused: Callable[[tuple[store.Held, ...]], list[str]]) -> None:
@@ -142,7 +146,8 @@ class Depot:
             _LOG.warning("cannot remove unused artifacts", reason=redaction.reason(error))
 
     def _bases(self, held: tuple[store.Held, ...]) -> set[str]:
-        """Return the stored versions that a running download may use as its base, so that they are not removed.
+        """Return the stored artifact versions that must not be removed, because a running download may use them
+        as the base of a patch.
 
         A download that needs an operator, for example because the disk is full, protects no versions: freeing
         space matters more.

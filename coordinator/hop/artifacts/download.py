@@ -1,4 +1,6 @@
-"""Performs the outputs of a `transfer.Download` with a real connection and a real disk."""
+"""Downloads an artifact by carrying out the network and disk operations that the state machine
+`transfer.Download` requests.
+"""
 
 import collections
 import contextlib

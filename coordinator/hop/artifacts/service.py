@@ -1,7 +1,7 @@
-"""Serves artifacts to other servers. The coordinators and the site relays run this service on their usual ports.
+"""Sends artifacts to other servers. The coordinators and the site relays run this service on their usual ports.
 
-Invariants: only a server of the cluster with a valid certificate and membership record is served. A connection holds
-at most one chunk in memory.
+Invariants: a client must be a server of this cluster with a valid certificate and membership record. A connection
+keeps at most one chunk in memory.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ _LOG = logs.Log("artifacts")
 
 
 class Terms(msgspec.Struct, frozen=True):
-    """The conditions under which one client is served."""
+    """The conditions, such as the bandwidth limit, under which one client may download artifacts."""
 
     bytes_per_s: float | None = None
     """The bandwidth that all clients of the client's site share."""
@@ -145,8 +145,8 @@ class Service:
                 await download.send(stream, messages.Data(await _read(file, request)))
 
     async def _prepare(self, stream: store_stream.Stream, want: messages.Want) -> str:
-        """Wait until a pack for the client exists, and return its base. Raises `NotFoundError` if the artifact is
-        not available.
+        """Wait until the artifact has been packed for the client, and return the version against which the pack
+        is a patch. Raises `NotFoundError` if the artifact is not available.
         """
         artifacts, is_suspect = self._depot.store, want.suspect
         while True:

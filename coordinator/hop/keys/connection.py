@@ -36,7 +36,7 @@ class Connection(asyncio.Protocol):
         self.on_message = on_message
         self.on_lost: Callable[[], None] = lambda: None
         self.pause_s = 0
-        """The additional silence that the peer has announced."""
+        """How many seconds longer than usual the peer may stay silent, as the peer has announced."""
         self._heard_at = time.monotonic()
         self._buffer = bytearray()
 

@@ -24,8 +24,10 @@ RETURN_FIRST_S = (
     1.0  # the first stay with the coordinator is short, because the relay is usually just restarting
 )
 RECONSIDER_S = 40.0
-"""The longest time that a child stays with the coordinator, or with a relay that has no fresh keys. It exceeds the longest
-`heartbeat` of a site.
+"""The longest time that a child receives keys from a fallback parent before it tries a better one. A fallback is
+the coordinator, or a relay that has no fresh keys.
+
+The time exceeds the longest `heartbeat` of a site.
 """
 
 _LOG = logs.Log("keys")

@@ -92,14 +92,18 @@ class Replica:
         self.loaded.set()
 
     def offer(self, new: snapshot.Snapshot | None) -> None:
-        """Take a verified snapshot, or None if nothing is published any more. Readers see it once it is stored."""
+        """Accept a verified snapshot, or None if no keys are published any more. Readers see the snapshot once it
+        is stored.
+        """
         self.verified = new
         for listener in self.listeners:
             listener()
         self._offered.set()
 
     async def keep_stored(self) -> None:
-        """Store the newest snapshot whenever there is one, until cancelled. A slow disk skips snapshots."""
+        """Keep writing the newest snapshot to disk until cancelled. If the disk is too slow, intermediate
+        snapshots are skipped.
+        """
         failures = 0
         try:
             while True:

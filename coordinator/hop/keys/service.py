@@ -62,7 +62,7 @@ class _Child:
         self.admission, self.is_relay = hello.admission, hello.is_relay
         self.sender = sender.Sender(hello)
         self.parts: Iterator[messages.Update] = iter(())
-        """The remaining parts of the change to `target`."""
+        """The updates that still have to be sent to bring the child to the snapshot `target`."""
         self.target: snapshot.Snapshot | None = None
         self.window = flow.Window()
         self.is_asked = False
@@ -155,10 +155,10 @@ class Service:
         return [child for children in self._children.values() for child in children.values()]
 
     async def attend(self, connected: socket.socket, until: float) -> None:
-        """Authorize a connection, and then serve it through callbacks.
+        """Authorize a connection, and then handle its messages through callbacks.
 
-        The listener treats the connection as unauthenticated until this method returns, and then closes the
-        listener's own descriptor.
+        The listener counts the connection as unauthenticated until this method returns. The listener then closes
+        its own descriptor of the connection.
         """
         first: asyncio.Queue[bytes] = asyncio.Queue()
         line = connection.Connection(lambda data: first.put_nowait(data) if first.empty() else None)

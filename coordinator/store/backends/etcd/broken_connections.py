@@ -1,8 +1,8 @@
 """Diagnoses why etcd closes a connection without responding, from the TLS error or with a separate probe
 connection.
 
-The resulting error names the option that fixes the problem. None means that the endpoint is unreachable or was
-restarted.
+The diagnosis is an error that names the option that fixes the problem. If the diagnosis is None, the endpoint is
+unreachable or was restarted.
 """
 
 import asyncio

@@ -50,7 +50,7 @@ class Gateway:
         self.doubtful = False
         """Whether the last call found no quorum. If so, a write first checks that there is one."""
         self.patience_s = 0.0
-        """Extra time for every call, for callers that do not need to fail fast."""
+        """Extra seconds that are added to the timeout of every call, for callers that do not need to fail fast."""
 
     @property
     def revision(self) -> int:

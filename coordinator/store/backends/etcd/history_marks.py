@@ -31,7 +31,9 @@ class Mark(msgspec.Struct, frozen=True):
 
     number: int = 0
     writers: tuple[log.Position, ...] = ()
-    """The first counter value that each writer wrote. The writer's id takes the place of a Raft term."""
+    """For each process that has incremented the counter, the first value that it wrote. The process's id serves
+    the same purpose as a Raft term.
+    """
 
     def after(self, writer: int) -> "Mark":
         """Return the write counter after `writer` has incremented it."""
@@ -41,8 +43,10 @@ class Mark(msgspec.Struct, frozen=True):
         return Mark(self.number + 1, writers)
 
     def lacks(self, seen: port.Point) -> bool:
-        """Return whether the position `seen` is missing from this history. If the writer of that position is too
-        old to be remembered, only the counter values are compared.
+        """Return whether etcd's current data lacks the write at the position `seen`, which means that etcd was
+        restored from an older copy.
+
+        If the process that wrote that position is no longer remembered, only the counter values are compared.
         """
         writer = log.term_in(self.writers, seen.index)
         return seen.index > self.number or writer not in {None, seen.term}
@@ -63,7 +67,7 @@ class Marks:
         """Whether anything has been written since the counter was last incremented."""
 
     async def lost(self, ours: transactions.Ours, seen: Iterable[port.Point]) -> bool:
-        """Return whether this history lacks a position that servers have seen or that this process wrote.
+        """Return whether etcd's current data lacks a write that servers have seen or that this process has made.
 
         If nothing is missing, increment the write counter when that is due. Errors from etcd are propagated.
         """

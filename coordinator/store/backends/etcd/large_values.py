@@ -90,7 +90,9 @@ def part(txn: commands.Txn, group: bytes) -> Parted:
 
 
 class _Shelf:
-    """Packs values into chunks. A value is never split across two chunks."""
+    """Packs large values into the chunks in which they are written to etcd. A value is never split across two
+    chunks.
+    """
 
     def __init__(self, group: bytes) -> None:
         self._group = group

@@ -32,7 +32,9 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 class Reader:
-    """Reads the keys of one history."""
+    """Reads the store's keys from etcd. A reader is bound to one history, which is one complete set of those
+    keys.
+    """
 
     def __init__(self, through: gateway.Gateway, root: keys.Root) -> None:
         self._gateway = through

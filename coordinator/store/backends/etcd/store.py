@@ -369,11 +369,12 @@ class EtcdStore:
         )
 
     async def take_place(self, items: Iterable[port.KeyValue], level: int = commands.RELEASED) -> str:
-        """Create a history with these items and atomically make it the current one.
+        """Atomically replace the store's content with these items, by writing them as a new history (a complete
+        set of keys under its own root).
 
-        Return the root of the previous history, or an empty string. That history is kept, but further writes to
-        it are rejected. Raises the errors of `connected`, or `ConflictError` if another process does the same
-        concurrently.
+        Return the root of the previous history, or an empty string if there was none. The previous history is
+        kept, but further writes to it are rejected. Raises the errors of `connected`, or `ConflictError` if
+        another process does the same concurrently.
         """
         prefix = self._access.address.prefix
         before = await administration.find(self.gateway, prefix, self._cluster)

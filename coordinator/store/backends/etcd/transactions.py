@@ -47,7 +47,9 @@ _TARGETS: Final = {
 
 
 class OtherGuardError(errors.RefusedError):
-    """The guard has changed since the store was opened, so nothing was done."""
+    """Nothing was done, because the guard key, which points to the store's current data in etcd, has changed
+    since the store was opened.
+    """
 
 
 class Ours(msgspec.Struct, frozen=True):
@@ -100,8 +102,9 @@ def encoded(parted: large_values.Parted, ours: Ours) -> messages.Message:
 
 
 def outermost(operations: list[messages.Message], room: int) -> list[messages.Message]:
-    """Fit the operations into the outermost transaction. If there are too many, all but the first are nested in
-    groups. The order is kept.
+    """Fit the operations into the `room` slots of the outermost etcd transaction.
+
+    If there are too many operations, all but the first are grouped into nested transactions. The order is kept.
     """
     if len(operations) <= WIDTH:
         return operations
@@ -243,7 +246,9 @@ def known(answer: messages.Txn, ours: Ours) -> port.TxnResult:
 
 
 def check_guard(guard: Sequence[messages.Item], ours: Ours) -> None:
-    """Raise `RefusedError` if the guard has changed since the store was opened."""
+    """Raise `RefusedError` if the guard key, which points to the store's current data in etcd, has changed since
+    the store was opened.
+    """
     if not guard or guard[0].mod_revision != ours.guard_revision:
         raise OtherGuardError(
             f"the store under {ours.prefix} has been replaced since this coordinator opened it",

@@ -59,7 +59,9 @@ class EtcdWatch:
         """Whether the next batch must be the whole content of the prefix."""
         self._seen = max(from_revision - 1, 0)
         self._told = self._seen
-        """The value of `revision`. It advances only after a batch has been delivered."""
+        """The revision up to which all changes have been delivered, as `revision` returns it. It advances only
+        after a batch has been delivered.
+        """
         self._oldest = 0
         """After a compaction, the oldest revision that etcd still has. It is reported with the next reset."""
         self._stream: _Stream | None = None

@@ -1,10 +1,11 @@
-"""Keeps a member whose disk lost acknowledged entries from voting until it has caught up.
+"""Prevents a Raft member from voting after its disk has lost acknowledged entries, until the member has caught
+up.
 
 The member's earlier acknowledgements may have been part of a majority, so its vote must not count before it has
 those entries again. A marker file records this state.
 
-Invariant: the marker is removed only after a leader with a quorum has confirmed that no committed entry is
-missing here.
+Invariant: the marker is removed only after a leader with a quorum has confirmed that this member lacks no
+committed entry.
 """
 
 import asyncio

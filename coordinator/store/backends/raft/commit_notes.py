@@ -26,8 +26,10 @@ class Notes:
         """When a separate commit note is due."""
 
     def plan(self, committed: int, revision: int, now: float) -> None:
-        """Schedule a write of the commit index if the store's `revision` depends on commits that the journal does
-        not record yet. Call this method when nothing is being written.
+        """Schedule a write of the commit index to the journal, if the store has reached `revision` through
+        commits that the journal does not record yet.
+
+        Call this method when nothing is being written.
         """
         if not self._alone and self.at == NEVER and committed > self._noted and revision > self._revision:
             self.at = now + NOTE_S

@@ -26,7 +26,7 @@ _FIRST_TERM: Final = 1
 
 
 class Have(msgspec.Struct, frozen=True, array_like=True):
-    """How much of the store a `Taker` already has."""
+    """How much of the store the receiver of a copy (`Taker`) already has."""
 
     members: tuple[str, ...] = ()
     """The members of the group that the copy comes from."""

@@ -65,15 +65,15 @@ class Core:
         before `start`.
         """
         self.owed: log.Position | None = None
-        """How far this member's log reached before it lost entries. While catching up, it may still vote for a
-        candidate whose log reaches that far.
+        """The position that this member's log had reached before it lost entries. While the member is catching
+        up, it may still vote for a candidate whose log reaches that position.
         """
         self.full = False
         """Whether this member's disk is full. A member with a full disk is the leader only if no other member can
         lead.
         """
         self.greeted: set[str] = set()
-        """The members that have sent a `Claim`."""
+        """The members that have reported on their log (`Claim`) when they connected."""
         self.apart: dict[str, log.Position] = {}
         """The members whose log contradicts an entry committed here, each with the conflicting position. Their
         messages are ignored.
@@ -296,16 +296,17 @@ class Core:
 
     @property
     def outvoted(self) -> bool:
-        """Return whether this member has committed entries that others lost, and there is no leader that shares
-        its history.
+        """Return whether this member has committed entries that other members have lost, and no leader has those
+        entries.
         """
         return bool(self.apart) and (self.leader is None or self.leader in self.apart)
 
     def lacks(self, committed: log.Position) -> bool:
-        """Return whether the entry at `committed` is missing from this member's committed log.
+        """Return whether the entry at the position `committed` is missing from this member's committed log.
 
-        If a read barrier was requested after that entry was seen and has completed, True proves that the group
-        has lost the entry. Returns False for an entry that is older than the terms that the log remembers.
+        True proves that the group has lost the entry only if a read barrier was requested after the entry was
+        seen, and that barrier has completed. The result is False for an entry that is older than the terms that
+        the log remembers.
         """
         held = self.log.past_term(committed.index)
         return committed.index > self.commit or (held is not None and held != committed.term)

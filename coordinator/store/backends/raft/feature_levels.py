@@ -26,7 +26,9 @@ class Levels:
         self._last: dict[str, int] = {}
         """The level that each member reported most recently, even if it has disconnected since."""
         self._since = {commands.LEVEL: now} if not self._others else {}
-        """The time since which all members have supported the common level."""
+        """For the highest feature level that all members support, the time since which they have all supported
+        it.
+        """
 
     def understands(self, member: str, level: int | None, now: float) -> None:
         """Record the level that a member reported. None means that the member has disconnected."""

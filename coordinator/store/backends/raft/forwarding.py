@@ -1,5 +1,5 @@
-"""Forwards commands and read barriers to the leader, and serves those of the other members while this member is
-the leader.
+"""Forwards commands and read barriers to the leader. While this member is the leader, the module handles the
+commands and read barriers that other members forward.
 
 It makes no Raft decisions and adds no guarantees of its own.
 

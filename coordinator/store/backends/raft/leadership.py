@@ -44,12 +44,14 @@ class Progress(msgspec.Struct):
     commit_sent: int = 0
     """The last commit index that was sent to the member."""
     relapsed: int = 0
-    """The index that the member had acknowledged before it returned without those entries, or 0 if it lost
-    nothing.
+    """If the member has reconnected without entries that it had acknowledged, the highest index that it had
+    acknowledged. Otherwise 0.
     """
     denied: int = 0
-    """The heartbeat round that rechecks a member that seems to have lost acknowledged entries, or 0. Only
-    responses to this round or a later one confirm the loss.
+    """The heartbeat round in which the leader checks again whether the member has lost acknowledged entries, or 0
+    if no loss is suspected.
+
+    Only responses to this round or a later one confirm the loss.
     """
     parted: int = 0
     """The index at which the member's log conflicts with a committed entry here, or 0."""

@@ -36,8 +36,10 @@ class Liveness:
         self._last_frame = self._awake_since = float("-inf")
 
     def leader_changed(self, leader: str | None, now: float, *, leading: bool) -> None:
-        """Start to observe the members that must send frames under this leader. The silence of a failed leader
-        keeps counting through the election that follows.
+        """After a leader change, start to observe the members from which frames are now expected.
+
+        If the previous leader has failed, its silence is still measured from its last frame, even during the
+        election that follows.
         """
         if leading:
             self._heard = {member: self._heard.get(member, now) for member in self._pauses}

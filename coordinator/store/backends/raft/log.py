@@ -51,7 +51,9 @@ class Log:
     def __init__(self, prev: Position, entries: Iterable[Entry] = ()) -> None:
         self.prev = prev
         self.copied = 0
-        """The minimum number of recent entries that compaction keeps for copies of the store."""
+        """The minimum number of recent entries that compaction keeps, so that servers that are copying the store
+        can continue from the log.
+        """
         self._entries = list(entries)
         self._removed: tuple[Position, ...] = (prev,)
         """The first entry of each term up to `prev`, as far back as is known."""

@@ -33,8 +33,10 @@ def refusal() -> errors.NeedsRecoveryError:
 def missing(
     held: core.Core, claims: Mapping[str, messages.Claim], seen: Iterable[port.Point]
 ) -> tuple[str, ...]:
-    """Return messages about committed entries that are missing from this member's log. There is one message for
-    each other member that knows of such entries, and one if the servers have seen any.
+    """Return messages about committed entries that are missing from this member's log.
+
+    There is one message for each other member that knows of such entries. There is one more if the Tiercast
+    servers have seen a log position that is missing.
     """
     found = [
         f"{other} has acknowledged changes that the other members have lost"

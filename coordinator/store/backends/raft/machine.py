@@ -28,8 +28,10 @@ class Machine:
         others = (item for item in identity.members if item != identity.member)
         self.levels = feature_levels.Levels(others, clock.monotonic())
         self.before_rise: tuple[int, int, mvcc.State] | None = None
-        """The new feature level, and the index and state from just before the upgrade. It is set after an upgrade
-        beyond `commands.RELEASED`, until that state has been saved.
+        """The state that must be saved so that the store can be downgraded: the new feature level, and the log
+        index and state from just before the upgrade.
+
+        It is set after an upgrade beyond `commands.RELEASED`, until that state has been saved.
         """
         self._clock = clock
         self._leases: leases.LeaseClock | None = None

@@ -1,9 +1,10 @@
 """Runs one Raft member, by connecting the pure core to the disk and the network.
 
-It makes no Raft decisions; `messages` describes its contract with the core. One sync covers all entries that
-arrived during the previous one, and one batch's outputs are performed while the next batch is being written.
+The module makes no Raft decisions; `messages` describes its contract with the core. All entries that arrive
+during one disk sync are written together with the next sync. The outputs of one batch are carried out while the
+next batch is being written.
 
-Invariants: outputs are performed in the core's order, and those after a `Persist` wait until it is durable. A
+Invariants: outputs are carried out in the core's order, and those after a `Persist` wait until it is durable. A
 disk error that could hide data loss stops the process and is never retried.
 """
 
@@ -48,7 +49,7 @@ class Links(Protocol):
 
 
 class _Batch(msgspec.Struct, eq=False):
-    """The outputs of inputs that were handled together."""
+    """The outputs that the Raft core has returned for one batch of inputs."""
 
     late: list[messages.Output]
     """Outputs that wait until the batch is durable, in order."""
@@ -478,7 +479,7 @@ class Member:
     # Closing.
 
     def check(self) -> None:
-        """Raise the reason why this member cannot serve requests, if there is one."""
+        """If this member cannot handle requests, raise the error that explains why."""
         if self.failure is not None:
             raise errors.DamagedError(
                 f"the store has stopped: {redaction.summary(self.failure)}",

@@ -252,8 +252,8 @@ class Persist(msgspec.Struct, frozen=True):
 
 
 class Send(msgspec.Struct, frozen=True):
-    """Send a message. An `early` message promises nothing that is not durable yet, so it need not wait for the
-    disk.
+    """An output that tells the caller to send a message. If `early` is set, the message does not depend on any
+    pending disk write, so it may be sent before that write is durable.
     """
 
     to: str

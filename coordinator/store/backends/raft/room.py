@@ -22,8 +22,8 @@ AHEAD_BYTES: Final = 256 * 1024  # what a leader may have sent before it hears t
 LOOK_S: Final = 1.0  # how often a full disk is asked again
 VITAL_BYTES: Final = 1024  # of the margin: more than one batch of votes, opening entries and notes needs
 _IN_TERM: Final = (messages.Append, messages.Appended, messages.Install, messages.Installed)
-"""The message types that never require a member to write a term or a vote, provided that the member is already in
-the message's term.
+"""The message types that never make a member write its term or vote to disk, provided that the member is already
+in the message's term.
 """
 
 
@@ -55,7 +55,7 @@ class Room:
         return errors.NoQuorumError("a majority of the store's members is not responding")
 
     def asks(self, size_bytes: int, now: float) -> bool:
-        """Return whether `ask` must be called before `size_bytes` are written."""
+        """Return whether more disk space must be reserved (with `ask`) before `size_bytes` bytes are written."""
         if size_bytes and not self._writer.room(size_bytes):
             return True
         return now >= self.at if self.full else not self._writer.room(size_bytes + self._ahead)

@@ -48,7 +48,7 @@ class RaftStore:
         self._links = links
         self._group = lost_commits.group(running.opened.identity)
         self._lost: tuple[str, ...] = ()
-        """The data losses that the last call of `lost` proved."""
+        """The messages about lost data that the last call of `lost` returned."""
         self._closed = False
 
     @property

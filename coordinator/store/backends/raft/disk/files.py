@@ -21,7 +21,9 @@ SCARCE: Final = frozenset(errors.LACKS) - {errno.EROFS}
 a file on a disk that became read-only may have lost its end.
 """
 REFUSED: Final = SCARCE | {errno.EIO, errno.EROFS}
-"""The errors from reserving disk space after which the existing data may still be intact."""
+"""The errors that can occur while reserving disk space and that do not necessarily mean that existing data is
+damaged.
+"""
 IOV_MAX: Final = 1024  # the limit of Linux for one call
 CLEAR_BYTES: Final = 1024 * 1024
 LARGE_BYTES: Final = 16 * 1024  # above it, copying costs more than another part

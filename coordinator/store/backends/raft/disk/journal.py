@@ -120,15 +120,21 @@ class Journal:
         return self._appender.offset
 
     def room(self, size_bytes: int) -> bool:
-        """Return whether `size_bytes` more fit into the reserved disk space without using the safety margin."""
+        """Return whether another `size_bytes` bytes fit into the reserved disk space without using the safety
+        margin.
+        """
         return self._appender.offset + size_bytes + MARGIN_BYTES <= self._appender.reserved
 
     def spare(self, size_bytes: int) -> bool:
-        """Return whether `size_bytes` more fit into the reserved disk space if the safety margin is used too."""
+        """Return whether another `size_bytes` bytes fit into the reserved disk space if the safety margin is used
+        too.
+        """
         return self._appender.offset + size_bytes <= self._appender.reserved
 
     def reserve(self, size_bytes: int) -> None:
-        """Reserve disk space for `size_bytes` more. Raises `NoSpaceError`, in which case nothing has changed."""
+        """Reserve disk space for another `size_bytes` bytes. Raises `NoSpaceError` if the disk is full, in which
+        case nothing has changed.
+        """
         needed = self._appender.offset + size_bytes + MARGIN_BYTES
         ahead = min(max(RESERVE_BYTES, self._appender.offset), RESERVE_MOST_BYTES)
         if ahead > RESERVE_BYTES and self._refused(needed + ahead) is None:

@@ -56,8 +56,8 @@ def encode(record: Record, salt: int, base: int) -> bytes:
 
 
 def framed(record: Record, salt: int, base: int, more: bytes) -> tuple[bytes, bytes]:
-    """Encode a record whose payload continues with `more`. Return the start of the record and `more` separately,
-    so that a large `more` is not copied.
+    """Encode a record whose payload is followed by the extra bytes `more`. Return the start of the record and
+    `more` separately, so that a large `more` is not copied.
     """
     size = len(record.payload) + len(more)
     checked = _CHECKED.pack(size, record.kind, record.number, record.term, base) + record.payload
