@@ -27,7 +27,7 @@ MODULES = (
     "nodeagent.roles.process",
     "nodeagent.roles.process_type",
 )
-"""The modules that a worker process would import only after its start."""
+"""The modules to load in advance, which each worker process would otherwise import after its start."""
 DECODED_TYPES = (
     effects.Command,
     effects.ProcessId,
@@ -44,7 +44,10 @@ class LoadedCode:
     """Records the state of the files from which this process has loaded its code."""
 
     def __init__(self, files: Iterable[str], directories: Iterable[str], since: float) -> None:
-        """The `files` were read after the time `since`. Installing a package changes one of the `directories`."""
+        """Record the current state of `files`, from which this process has loaded code since the time `since`.
+
+        Also record the state of `directories`, because installing a package changes one of them.
+        """
         files = list(files)
         self._paths = "\0".join([*files, *directories])  # one object, so that a check unshares few pages
         self._state = self._current_state()

@@ -54,8 +54,10 @@ def schedule(
 
 
 class Deferral:
-    """Tracks one revision that waits for a maintenance window. The servers begin to restart in turn when the
-    window is open and this server has the revision.
+    """Tracks one revision that waits for a maintenance window.
+
+    Servers restart one after another. This server starts waiting for its turn as soon as it has the revision and
+    the window is open.
     """
 
     def __init__(self) -> None:
@@ -92,8 +94,8 @@ class Deferral:
         return True
 
     def read(self, wall: float, now: float) -> None:
-        """Process the current wall-clock time. Once the servers have begun to restart in turn, they continue even
-        if the window closes.
+        """Check against the current wall-clock time whether the maintenance window is open. Once the servers have
+        begun to restart one after another, they continue even if the window closes.
         """
         if self.schedule is None:
             return

@@ -43,7 +43,9 @@ def _free_bytes(root: pathlib.Path) -> int | None:
 
 
 def counts(now: status.Status, histories: Mapping[str, exits.History]) -> measurements.Counts:
-    """Return this server's restart counts and other values that the coordinator aggregates over all servers."""
+    """Return the values that the coordinator aggregates over all servers: the restart counts of this server's
+    programs, and the expiry of its certificate.
+    """
     restarts = {name: known.restarts for name, known in histories.items() if known.restarts}
     return measurements.Counts(restarts, now.certificate_until)
 

@@ -227,13 +227,13 @@ class ServerShell:
         self.driver.act(self.machine.ask(number, verb, data, now))
 
     def _shown(self) -> enrollment.Shown:
-        """Return what is sent to machines that have no identity yet."""
+        """Return this server's identity and CA certificates, which it presents to machines that want to join."""
         own = self._place.ground.own
         identity = own.identity if isinstance(own, credentials.Credentials) else self._place.identity
         return enrollment.Shown(identity, self.machine.content.trust.content.roots)
 
     def _outlook(self) -> tuple[local_view.Outlook, bytes]:
-        """Return the view and the document for local programs."""
+        """Return the configuration as local programs see it: this server's view, and the whole document."""
         content = self.machine.running.content
         body = self.machine.intake.shelf.get(content.digest) if content.target is not None else None
         return local_view.of(self.machine.admission, content, self.machine.expanded), body or b""

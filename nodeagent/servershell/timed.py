@@ -13,8 +13,8 @@ class Timed(stopwatch.Timed):
     """Wraps the agent's state machine for its driver, and records the times."""
 
     def _ready(self, event: object, outputs: tuple[object, ...]) -> Iterator[tuple[names.Version, str]]:
-        """Yield what has become ready: each role according to its worker process's ack, and the whole server
-        according to its own ack.
+        """Yield the roles that have become ready according to their worker process's ack. Also yield the server
+        itself when its own ack reports that it is ready.
         """
         ack = stopwatch.ack_in(event)
         for role in () if ack is None else ack.roles:

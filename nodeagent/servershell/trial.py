@@ -45,7 +45,9 @@ class Trial:
             self.expired = self.restarted = False
 
     def follow(self, target: objects.Target, now: float) -> bool:
-        """Take a newly accepted target. Return whether a timer has started, whose start must then be stored."""
+        """Update the timer for a newly accepted target. Return whether a timer has started, in which case the
+        caller must store the start time.
+        """
         unconfirmed = target.unconfirmed
         if unconfirmed is not None and target.version == self._version:
             return False

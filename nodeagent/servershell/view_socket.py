@@ -32,7 +32,9 @@ STUCK_S = 60.0  # for a client that does not read although there is new data
 ASK_BYTES = 8 * limits.STORE_KEY_BYTES  # a key, escaped as JSON
 
 _GONE = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError, OSError)
-"""The client has disconnected, or did not read in time (`TimeoutError` is an `OSError`)."""
+"""The exceptions that mean that the client has disconnected or did not read in time. `OSError` includes
+`TimeoutError`.
+"""
 
 What = Literal["view", "document"]
 Look = Callable[[], tuple[local_view.Outlook, bytes]]

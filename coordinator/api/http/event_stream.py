@@ -74,8 +74,10 @@ class Ring:
             self.last = event.id
 
     def after(self, last: str) -> bytes | None:
-        """Return the events after `last`. If they are no longer buffered, return a `reset` event followed by the
-        later events. Return None if that is not possible either.
+        """Return the events after `last`, or None if they are no longer available.
+
+        If `last` belongs to another leadership term, return a `reset` event followed by all buffered events,
+        provided that the buffer has such a `reset` event.
         """
         term, number = _parted(last)
         if term == self._term and number >= self._first:

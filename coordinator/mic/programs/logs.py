@@ -1,8 +1,8 @@
 """Returns pages of a program's log.
 
 The coordinator stores no logs and requests each page from the server. The size of a page is limited by the server
-and by every connection that carries the page. Only some of a connection's concurrent requests may wait for new
-lines, so that other requests still get through.
+and by every connection that carries the page. Only a limited number of requests may wait for new lines, so that
+each connection keeps capacity for other requests.
 """
 
 import msgspec

@@ -76,8 +76,9 @@ def is_only_prepared(ctx: context.RequestContext, record: Record) -> bool:
 
 
 def _outcome(ctx: context.RequestContext, record: Record) -> str:
-    """Return whether the servers have converged on the rollout's revision, are still starting it or have failed.
-    Use this once the rollout has no further steps.
+    """Return the state of the servers on a completed rollout's revision, such as converged or failed.
+
+    Return an empty string if the rollout is not done, or if its revision is not the active one.
     """
     if record.state is not State.DONE or record.version != ctx.state.version:
         return ""
