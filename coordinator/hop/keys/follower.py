@@ -24,8 +24,8 @@ RETURN_FIRST_S = (
     1.0  # the first stay with the coordinator is short, because the relay is usually just restarting
 )
 RECONSIDER_S = 40.0
-"""The longest time that a child receives keys from a fallback parent before it tries a better one. A fallback is
-the coordinator, or a relay that has no fresh keys.
+"""The longest time that a child stays connected to the coordinator, or to a relay that has no fresh keys, before
+it tries a better parent.
 
 The time exceeds the longest `heartbeat` of a site.
 """

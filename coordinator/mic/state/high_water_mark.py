@@ -90,10 +90,11 @@ class HighWater:
         return True
 
     def is_prepared(self, mark: Mark) -> bool:
-        """Return whether this mark has already been written to the staging file, so that `prepare` has nothing to
-        do.
+        """Return whether `prepare` has nothing to do, for example because this mark is already in the staging
+        file.
 
-        A staging file that was written long ago is disregarded, because the disk may have become read-only since.
+        The staging file must still exist and be writable, because the disk may have become read-only since the
+        file was written.
         """
         mark = self._raised(mark)
         if mark == self.mark or not isinstance(self._disk, Staging):

@@ -103,9 +103,7 @@ class Intake:
         """The zstd frame of the most recently received document, as returned by `Assembly.came`."""
         self._storing: tuple[mirror.AnySigned, ...] | None = None
         self._direct: tuple[mirror.SignedTarget, mirror.SignedRecord] | None = None
-        """The target and revision record that are being stored, if they arrived in an offer that took the fast
-        path (`_store_directly`).
-        """
+        """The target and revision record that are being stored by the fast path (`_store_directly`), if any."""
         self._ticket = 0
         self._wanted: next_target.Wanted | None = None
         self._refused: names.Serial | None = None
