@@ -32,6 +32,8 @@ class Leading:
 
     async def applied_to(self, _index: int) -> None: ...
 
+    def heard(self, _sender: str) -> None: ...
+
     def hand_to(self, other: str) -> None:
         self.handed.append(other)
 

@@ -43,7 +43,7 @@ def test_an_address_of_another_machine_fails(tmp_path: pathlib.Path) -> None:
 def test_a_port_that_is_taken_fails_and_says_how_to_find_out_by_whom(tmp_path: pathlib.Path) -> None:
     with socket.create_server((ADDRESS, limits.PORT_IC)):
         row = rows(tmp_path)[f"port {limits.PORT_IC}"]
-    assert (row.state, row.detail) == (check_machine.FAIL, "already in use, but needed for ic")
+    assert (row.state, row.detail) == (check_machine.FAIL, "already in use, but needed for the site relay")
     assert "ss -lptn" in row.hint
 
 
