@@ -75,9 +75,11 @@ def _system_exit(view: base.StatusView) -> exits.Exit:
     or a migration that has not ended is in progress, even while it is paused.
     """
     found = {_state_exit(view.rollout)}
+    if view.rollout is None:  # an account that sees only some sites receives no rollouts
+        found |= {exits.of_sync(sync) for site in view.sites for sync in site.counts}
     if view.next_revision is not None:
         found |= {exits.of_sync(view.next_revision.sync), exits.of_steps(view.next_revision.state)}
-    if view.migration:
+    if view.staged or view.migration:
         found.add(exits.Exit.TIMED_OUT)
     return exits.worst(found)
 

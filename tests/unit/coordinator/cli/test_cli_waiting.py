@@ -217,6 +217,24 @@ def test_an_unfinished_staged_rollout_is_not_converged(driven, state, code):
 
 
 @pytest.mark.parametrize(
+    ("states", "staged", "code"),
+    [
+        (["converged"], 0, 0),
+        (["converged"], 43, 6),
+        (["converged", "pending"], 0, 7),
+        (["pending", "applying"], 0, 6),
+        (["failed", "pending"], 43, 5),
+    ],
+)
+def test_the_exit_code_of_a_limited_account_reports_its_sites(driven, states, staged, code):
+    site = base.SiteView("north", states[0], dict.fromkeys(states, 1), ())
+    driven.system.answers[base.Verb.STATUS] = msgspec.structs.replace(
+        fake_mic.STATUS, rollout=None, sites=(site,), staged=staged
+    )
+    assert driven.run("status", "--exit-code").exit == code
+
+
+@pytest.mark.parametrize(
     ("first_ready", "ending"), [(0, "2/3 servers ready; waiting for n1"), (1, "3/3 servers ready")]
 )
 def test_the_progress_never_waits_for_a_server_that_it_counts_as_ready(first_ready, ending):
