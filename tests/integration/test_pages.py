@@ -334,7 +334,20 @@ async def test_a_session_that_ends_leads_to_the_login(chromium):
             mic.answers[verb] = base.Problem("unauthenticated", "this token is over")
         await person.page.goto(f"{person.place}/#/history")  # the event stream may have noticed first
         await expect(person.page.get_by_role("button", name="Log in")).to_be_visible()
+        await expect(person.page.get_by_text("Your session has ended")).to_be_visible()
         assert "acme" not in await person.page.content()
+
+
+async def test_the_overview_of_a_limited_account_sums_up_its_sites(chromium):
+    mic = browser.Mic()
+    mic.answers[base.Verb.WHOAMI] = base.Who("ada", "operator", "cluster", site_limit="north")
+    north = base.SiteView("north", "pending", {"converged": 1, "pending": 2}, ())
+    mic.answers[base.Verb.STATUS] = msgspec.structs.replace(fake_mic.STATUS, rollout=None, sites=(north,))
+    async with chromium.opened(mic) as person:
+        await person.login()
+        await expect(person.page.get_by_text("Converged at your sites: 1 of 3 servers.")).to_be_visible()
+        await expect(person.page.get_by_role("link", name="Show what has not converged")).to_be_visible()
+        assert base.Verb.HISTORY not in [call[0] for call in mic.calls], "the audit log would record a denial"
 
 
 async def test_pages_that_are_opened_while_mic_is_away_show_what_was_known_and_when(chromium):

@@ -1,7 +1,7 @@
 // The frame around the pages: the header, the navigation, the session and the router.
 
 import { CFG, get, send, session } from "./api.js";
-import { card, empty, heading, linkButton, loading, trouble } from "./components.js";
+import { banner, card, empty, heading, linkButton, loading, trouble } from "./components.js";
 import { h, show } from "./dom.js";
 import { live } from "./live.js";
 import { login, loginFromAddress } from "./login.js";
@@ -159,11 +159,12 @@ async function turn() {
 }
 
 // `central` accounts see the whole system. An account of the master domain is `limited` if it may only work at some
-// sites, which shows in that it may not read the history.
+// sites, or if its token's scopes do not allow it to read the history.
 async function withReach(account) {
   const inMasterDomain = !account.master_domain || account.domain === account.master_domain || account.first;
   const mayBeLimited = inMasterDomain && account.role !== "administrator";
-  const limited = mayBeLimited && await get(`${CFG}/revisions`, { limit: 1 }).then(() => false, (problem) => problem.code === "not_allowed");
+  const isDenied = () => get(`${CFG}/revisions`, { limit: 1 }).then(() => false, (problem) => problem.code === "not_allowed");
+  const limited = mayBeLimited && (Boolean(account.site_limit) || await isDenied());
   return { ...account, limited, central: inMasterDomain && !limited };
 }
 
@@ -191,7 +192,11 @@ addEventListener("hashchange", () => {
   scrollTo(0, 0);
   turn();
 });
-document.addEventListener("logged-out", () => who && out());
+document.addEventListener("logged-out", () => {
+  if (!who) return;
+  out();
+  main.prepend(banner("warn", "Your session has ended", ["Log in again to continue."]));
+});
 
 loginFromAddress().then(start, (problem) => {
   out();

@@ -34,10 +34,21 @@ export function unconvergedCard(state) {
     more > 0 && h("p", {}, h("a", { href: "#/servers?state=trouble" }, `Show ${count(more, "more server")}`)));
 }
 
+// An account that sees only some sites receives no rollout, so its summary is computed from those sites.
+function siteSummary({ sites }) {
+  const [ready, total] = [sum(sites.map((site) => site.counts.converged ?? 0)), sum(sites.map(size))];
+  if (!total) return {};
+  return {
+    state: badge(worst(sites.flatMap(statesOf))),
+    about: `Converged at your sites: ${ready.toLocaleString("en")} of ${count(total, "server")}.`,
+    actions: ready < total ? linkButton("Show what has not converged", "#/servers?state=trouble") : [],
+  };
+}
+
 function headline(state) {
   const { rollout, version: [, revision] } = state;
   if (!revision) return [heading("No revision is active yet"), card("", empty("Apply your first document", linkButton("Open the editor", "#/change", "main")))];
-  if (!rollout) return heading(`Revision ${revision} is active`);
+  if (!rollout) return heading(`Revision ${revision} is active`, siteSummary(state));
   const { asked } = everyone(state);
   const title = rollout.ready === asked ? `All servers run revision ${revision}` : `${rollout.ready.toLocaleString("en")} of ${count(asked, "server")} run revision ${revision}`;
   const next = state.next_revision;
