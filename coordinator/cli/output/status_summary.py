@@ -113,7 +113,8 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
         ]
         yield f"Tiercast versions: {wording.listing(kinds)}; see `tiercast servers -o wide`"
     if view.staged:
-        yield f"staged rollout of revision {view.staged}{_stages(view.next_revision)}; see `tiercast rollout`"
+        hint = "; see `tiercast rollout`" if view.rollout else ""  # a limited account may not run it
+        yield f"staged rollout of revision {view.staged}{_stages(view.next_revision)}{hint}"
     if view.migration:
         yield "a migration is in progress; see `tiercast migration`"
     if view.trial:
@@ -171,8 +172,10 @@ def hold_lines(held: Iterable[holds.Hold]) -> Iterator[str]:
 
 def unnamed(view: base.StatusView) -> str:
     """Return a line that says how many more servers have problems than the tables show. Servers of offline sites
-    are not included in that number.
+    are not included in that number. A limited account receives no such table, so the line refers it to the list.
     """
+    if view.rollout is None and any(site.sync != "converged" and not away(site) for site in view.sites):
+        return "for the servers and the reasons, see `tiercast status --not-converged`"  # a limited account
     counted = [one for one in (view.rollout, view.next_revision) if one is not None]
     late = sum(one.asked - one.ready for one in counted) if view.rollout else 0
     gone = sum(sum(site.counts.values()) for site in view.sites if away(site)) if late else 0

@@ -231,7 +231,11 @@ def test_the_exit_code_of_a_limited_account_reports_its_sites(driven, states, st
     driven.system.answers[base.Verb.STATUS] = msgspec.structs.replace(
         fake_mic.STATUS, rollout=None, sites=(site,), staged=staged
     )
-    assert driven.run("status", "--exit-code").exit == code
+    done = driven.run("status", "--exit-code")
+    assert done.exit == code
+    assert "tiercast rollout" not in done.out, "the account may not run that command"
+    if "failed" in states:
+        assert "tiercast status --not-converged" in done.out
 
 
 @pytest.mark.parametrize(
