@@ -11,6 +11,7 @@ from coordinator import errors, limits
 from coordinator.apitypes import people as apitypes_people
 from coordinator.config import findings
 from coordinator.domains import accounts, scopes
+from coordinator.host import durations
 from coordinator.mic.people import accounts as keeping
 from coordinator.mic.people import last_administrator, program_certificates
 from coordinator.mic.request import context, permissions
@@ -41,7 +42,8 @@ def ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") ->
     """Validate a token's lifetime. Raises `UsageError` if it is out of range."""
     if not TTL_MIN_S <= seconds <= most:
         raise errors.UsageError(
-            f"invalid token lifetime: {seconds:g} s (must be between {TTL_MIN_S:.0f} s and {most / 86400:.0f} days)",
+            f"invalid token lifetime: {durations.written(seconds)} "
+            f"(must be between {TTL_MIN_S:.0f} s and {most / 86400:.0f} days)",
             hint=f"for example, use {example}",
         )
     return seconds

@@ -4,11 +4,12 @@ from typing import Any
 
 import pytest
 
-from coordinator import limits
+from coordinator import errors, limits
 from coordinator.apitypes import base
 from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
 from coordinator.mic import service
+from coordinator.mic.people import tokens as people_tokens
 from tests.support import people_world
 
 pytestmark = pytest.mark.anyio
@@ -133,3 +134,8 @@ async def test_a_token_that_cannot_be_is_not_made(wrong: dict[str, Any], code: s
     asked = Create(**{"name": "ci", **wrong})
     assert (await world.ask(served, Verb.TOKEN_CREATE, asked))[0] == code
     assert await tokens(world, served) == []
+
+
+def test_a_lifetime_above_the_limit_is_reported_in_days():
+    with pytest.raises(errors.UsageError, match="lifetime: 90 d"):
+        people_tokens.ttl(90 * 86400.0, 30 * 86400.0)
