@@ -59,6 +59,7 @@ class Port:
             "Range": self._range,
             "Watch": self._watch,
             "Status": self._status,
+            "Alarm": self._alarm,
             "MemberList": self._member_list,
             "Authenticate": self._authenticate,
             **dict.fromkeys(_LEASES, _no_leases),
@@ -125,6 +126,10 @@ class Port:
         return rpc_pb2.StatusResponse(
             header=header, version=about.VERSION, dbSize=size_bytes, leader=header.member_id
         )
+
+    async def _alarm(self, _request: Any, _context: Any) -> Any:
+        """List no alarms, because a relay has none. Newer versions of etcdctl ask for them in a health check."""
+        return rpc_pb2.AlarmResponse(header=self._reads.header())
 
     async def _member_list(self, _request: Any, _context: Any) -> Any:
         header = self._reads.header()

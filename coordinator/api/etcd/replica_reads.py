@@ -19,6 +19,9 @@ from coordinator.hop.keys import replica
 from coordinator.propagation.keys import hash_tree, snapshot
 from coordinator.store import commands, port
 
+_HEALTH_PROBE = spans.span(b"health", b"")
+"""The key that `etcdctl endpoint health` reads. etcdctl accepts a value or a denied permission as a sign of health."""
+
 
 def _stored(entry: hash_tree.Entry) -> port.KeyValue:
     return port.KeyValue(*msgspec.structs.astuple(entry))
@@ -49,6 +52,8 @@ class Reads:
                 grpc.StatusCode.UNAVAILABLE, "tiercast: this site relay has no published keys"
             )
         if not any(prefix < end and start < commands.prefix_end(prefix) for prefix in current.trees):
+            if wanted == _HEALTH_PROBE:
+                raise errors.NotAllowedError("the key `health` is not published to this site")
             raise refusals.refused(
                 grpc.StatusCode.FAILED_PRECONDITION,
                 "tiercast: these keys are not published to this site; add their prefix to `keys.publish`",

@@ -103,6 +103,10 @@ async def test_the_relay_pages_through_one_revision_and_resumes_watches(tmp_path
     assert [pair.value for pair in reads.range_(rpc_pb2.RangeRequest(**span)).kvs] == [b"v", b"new"]
     with pytest.raises(refusals.EtcdError):
         reads.range_(rpc_pb2.RangeRequest(key=b"south/x"))
+    with pytest.raises(
+        errors.NotAllowedError
+    ):  # `etcdctl endpoint health` takes any other error for a failure
+        reads.range_(rpc_pb2.RangeRequest(key=b"health"))
     responses = []
 
     async def requests():
