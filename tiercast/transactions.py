@@ -1,13 +1,16 @@
 """The conditions and operations of a transaction, and their encoding for the API."""
 
 from collections.abc import Sequence
-from typing import Literal
+from typing import Literal, get_args
 
 import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import kv
 from coordinator.cli.http import key_requests
+
+_Target = Literal["version", "create", "mod", "lease", "value"]
+_Relation = Literal["=", "!=", "<", ">"]
 
 
 class Compare(msgspec.Struct, frozen=True):
@@ -16,8 +19,8 @@ class Compare(msgspec.Struct, frozen=True):
     """
 
     key: str
-    target: Literal["version", "create", "mod", "lease", "value"]
-    relation: Literal["=", "!=", "<", ">"]
+    target: _Target
+    relation: _Relation
     operand: int | str | bytes
 
 
@@ -69,9 +72,18 @@ def _number(number: object, what: str) -> int:
     return int(number)
 
 
+def _check_choice(word: object, choices: tuple[str, ...], what: str) -> None:
+    if word not in choices:
+        raise errors.UsageError(
+            f"{word!r} is not a valid {what} (use one of {', '.join(map(repr, choices))})"
+        )
+
+
 def _condition(compare: object) -> kv.Compare:
     if not isinstance(compare, Compare):
         raise errors.UsageError(f"a condition must be a tiercast.Compare, not {type(compare).__name__}")
+    _check_choice(compare.target, get_args(_Target), "target of a comparison")
+    _check_choice(compare.relation, get_args(_Relation), "relation of a comparison")
     what, is_value = f"the operand of a comparison with `{compare.target}`", compare.target == "value"
     return kv.Compare(
         key=_coded(compare.key, "a key"),

@@ -94,6 +94,8 @@ def test_a_lease_that_cannot_be_renewed_is_lost(failure):
         lambda client: client.txn(success=[("a", "1")]),
         lambda client: client.txn([tiercast.Compare("a", "value", "=", 5)]),
         lambda client: client.txn([tiercast.Compare("a", "version", "=", "5")]),
+        lambda client: client.txn([tiercast.Compare("a", "versions", "=", 5)]),
+        lambda client: client.txn([tiercast.Compare("a", "version", "==", 5)]),
     ],
 )
 def test_an_argument_of_the_wrong_type_is_rejected_before_any_request(call):
