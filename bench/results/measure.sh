@@ -1,6 +1,6 @@
 #!/bin/bash
 # Regenerates a folder of results, unattended. Run it on a machine that has nothing else to do.
-#   bench/results/measure.sh two-cores               all sections; twenty minutes on two cores
+#   bench/results/measure.sh two-cores               all sections; 25 minutes on two cores
 #   bench/results/measure.sh two-cores headline      the figures of README.md and the first tables of docs/bench.md
 #   bench/results/measure.sh two-cores herd idle     only these sections; the other files stay
 #   bench/results/measure.sh two-cores pages         measures nothing, and only renders the saved results again
@@ -14,7 +14,7 @@ cd "$(dirname "$0")/../.."
 case $folder in /*) into=$folder ;; *) into=bench/results/$folder ;; esac
 bench=(.venv/bin/tiercast bench)
 [ -x "${bench[0]}" ] || { echo "${bench[0]} does not exist; \`make test\` or \`make demo\` creates it" >&2; exit 1; }
-last=$((${MINUTES:-30} * 60 - 10)) longest=360  # the limits for the whole run and for one section, in seconds
+last=$((${MINUTES:-40} * 60 - 10)) longest=360  # the limits for the whole run and for one section, in seconds
 failed=0
 
 if [ "${1:-}" = quick ]; then
