@@ -87,9 +87,10 @@ def test_one_seed_is_one_story_in_any_process() -> None:
 
 
 RARE = {
-    "accept_older": 35,
-    "relay_acks_its_own_version": 1,
-    "absent_servers_stay_ready": 19,
+    "accept_older": 5,
+    "relay_acks_its_own_version": 2,
+    "absent_servers_stay_ready": 16,
+    "acks_lost_among_others": 1,
     "start_before_stop": 1,
     "used_up_numbers": 19,
 }
