@@ -20,7 +20,7 @@ PAGE = 500
 WAIT_S = 20
 PAUSE_S = 1.0
 _HEAD = ("NUMBER", "TIME", "WHO", "SOURCE", "VERB", "OUTCOME", "DETAIL")
-_NOBODY = "a stranger"
+_NOBODY = "(anonymous)"
 
 
 @click.command(

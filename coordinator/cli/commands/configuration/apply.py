@@ -383,15 +383,19 @@ class Change:
                 self._console.message(f"warning: {warning}")
         if page:
             plan_text.tell(self._console, page, applied.left_out, self._whole)
-        return self._followed(answer, applied)
+        if not self._confirm_s or applied.unchanged or self._choice.dry_run:
+            return self._followed(answer, applied)
+        allowed = durations.written(self._confirm_s)
+        self._console.message(
+            f"the change is reverted unless you run `tiercast rollout confirm` within {allowed}"
+        )
+        code = self._followed(answer, applied)
+        if code == exits.Exit.OK and self._choice.level is not rollout_wait.Level.NONE:
+            self._console.message("to keep the change, run `tiercast rollout confirm`")
+        return code
 
     def _followed(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Wait for whatever the change has started."""
-        if self._confirm_s and not (applied.unchanged or self._choice.dry_run):
-            allowed = durations.written(self._confirm_s)
-            self._console.message(
-                f"the change is reverted unless you run `tiercast rollout confirm` within {allowed}"
-            )
         if applied.migration and not self._choice.dry_run:
             return self._migrating(answer, applied)
         if applied.staged or (applied.auto_revert and not self._choice.dry_run):
