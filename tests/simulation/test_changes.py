@@ -10,7 +10,7 @@ CHUNK = 4
 SEEDS_FOR_A_BUG = 100
 RARE = {
     "unconfirmed_stays": 5,
-    "a_restart_gives_more_time": 13,
+    "a_restart_gives_more_time": 34,
     "nodes_run_what_is_active": 5,
     "one_expectation_for_all": 3,
 }
