@@ -2,7 +2,7 @@
 first process of a container adopts all orphans in the container.
 
 A child that other code in this process has started is reaped immediately by that code. This module therefore
-reaps only children that have remained zombies for a whole round.
+reaps only children that are certain to be adopted, and children that have remained zombies for a whole round.
 """
 
 import contextlib
@@ -33,6 +33,18 @@ async def run() -> None:
     while True:
         await anyio.sleep(ROUND_S)
         waited = reap(waited)
+
+
+def reap_adopted() -> None:
+    """Immediately reap the zombies that this process has certainly not started itself.
+
+    A program with a PID file, such as PostgreSQL, refuses to start while the zombie of its previous run exists. A child
+    that this process has started is either in this process's session or leads its own session.
+    """
+    for pid in process_tree.exited_children():
+        with contextlib.suppress(ChildProcessError, ProcessLookupError):
+            if os.getsid(pid) not in {pid, os.getsid(0)}:
+                os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG)
 
 
 def reap(waited: frozenset[int]) -> frozenset[int]:

@@ -374,6 +374,17 @@ async def test_a_daemon_without_a_trace_is_found_by_its_subreaper_where_there_ar
 
 
 @asynchronous
+async def test_a_stopped_program_leaves_no_zombie_that_a_pid_file_could_name(
+    tmp_path: pathlib.Path, subreaper: None
+) -> None:
+    async with nodes.Node(tmp_path).life() as node:
+        node.take(sh("sleep 1000 & echo child $!; exec sleep 1000"))
+        await processes.eventually(lambda: "child" in node.output("web1"))
+        pid = int(node.output("web1").split()[1])
+    assert procfs.stat(pid) is None
+
+
+@asynchronous
 async def test_a_program_waits_for_those_that_are_to_be_ready_before_it(tmp_path: pathlib.Path) -> None:
     (tmp_path / "nodes" / "db").mkdir(parents=True)
     marks, version = ready_marks.Marks(tmp_path / "nodes" / "db"), names.Version(1, 1)

@@ -11,7 +11,7 @@ import anyio.to_thread
 
 from coordinator import effects, role
 from nodeagent.roles import durations, process_params
-from nodeagent.supervision import orphans
+from nodeagent.supervision import orphans, reaping
 
 CHILDREN_DELAY_S = 1.0  # lets the main process stop its children in its own way first
 
@@ -72,6 +72,7 @@ class ProcessTree:
         elapsed_s = 0.0 if began_at is None else self._context.clock.monotonic() - began_at
         await self._signal_all(max(0.0, self._timeout_s - elapsed_s))
         await anyio.to_thread.run_sync(orphans.end, self._directory, self._context.role)
+        reaping.reap_adopted()
         daemonized = began_at is None and bool(self._signalled)
         self.reset()
         return daemonized
