@@ -135,15 +135,16 @@ ROLES = (
     status.RoleStatus("web1", "process", "failed", "accepted", "r7", "exited", "with 1"),
     status.RoleStatus('we"b\n2', "process", "healthy", "ready", "r7", "", ""),
 )
+NO_SUCH_PID = 2**22 + 1  # above the largest process id that Linux allows
 NOW = status.Status(
     "n1", "north", "placed", "g2.r7", "d" * 64, "accepted", "failed", "", 3, "icn1 10.0.0.1:7402", "", 12.5,
-    (status.NodeStatus("web1@a", "running", 4711, 2, ROLES),), 1_800_000_000.0, program="0.2.0",
+    (status.NodeStatus("web1@a", "running", NO_SUCH_PID, 2, ROLES),), 1_800_000_000.0, program="0.2.0",
 )  # fmt: skip
 
 
 def test_a_server_names_its_nodes_roles_and_programs() -> None:
     histories = {"web1": exits.History(1_700_000_000.0, {"crash": 4, "change": 1})}
-    machine = own_metrics.Machine(1.5, 10**9, {4711: 4096})
+    machine = own_metrics.Machine(1.5, 10**9, {NO_SUCH_PID: 4096})
     found = tuple(own_metrics.families(NOW, histories, machine))
     assert all(family.usable for family in found)
     shown = values(found)
