@@ -105,7 +105,7 @@ class Watch(Protocol):
 
     @property
     def revision(self) -> int:
-        """Return the revision up to which all changes to the prefix have been delivered."""
+        """Return the revision up to which all changes of the watched keys have been delivered."""
         ...
 
     async def next(self) -> Batch:

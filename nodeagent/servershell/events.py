@@ -105,8 +105,9 @@ NodeInput = (
 
 
 class ContentChanged(msgspec.Struct, frozen=True):
-    """The server runs another revision or has stored a newer object, so its addresses or its state may have
-    changed.
+    """The server has switched to a different revision, or has stored a newer version of a signed object. Its
+    addresses or its state may therefore have changed.
+
     """
 
 

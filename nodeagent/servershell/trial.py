@@ -1,8 +1,8 @@
 """The timer of an unconfirmed revision on this server. The module is pure.
 
-The timer starts when the server takes the revision and uses the monotonic clock, so changes of the wall clock
-have no effect. It survives restarts of the agent, because `effective.Began` is durable. A reboot expires it,
-because the elapsed time is then unknown.
+The timer starts when the server accepts the revision. The timer uses the monotonic clock, so changes of the wall clock
+have no effect, and it survives restarts of the agent, because `effective.Began` is durable. After a reboot, the timer
+counts as expired, because the elapsed time is unknown.
 
 An unconfirmed revision runs for at most `Unconfirmed.seconds` on a server, and does not run again until a target
 confirms it.

@@ -1,6 +1,7 @@
 """Appends to a program's log, records when each chunk of output arrived, and rotates the log at its size limit.
 
-Neither the log with its index nor the rotated log (`.1`) ever exceeds `limit_bytes`. Output that the disk cannot
+The log and its index together never exceed `limit_bytes`, and the same limit applies to the rotated log (`.1`).
+Output that the disk cannot
 store is dropped and counted, so the program never waits for free space.
 """
 

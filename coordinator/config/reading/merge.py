@@ -178,7 +178,7 @@ def _tell_of(
     collector: findings.Findings,
     lost: document_stream.Lost,
 ) -> None:
-    """Report each name that `part` defines although another text has already defined it. Reporting stops at the
+    """Report each name in `part` that an earlier file already defines. Reporting stops at the
     maximum number of errors.
     """
     for path in twice[: max(0, limits.FINDINGS - len(lost.parts))]:

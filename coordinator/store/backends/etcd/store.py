@@ -278,7 +278,7 @@ class EtcdStore:
 
     @property
     def level(self) -> int:
-        """Return the feature level. Before the first use, assume the level that every released version supports."""
+        """Return the feature level. Until the store is first used, return the level that every release supports."""
         return commands.RELEASED if self._opened is None else self._opened.level
 
     async def raise_level(self) -> int:
